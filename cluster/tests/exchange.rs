@@ -15,7 +15,7 @@ use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::replica::{Difference, ReplicaState};
 use corqtt_port::routes::{Batch, CumulativeAck, Item};
-use corqtt_topics::{Interest, Retained, ShardId, Stamp, Want};
+use corqtt_topics::{Interest, Retained, ShardId, Stamp, StreamSet, Want};
 
 use common::{Directory, core_settings};
 
@@ -359,7 +359,7 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
 fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
     let [one, two] = pair();
     let stream_id = ShardId(3);
-    two.wait_until(|_| two.replica.linked() == stream_id.bit());
+    two.wait_until(|_| two.replica.linked_streams() == StreamSet::of(stream_id));
     two.publish(0, stream_id.0, 1, &["t"]);
     let earlier = one.batch(0);
     one.wants(0, 1, "t");
@@ -367,7 +367,7 @@ fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
         two.durable(shard, &two.batch(shard), &[]);
     }
     // a stall takes longer to detect than an answer would take to arrive
-    two.wait_until(|_| two.replica.linked() == 0);
+    two.wait_until(|_| two.replica.linked_streams().is_empty());
     let is_of_tables = |(_, ack): &(ShardId, CumulativeAck)| ack.from == ShardId(1);
     assert!(!one.take(|(_, acks, _)| Some(acks.iter().any(is_of_tables))));
     one.durable(0, &earlier, &[]);
@@ -420,7 +420,7 @@ fn a_node_that_restarts_reports_no_loss_of_what_was_durable() {
     log::set_max_level(log::LevelFilter::Error);
     let [one, mut two] = pair();
     let stream_id = ShardId(2);
-    one.wait_until(|_| one.replica.linked() == stream_id.bit());
+    one.wait_until(|_| one.replica.linked_streams() == StreamSet::of(stream_id));
     one.publish(0, stream_id.0, 1, &["t/a", "t/b"]);
     let batch = two.batch(0);
     assert_eq!(topics(&batch), ["t/a", "t/b"]);
@@ -456,7 +456,7 @@ fn a_node_hears_where_another_one_retains_something_else() {
     assert_eq!((to, difference.lane), (ShardId(0), ShardId(2)));
     assert!(difference.tells_removals);
     assert!(difference.parts.contains("t") && !difference.parts.contains("u"));
-    assert_eq!(one.replica.linked(), ShardId(2).bit());
+    assert_eq!(one.replica.linked_streams(), StreamSet::of(ShardId(2)));
     assert_eq!(one.replica.passed(), 0);
     // once the peer has the message, both nodes find that they are in sync
     assert!(shard(&two).set(message, stamp));
@@ -468,13 +468,13 @@ fn a_node_hears_where_another_one_retains_something_else() {
 fn a_node_that_keeps_nothing_is_not_waited_for() {
     let [one, two] = pair();
     let stream_id = ShardId(2);
-    one.wait_until(|_| one.replica.linked() == stream_id.bit());
+    one.wait_until(|_| one.replica.linked_streams() == StreamSet::of(stream_id));
     one.publish(0, stream_id.0, 1, &["t"]);
     let batch = two.batch(0);
-    one.wait_until(|_| one.replica.linked() == 0);
+    one.wait_until(|_| one.replica.linked_streams().is_empty());
     // the peer counts as linked again once it acknowledges the batch
     two.durable(0, &batch, &[]);
-    one.wait_until(|_| one.replica.linked() == stream_id.bit());
+    one.wait_until(|_| one.replica.linked_streams() == StreamSet::of(stream_id));
 }
 
 #[test]

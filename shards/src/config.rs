@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corqtt_codec::{QoS, Version};
 use corqtt_port::calendar::Calendar;
-use corqtt_topics::{ShardId, Strategy};
+use corqtt_topics::{ShardId, Strategy, StreamSet};
 use corqtt_transport::Layers;
 use corqtt_transport::tls::Terms;
 use corqtt_transport::websocket::Origins;
@@ -260,7 +260,7 @@ pub struct Config {
     /// The number of shards, 1 to 64.
     pub shards: u8,
     /// The number of streams to peers; 0 without a cluster. Streams are numbered: first the shards, then the cluster state,
-    /// then the peers. There are at most 64 in all.
+    /// then the peers. There are at most [`StreamSet::CAPACITY`] in all.
     pub nodes: u8,
     /// How shards wait.
     pub runtime: Runtime,
@@ -315,9 +315,15 @@ impl Config {
         stream.0 > self.shards
     }
 
-    /// The shards of this node, a bit each.
-    pub(crate) const fn local_shards(&self) -> u64 {
-        u64::MAX >> (64 - self.shards as u32)
+    /// The shards of this node.
+    #[inline]
+    pub(crate) const fn local_shards(&self) -> StreamSet {
+        StreamSet::from_bits(u64::MAX >> (64 - self.shards as u32))
+    }
+
+    /// The streams to peers, including those that no peer uses.
+    pub(crate) fn peer_streams(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (self.shards + 1..self.stream_count()).map(ShardId)
     }
 }
 

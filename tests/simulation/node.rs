@@ -247,8 +247,8 @@ impl Node {
 
     /// Whether the node runs and lacks a link to some peer.
     pub(super) fn lacks_link(&self) -> bool {
-        let linked = self.process.as_ref().map(|of| of.copies.linked());
-        linked.is_some_and(|linked| (linked.count_ones() as usize) < self.shared.peers)
+        let linked = self.process.as_ref().map(|of| of.copies.linked_streams());
+        linked.is_some_and(|linked| linked.len() < self.shared.peers)
     }
 
     /// The digests of the node's retained messages.

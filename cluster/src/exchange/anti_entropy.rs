@@ -65,12 +65,12 @@ impl Exchange {
     pub async fn has_retained(&self) {
         loop {
             let compared = self.compared.notified();
-            let linked = self.replica.linked();
+            let linked = self.replica.linked_streams();
             let has_all = {
                 let state = self.state();
                 let mut peers = state.slots.iter();
                 peers.all(|(peer, slot)| {
-                    linked & self.stream_id(*slot).bit() == 0 || state.equal_at.contains_key(peer)
+                    !linked.contains(self.stream_id(*slot)) || state.equal_at.contains_key(peer)
                 })
             };
             if has_all {

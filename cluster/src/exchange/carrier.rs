@@ -130,8 +130,7 @@ impl Carrier for ExchangeCarrier {
         slot.is_some_and(|slot| {
             let stream_id = exchange.stream_id(slot);
             // a stalled peer is compared only when it makes progress again
-            exchange.replica.linked() & stream_id.bit() != 0
-                && exchange.replica.take_missed(stream_id)
+            exchange.replica.is_linked(stream_id) && exchange.replica.take_missed(stream_id)
         })
     }
 

@@ -110,10 +110,10 @@ impl Exchange {
 
     /// Whether a group's messages should no longer wait for `peer`.
     fn may_reroute(&self, state: &State, peer: NodeId, group: &str) -> bool {
-        let linked = self.replica.linked();
+        let linked = self.replica.linked_streams();
         let is_linked = |node| {
             let slot = state.slots.get(&node);
-            slot.is_some_and(|slot| linked & self.stream_id(*slot).bit() != 0)
+            slot.is_some_and(|slot| linked.contains(self.stream_id(*slot)))
         };
         state.own.want(group).is_some_and(is_online)
             || state.groups.online(group).any(is_linked)

@@ -267,7 +267,7 @@ impl Exchange {
 
     /// Sets whether the shards send retained messages to a peer and wait for its acks.
     pub(super) fn set_linked(&self, stream_id: ShardId, is_linked: bool) {
-        let was_linked = self.replica.linked() & stream_id.bit() != 0;
+        let was_linked = self.replica.is_linked(stream_id);
         self.replica.set_linked(stream_id, is_linked);
         if was_linked && !is_linked {
             for shard in 0..self.shards {

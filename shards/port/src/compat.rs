@@ -50,6 +50,12 @@ pub mod lane {
 }
 
 impl ReplicaState {
+    #[deprecated(note = "use `linked_streams`, which also covers the streams from 64 on")]
+    #[must_use]
+    pub fn linked(&self) -> u64 {
+        self.linked_streams().low_bits()
+    }
+
     #[deprecated(note = "renamed to `will_id`")]
     #[must_use]
     pub fn will_name(&self, connection: u64) -> u64 {

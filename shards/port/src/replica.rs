@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corqtt_topics::{Digests, Nodes, Parts, ShardId, Stamp};
+use corqtt_topics::{Digests, Nodes, Parts, ShardId, Stamp, StreamSet};
 
 use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
@@ -18,16 +18,28 @@ pub struct ReplicaState {
     newest: AtomicU64,
     /// A random id of this process, part of each stamp that it issues; 0 outside a cluster.
     origin: u64,
-    /// One bit per stream: the peers that get a copy of every retained message.
-    linked: AtomicU64,
-    /// One bit per stream: the peers that missed a copy since the last [`Self::take_missed`].
-    missed: AtomicU64,
+    /// The peers that get a copy of every retained message.
+    linked: SharedSet,
+    /// The peers that missed a copy since the last [`Self::take_missed`].
+    missed: SharedSet,
     /// Every member knows of all deletions of retained messages up to this time (ns).
     passed: AtomicU64,
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
     backlogs: Backlogs,
     superseded_wills: SupersededWills,
+}
+
+/// A [`StreamSet`] that threads share. Its streams change independently, so its two words need not be read at one instant.
+#[derive(Debug, Default)]
+struct SharedSet([AtomicU64; 2]);
+
+impl SharedSet {
+    /// The word in which [`ShardId::bit`] stands for `stream`.
+    #[inline]
+    const fn word(&self, stream: ShardId) -> &AtomicU64 {
+        &self.0[(stream.0 >= 64) as usize]
+    }
 }
 
 impl ReplicaState {
@@ -86,30 +98,42 @@ impl ReplicaState {
         self.newest.load(Ordering::Relaxed)
     }
 
-    /// One bit per stream: the peers that get a copy of every retained message.
+    /// The peers that get a copy of every retained message.
     #[inline]
     #[must_use]
-    pub fn linked(&self) -> u64 {
-        self.linked.load(Ordering::Acquire)
+    pub fn linked_streams(&self) -> StreamSet {
+        let [low, high] = &self.linked.0;
+        StreamSet::from_words(low.load(Ordering::Acquire), high.load(Ordering::Acquire))
+    }
+
+    /// Whether `stream` is one of [`Self::linked_streams`].
+    #[inline]
+    #[must_use]
+    pub fn is_linked(&self, stream: ShardId) -> bool {
+        self.linked.word(stream).load(Ordering::Acquire) & stream.bit() != 0
     }
 
     /// Sets whether the peer behind `stream` gets copies of retained messages.
     pub fn set_linked(&self, stream: ShardId, is_linked: bool) {
+        let word = self.linked.word(stream);
         if is_linked {
-            self.linked.fetch_or(stream.bit(), Ordering::Release);
+            word.fetch_or(stream.bit(), Ordering::Release);
         } else {
-            self.linked.fetch_and(!stream.bit(), Ordering::Release);
+            word.fetch_and(!stream.bit(), Ordering::Release);
         }
     }
 
     /// Records that the linked peer behind `stream` missed a retained message, so the next comparison of digests is due.
     pub fn missed(&self, stream: ShardId) {
-        self.missed.fetch_or(stream.bit(), Ordering::Relaxed);
+        self.missed
+            .word(stream)
+            .fetch_or(stream.bit(), Ordering::Relaxed);
     }
 
     /// Whether the peer behind `stream` missed a retained message since the last call.
     pub fn take_missed(&self, stream: ShardId) -> bool {
-        self.missed.fetch_and(!stream.bit(), Ordering::Relaxed) & stream.bit() != 0
+        let word = self.missed.word(stream);
+        word.fetch_and(!stream.bit(), Ordering::Relaxed) & stream.bit() != 0
     }
 
     /// Every member knows of all deletions of retained messages up to this time (ns).
@@ -172,6 +196,21 @@ pub struct Difference {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn links_of_streams_that_are_64_apart_are_told_apart() {
+        let replica = ReplicaState::new(0);
+        let (near, far) = (ShardId(35), ShardId(99));
+        replica.set_linked(far, true);
+        replica.set_linked(near, false);
+        assert_eq!(replica.linked_streams(), StreamSet::of(far));
+        assert!(replica.is_linked(far));
+        assert!(!replica.is_linked(near));
+        replica.missed(far);
+        assert!(!replica.take_missed(near));
+        assert!(replica.take_missed(far));
+        assert!(!replica.take_missed(far));
+    }
 
     #[test]
     fn a_stamp_is_above_all_that_was_seen() {

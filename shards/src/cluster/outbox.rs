@@ -23,7 +23,6 @@ use corqtt_topics::ShardId;
 use crate::config::Limits;
 use crate::persist::persistence::Persistence;
 use crate::route::outbound_streams::OutboundStreams;
-use crate::route::routed::bits;
 use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
@@ -352,7 +351,7 @@ impl Outboxes {
         } = context;
         let mut has_more = false;
         for (&peer, outbox) in &mut self.peers {
-            let mut linked = bits(replica.linked()).map(ShardId);
+            let mut linked = replica.linked_streams().iter();
             if outbox.is_removed {
                 has_more |= steps(|| {
                     let Some(entry) = outbox.remove(0, persistence) else {

@@ -5,11 +5,11 @@ use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::CumulativeAck;
 use corqtt_session::DropReason;
-use corqtt_topics::{Publisher, ShardId, Stamp};
+use corqtt_topics::{Publisher, ShardId, Stamp, StreamSet};
 
 use crate::cluster::outbox::{Entry, OutboxContext, Outboxes};
 use crate::route::outbound_streams::OutboundStreams;
-use crate::route::routed::{Routed, bits};
+use crate::route::routed::Routed;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 
@@ -50,18 +50,18 @@ impl Shard {
         else {
             return false;
         };
-        let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
+        let is_linked = self.cluster.replica().is_linked(stream);
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         // no publisher could be refused for a message that the broker itself sends, or that another node has passed on
         let is_accepted = routed.is_move || routed.passed_on > 0;
         let is_stored_at_once =
             is_accepted || is_exactly_once && self.has_stored_session(publisher);
-        let needs_durable_ack = outgoing.waits && routed.retained_copies & stream.bit() == 0;
+        let needs_durable_ack = outgoing.waits && !routed.retained_copies.contains(stream);
         let follows = || self.outboxes.has_unsent_of(peer, publisher.client_id_hash);
         if !(needs_durable_ack || is_linked && is_exactly_once && is_stored_at_once || follows()) {
             return false;
         }
-        routed.retained_copies &= !stream.bit();
+        routed.retained_copies.remove(stream);
         // a late message for a moved session needs no new room: it had room in a queue or in another node's outbox
         let is_relayed = routed.only().is_some();
         if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_linked, is_accepted) {
@@ -104,7 +104,7 @@ impl Shard {
             }
         }
         if outgoing.waits && !is_accepted {
-            routed.outboxes |= stream.bit();
+            routed.outboxes.insert(stream);
         }
         let stream = is_linked.then(|| &mut self.outbound[stream]);
         self.outboxes
@@ -114,9 +114,9 @@ impl Shard {
 
     /// Whether the outboxes of these streams have room for a client's message. Asked before any subscriber gets the message,
     /// because before 5.0 a refused publisher sends it again and again.
-    pub(crate) fn outboxes_have_room(&mut self, streams: u64) -> bool {
-        let room = bits(streams).map(ShardId).try_for_each(|stream| {
-            let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
+    pub(crate) fn outboxes_have_room(&mut self, streams: StreamSet) -> bool {
+        let room = streams.iter().try_for_each(|stream| {
+            let is_linked = self.cluster.replica().is_linked(stream);
             let peer = self.cluster.replica().nodes().behind(stream);
             peer.map_or(Ok(()), |peer| self.make_outbox_room(peer, is_linked, false))
         });
@@ -125,9 +125,9 @@ impl Shard {
     }
 
     /// Resolves `waiter` once for each of these streams, when the entry just posted is durable at the peer or in the store.
-    pub(crate) fn await_outboxes(&mut self, streams: u64, waiter: Waiter) {
-        for stream in bits(streams) {
-            let peer = self.cluster.replica().nodes().behind(ShardId(stream));
+    pub(crate) fn await_outboxes(&mut self, streams: StreamSet, waiter: Waiter) {
+        for stream in streams {
+            let peer = self.cluster.replica().nodes().behind(stream);
             if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
                 // the peer was just removed, and its stream belongs to another node now
                 self.persistence.wait(waiter);

@@ -15,7 +15,7 @@ use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Frame, Grant, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId, Subscription};
 
-use crate::route::routed::{Routed, bits};
+use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -125,8 +125,8 @@ impl Shard {
         let nodes = !self.config.local_shards();
         self.router
             .topics_mut()
-            .matches_plain(message.topic, publisher, nodes, &mut matches);
-        for stream in bits(matches.shards) {
+            .matches_plain_among(message.topic, publisher, nodes, &mut matches);
+        for ShardId(stream) in matches.streams() {
             self.send_to_stream(
                 stream,
                 &message,
@@ -140,7 +140,7 @@ impl Shard {
             );
         }
         let own = self.sessions.find(client_id).map(SessionSlot::key);
-        let mut is_wanted = matches.shards != 0;
+        let mut is_wanted = !matches.streams().is_empty();
         for hit in &matches.hits {
             if Some(hit.client) == own || self.forwarding.is_stand_in(SessionSlot::of(hit.client)) {
                 is_wanted |= Some(hit.client) == own;

@@ -23,7 +23,6 @@ use crate::mqtt::pending::{Held, Pending};
 use crate::net::connection::Stage;
 use crate::net::connections::Connections;
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
-use crate::route::routed::bits;
 use crate::route::stream::Volume;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
@@ -108,20 +107,26 @@ impl Shard {
 
     /// What a message of that size would add to the paths that it may take.
     fn needs(&mut self, topic: TopicName<'_>, bytes: usize, is_retained: bool) -> Needs {
-        let reach = self.router.topics_mut().reach(topic);
+        let found = self.router.topics_mut().destinations(topic);
         let (linked, weight) = (
-            self.cluster.replica().linked(),
+            self.cluster.replica().linked_streams(),
             bytes as u64 + MESSAGE_BYTES,
         );
         // every linked peer gets a copy of a retained message
-        let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
-        let peers = bits(peers).map(|stream| (Destination::Peer(ShardId(stream)), weight));
+        let peers = if is_retained {
+            linked
+        } else {
+            linked & found.streams
+        };
+        let peers = peers
+            .iter()
+            .map(|stream| (Destination::Peer(stream), weight));
         let mut needs: Needs = peers.collect();
         // the store gets a retained message, and one for a persistent session here or on a peer that is down (its outbox)
-        if is_retained || reach.persistent & !linked != 0 {
-            let weight = weight + reach.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
+        if is_retained || !(found.persistent - linked).is_empty() {
+            let weight = weight + found.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
             needs.push((Destination::Store, weight));
-            if reach.subscriptions >= BROADCAST_SUBSCRIBERS_MIN {
+            if found.subscriptions >= BROADCAST_SUBSCRIBERS_MIN {
                 needs.push((Destination::Broadcasts, weight));
             }
         }
@@ -140,16 +145,15 @@ impl Shard {
     }
 
     fn observe_peers(&mut self) {
-        let linked = self.cluster.replica().linked();
+        let linked = self.cluster.replica().linked_streams();
         // a stream whose peer has gone may still have waiting connections
         let streams = if self.limits.paths().is_active() {
-            (self.config.shards + 1..self.config.stream_count())
-                .fold(0, |all, stream| all | 1 << stream)
+            self.config.peer_streams().collect()
         } else {
             linked
         };
-        for stream in bits(streams).map(ShardId) {
-            let load = if linked & stream.bit() == 0 || !self.takes_publishes() {
+        for stream in streams {
+            let load = if !linked.contains(stream) || !self.takes_publishes() {
                 Load::UNLIMITED
             } else {
                 self.peer_load(stream)

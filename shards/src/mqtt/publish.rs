@@ -312,7 +312,7 @@ impl Shard {
         routed.needs_commit |= recorded;
         let intent = routed.intent.take();
         let answers = routed.awaited.len() as u16
-            + routed.outboxes.count_ones() as u16
+            + routed.outboxes.len() as u16
             + intent
                 .as_ref()
                 .map_or(0, |intent| intent.receivers().count_ones() as u16)

@@ -165,9 +165,9 @@ impl Shard {
         if self.fan_outs.is_empty() {
             self.wills.handle_sent(&self.outbound.unconfirmed_wills());
         }
-        let reachable = self.config.local_shards() | self.cluster.replica().linked();
+        let reachable = self.reachable();
         let has_arrived = |stream: u8, item| {
-            reachable & ShardId(stream).bit() == 0
+            !reachable.contains(ShardId(stream))
                 || self.outbound[ShardId(stream)].has_released(item)
         };
         let mut resolved = self.wills.poll_arrived(self.now.mono_ms, has_arrived);
@@ -180,10 +180,18 @@ impl Shard {
         let replica = self.cluster.replica();
         replica.superseded_wills().extend(names.iter().copied());
         let notice = superseded::notice(&names);
-        for (at, stream) in self.outbound.iter_mut() {
-            let has_room = replica.linked() & at.bit() != 0 || !stream.is_half_full();
-            if self.config.is_node(at) && replica.nodes().behind(at).is_some() && has_room {
-                stream.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
+        for to in self.config.peer_streams() {
+            let has_room = replica.is_linked(to) || !self.outbound[to].is_half_full();
+            if replica.nodes().behind(to).is_some() && has_room {
+                self.outbound[to].push_publish(
+                    self.me,
+                    &notice.as_ref(),
+                    0,
+                    false,
+                    &[],
+                    false,
+                    None,
+                );
             }
         }
         let client_id = self.sessions[session].client_id();

@@ -108,7 +108,7 @@ impl Shard {
         let session = self.connections[slot].session;
         let acks_wait = self.observers.bridge().is_some_and(|feed| feed.acks_wait());
         let asks_others =
-            !routed.awaited.is_empty() || routed.outboxes != 0 || routed.intent.is_some();
+            !routed.awaited.is_empty() || !routed.outboxes.is_empty() || routed.intent.is_some();
         let may_be_refused = id.is_some() && (asks_others || routed.continues);
         let waiter = if id.is_some() && acks_wait || may_be_refused {
             self.acknowledge_later(slot, qos, id, routed, 1)

@@ -44,7 +44,7 @@ impl Shard {
                 }),
             Request::Filters(scan) => listing::filters(
                 self.router.topics(),
-                self.config.local_shards(),
+                self.config.local_shards().low_bits(),
                 &scan,
                 &mut cost,
             ),
@@ -332,7 +332,7 @@ impl Shard {
     /// Makes a request wait for everything that a PUBACK would wait for.
     pub(crate) fn await_order(&mut self, ticket: u64, routed: &Routed) {
         let count = routed.awaited.len()
-            + routed.outboxes.count_ones() as usize
+            + routed.outboxes.len()
             + usize::from(routed.stored)
             + usize::from(routed.continues);
         let waiter = self.operators.expect(ticket, count);

@@ -4,12 +4,11 @@
 use corqtt_codec::Message;
 use corqtt_port::store::{self, Answer, Token};
 use corqtt_session::{Effect, Receipt};
-use corqtt_topics::ShardId;
+use corqtt_topics::{ShardId, StreamSet};
 
 use crate::persist::backlog::Entry;
 use crate::persist::forwards::Forward;
 use crate::persist::persistence::NextBatch;
-use crate::route::routed::bits;
 use crate::shard::Shard;
 use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -232,7 +231,7 @@ impl Shard {
         let message: &Message = &intent.message;
         crate::crash_point("forward");
         let receivers = intent.receivers();
-        for shard in bits(intent.shards) {
+        for ShardId(shard) in StreamSet::from_bits(intent.shards) {
             // a shard that only retains the message gets the item too, to clear its part of the record, but nobody waits for
             // that
             let is_receiver = receivers & ShardId(shard).bit() != 0;

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use corqtt_port::routes::Label;
 use corqtt_port::store::{IntentRecord, Token};
-use corqtt_topics::Stamp;
+use corqtt_topics::{Stamp, StreamSet};
 
 use crate::persist::open_batch::Awaited;
-use crate::route::routed::bits;
 use crate::route::waiter::Waiter;
 
 #[derive(Debug)]
@@ -59,8 +58,8 @@ impl Forwards {
     }
 
     pub(super) fn push(&mut self, commit: Awaited, forward: Forward) {
-        for shard in bits(forward.intent.receivers()) {
-            self.by_shard[usize::from(shard)] += 1;
+        for shard in StreamSet::from_bits(forward.intent.receivers()) {
+            self.by_shard[usize::from(shard.0)] += 1;
         }
         self.queue.push_back((commit.token(), forward));
     }
@@ -73,8 +72,8 @@ impl Forwards {
 
     pub(super) fn pop(&mut self, durable: Token) -> Option<Forward> {
         let (_, forward) = self.queue.pop_front_if(|(token, _)| *token <= durable)?;
-        for shard in bits(forward.intent.receivers()) {
-            self.by_shard[usize::from(shard)] -= 1;
+        for shard in StreamSet::from_bits(forward.intent.receivers()) {
+            self.by_shard[usize::from(shard.0)] -= 1;
         }
         Some(forward)
     }

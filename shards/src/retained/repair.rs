@@ -28,7 +28,7 @@ impl Shard {
 
     pub(crate) fn continue_repair(&mut self, mut repair: Repair) {
         let stream = repair.difference.lane;
-        let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
+        let is_linked = self.cluster.replica().is_linked(stream);
         if !is_linked || self.lifecycle.is_draining() {
             return;
         }

@@ -109,7 +109,7 @@ impl Shard {
         } else {
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
             routed.awaited.push((shard as u8, item));
-            routed.retained_copies |= ShardId(shard as u8).bit();
+            routed.retained_copies.insert(ShardId(shard as u8));
         }
     }
 

@@ -25,11 +25,8 @@ impl Shard {
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
         let mut copies = routed.retained_copies;
         for (shard, item) in &routed.awaited {
-            let bit = ShardId(*shard).bit();
-            let is_copy = copies & bit != 0;
-            copies &= !bit;
             let shard = ShardId(*shard);
-            self.outbound[shard].wait_for(*item, waiter, is_copy);
+            self.outbound[shard].wait_for(*item, waiter, copies.remove(shard));
             self.metrics.waits_for_stream(shard, *item);
         }
         self.await_outboxes(routed.outboxes, waiter);
@@ -80,7 +77,7 @@ impl Shard {
             && let Some(slot) = self.sessions.find_mut(session, generation)
             && slot
                 .session
-                .await_more(key, awaited.len() as u16 + outboxes.count_ones() as u16)
+                .await_more(key, awaited.len() as u16 + outboxes.len() as u16)
         {
             self.await_outboxes(outboxes, waiter);
             for (shard, item) in awaited {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_port::routes::PASSED_ON_MAX;
 use corqtt_session::{DropReason, Frame, Grant, Leftover, Outgoing, Receipt};
-use corqtt_topics::{Choice, ClientKey, Publisher, ShardId};
+use corqtt_topics::{Choice, ClientKey, Publisher, ShardId, StreamSet};
 use smallvec::SmallVec;
 
 use crate::route::outbound::add_to_intent;
@@ -40,15 +40,16 @@ impl Shard {
         let all = if routed.passed_on > PASSED_ON_MAX {
             local_shards
         } else {
-            u64::MAX
+            StreamSet::ALL
         };
         // the group's members on this shard may have left since the sender chose
         let is_taken = if self.config.is_node(from) {
             let online = self.router.topics().online_streams(group);
-            let others = reachable & all & !local_shards;
+            let others = (reachable & all) - local_shards;
             // prefer this node, then other peers, and last the sender, which chose this node although it may have members
-            let mut ways = [local_shards, others & !from.bit(), others & from.bit()].into_iter();
-            let online = ways.find(|among| among & online != 0);
+            let sender = StreamSet::of(from);
+            let mut ways = [local_shards, others - sender, others & sender].into_iter();
+            let online = ways.find(|among| !(*among & online).is_empty());
             let mut among = [
                 online.unwrap_or(local_shards),
                 local_shards,
@@ -87,11 +88,11 @@ impl Shard {
         outgoing: &mut Outgoing<'_>,
         publisher: Publisher,
         except: &[ClientKey],
-        among: u64,
+        among: StreamSet,
         routed: &mut Routed,
     ) -> bool {
         let reachable = self.reachable();
-        [among & reachable, among & !reachable]
+        [among & reachable, among - reachable]
             .into_iter()
             .any(|among| {
                 self.deliver_to_one(full_filter, outgoing, publisher, except, among, routed)
@@ -104,13 +105,13 @@ impl Shard {
         outgoing: &mut Outgoing<'_>,
         publisher: Publisher,
         except: &[ClientKey],
-        among: u64,
+        among: StreamSet,
         routed: &mut Routed,
     ) -> bool {
         let topic = outgoing.message().topic;
         let mut except = SmallVec::<[ClientKey; 4]>::from_slice(except);
         let choice = loop {
-            let choice = self.router.topics_mut().choose_member(
+            let choice = self.router.topics_mut().choose_member_among(
                 full_filter,
                 publisher,
                 topic,
@@ -163,14 +164,14 @@ impl Shard {
         full_filter: &str,
         outgoing: &mut Outgoing<'_>,
         publisher: Publisher,
-        among: u64,
+        among: StreamSet,
         routed: &mut Routed,
     ) -> bool {
         let topic = outgoing.message().topic;
-        let choice = self
-            .router
-            .topics_mut()
-            .choose_shard(full_filter, publisher, topic, among);
+        let choice =
+            self.router
+                .topics_mut()
+                .choose_shard_among(full_filter, publisher, topic, among);
         let Some(Choice::Shard {
             shard, persistent, ..
         }) = choice
@@ -278,7 +279,7 @@ impl Shard {
             };
             let except: SmallVec<[ClientKey; 1]> = from.member().into_iter().collect();
             let mut give = |routed: &mut Routed| {
-                let all = u64::MAX;
+                let all = StreamSet::ALL;
                 self.deliver_to_group(group, &mut outgoing, publisher, &except, all, routed)
             };
             let mut is_taken = give(&mut routed);

@@ -5,7 +5,7 @@ use corqtt_codec::{MessageRef, Payload, QoS};
 use corqtt_port::routes::{Batch, Item, Publish};
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
-use corqtt_topics::{Matches, Publisher, ShardId};
+use corqtt_topics::{Matches, Publisher, ShardId, StreamSet};
 
 use crate::persist::batch_writes::BatchWrites;
 use crate::persist::forwards::Forward;
@@ -13,7 +13,7 @@ use crate::route::fan_outs::Next;
 use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;
 use crate::route::outbound::add_to_intent;
-use crate::route::routed::{Routed, Source, bits};
+use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK};
@@ -41,8 +41,8 @@ impl Shard {
 
     /// Continues the streams that the budget interrupted, and one of those that wait for a look-up.
     pub(crate) fn continue_runnable_batches(&mut self) {
-        for from in bits(self.inbound.take_runnable()) {
-            self.continue_batches(ShardId(from));
+        for from in self.inbound.take_runnable() {
+            self.continue_batches(from);
         }
     }
 
@@ -155,9 +155,8 @@ impl Shard {
         for (shard, sent) in &routed.awaited {
             self.inbound.expect(from, item);
             let waiter = Waiter::Item { from, item };
-            let bit = ShardId(*shard).bit();
-            self.outbound[ShardId(*shard)].wait_for(*sent, waiter, copies & bit != 0);
-            copies &= !bit;
+            let shard = ShardId(*shard);
+            self.outbound[shard].wait_for(*sent, waiter, copies.remove(shard));
         }
     }
 
@@ -194,16 +193,19 @@ impl Shard {
             let among = if is_node {
                 self.config.local_shards()
             } else {
-                0
+                StreamSet::EMPTY
             };
-            self.router
-                .topics_mut()
-                .matches_plain(message.topic, publisher, among, &mut matches);
+            self.router.topics_mut().matches_plain_among(
+                message.topic,
+                publisher,
+                among,
+                &mut matches,
+            );
             self.budget
                 .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
         }
         let copies = matches.hits.len() + usize::from(!groups.is_empty());
-        let wanted = copies > 0 || matches.shards != 0 || publish.retained.is_some();
+        let wanted = copies > 0 || !matches.streams().is_empty() || publish.retained.is_some();
         let shared = self.share_payload(&message, wanted, !is_node);
         let mut message = message;
         if let Some(bytes) = &shared {
@@ -313,7 +315,7 @@ impl Shard {
         let Some(intent) = routed.intent.take() else {
             return;
         };
-        for _ in bits(intent.receivers()) {
+        for _ in StreamSet::from_bits(intent.receivers()) {
             self.inbound.expect(from, item);
         }
         if routed.has_watermark {
@@ -341,10 +343,10 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let message = *outgoing.message();
-        let shards = routed.only().map_or(u64::MAX, |only| {
-            1 << (self.sessions.hash(only) % u64::from(self.config.shards))
+        let shards = routed.only().map_or(StreamSet::ALL, |only| {
+            StreamSet::from_bits(1 << (self.sessions.hash(only) % u64::from(self.config.shards)))
         });
-        for shard in bits(matches.shards & shards) {
+        for ShardId(shard) in matches.streams() & shards {
             let waits = self.is_awaited(matches, ShardId(shard));
             if self.waits_for_intent(&message, publisher, shard, waits, routed) {
                 let of = self.config.shards;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use corqtt_port::mailbox::Sender;
 use corqtt_port::routes::{Batch, CumulativeAck};
-use corqtt_topics::ShardId;
+use corqtt_topics::{ShardId, StreamSet};
 
 use crate::persist::batch_writes::BatchWrites;
 use crate::shard::message::ToShard;
@@ -28,12 +28,12 @@ pub(crate) enum Pause {
 pub(crate) struct InboundStreams {
     me: ShardId,
     streams: Vec<Stream>,
-    /// A bit for each stream in [`Pause::Budget`].
-    interrupted: u64,
-    /// A bit for each stream in [`Pause::LookUp`].
-    looking_up: u64,
+    /// The streams in [`Pause::Budget`].
+    interrupted: StreamSet,
+    /// The streams in [`Pause::LookUp`].
+    looking_up: StreamSet,
     /// The stream at which the round-robin over `looking_up` continues.
-    next_look_up: u32,
+    next_look_up: u8,
 }
 
 #[derive(Debug)]
@@ -80,8 +80,8 @@ impl InboundStreams {
         Self {
             me,
             streams: streams.collect(),
-            interrupted: 0,
-            looking_up: 0,
+            interrupted: StreamSet::EMPTY,
+            looking_up: StreamSet::EMPTY,
             next_look_up: 0,
         }
     }
@@ -106,8 +106,8 @@ impl InboundStreams {
     pub(crate) fn pause(&mut self, batch: Batch, position: usize, why: Pause) {
         let from = batch.from;
         match why {
-            Pause::Budget => self.interrupted |= from.bit(),
-            Pause::LookUp => self.looking_up |= from.bit(),
+            Pause::Budget => self.interrupted.insert(from),
+            Pause::LookUp => self.looking_up.insert(from),
             Pause::FanOut => {}
         }
         self.stream(from).deferred.push_front((batch, position));
@@ -120,29 +120,29 @@ impl InboundStreams {
     /// Lets the stream's deferred batches, if there are any, continue in the next turn.
     pub(crate) fn interrupt(&mut self, from: ShardId) {
         if !self.stream(from).deferred.is_empty() {
-            self.interrupted |= from.bit();
+            self.interrupted.insert(from);
         }
     }
 
     pub(crate) const fn has_interrupted(&self) -> bool {
-        self.interrupted != 0
+        !self.interrupted.is_empty()
     }
 
     pub(crate) const fn has_runnable(&self) -> bool {
-        self.interrupted | self.looking_up != 0
+        !(self.interrupted.is_empty() && self.looking_up.is_empty())
     }
 
-    /// The streams that continue in this turn, a bit each: the interrupted ones, and one that waits for a look-up.
+    /// The streams that continue in this turn: the interrupted ones, and one that waits for a look-up.
     #[inline]
-    pub(crate) fn take_runnable(&mut self) -> u64 {
+    pub(crate) fn take_runnable(&mut self) -> StreamSet {
         let mut runnable = std::mem::take(&mut self.interrupted);
-        if self.looking_up != 0 {
-            let first = self.next_look_up;
-            let behind = self.looking_up.rotate_right(first).trailing_zeros();
-            let stream = (first + behind) % u64::BITS;
-            self.next_look_up = (stream + 1) % u64::BITS;
-            self.looking_up &= !(1 << stream);
-            runnable |= 1 << stream;
+        if let Some(first) = self.looking_up.iter().next() {
+            let mut waiting = self.looking_up.iter();
+            let next = waiting.find(|stream| stream.0 >= self.next_look_up);
+            let stream = next.unwrap_or(first);
+            self.next_look_up = stream.0 + 1;
+            self.looking_up.remove(stream);
+            runnable.insert(stream);
         }
         runnable
     }
@@ -305,14 +305,15 @@ mod tests {
     #[test]
     fn streams_that_wait_for_a_look_up_take_turns() {
         let (sender, _acks) = mailbox::blocking();
-        let mut inbound = InboundStreams::new(ShardId(0), vec![sender; 3], |_| false);
-        for from in [1, 2] {
+        let mut inbound = InboundStreams::new(ShardId(0), vec![sender; 66], |_| false);
+        for from in [1, 65] {
             inbound.pause(Batch::new(ShardId(from), 1), 0, Pause::LookUp);
         }
         assert!(inbound.admit(Batch::new(ShardId(1), 2)).is_none());
-        assert_eq!(inbound.take_runnable(), ShardId(1).bit());
+        assert_eq!(inbound.take_runnable(), StreamSet::of(ShardId(1)));
         let (batch, _) = inbound.pop_deferred(ShardId(1)).expect("its first batch");
         inbound.pause(batch, 0, Pause::LookUp);
-        assert_eq!(inbound.take_runnable(), ShardId(2).bit());
+        assert_eq!(inbound.take_runnable(), StreamSet::of(ShardId(65)));
+        assert_eq!(inbound.take_runnable(), StreamSet::of(ShardId(1)));
     }
 }

@@ -7,13 +7,13 @@ use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 use corqtt_port::claims::ToCluster;
 use corqtt_port::routes::Label;
 use corqtt_session::{DropReason, Grant, Outgoing, SHARED_PAYLOAD_BYTES_MIN, Will};
-use corqtt_topics::{Choice, GroupsLeft, Matches, Publisher, ShardId, Stamp, Step};
+use corqtt_topics::{Choice, GroupsLeft, Matches, Publisher, Stamp, Step, StreamSet};
 use smallvec::SmallVec;
 
 use crate::route::fan_out::fan_out_step;
 use crate::route::fan_outs::Next;
 use crate::route::outbound::add_to_intent;
-use crate::route::routed::{NamedWill, Routed, Source, bits};
+use crate::route::routed::{NamedWill, Routed, Source};
 use crate::shard::Shard;
 
 /// Examining this many filters, groups or trie nodes costs one unit of the turn's work budget.
@@ -62,17 +62,16 @@ impl Shard {
         }
         if will.is_some_and(|will| will.is_known) {
             matches.hits.clear();
-            matches.shards &= !self.config.local_shards();
+            matches.keep_streams(!self.config.local_shards());
         }
         self.budget
             .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
-        let persistent_peers = matches.shards_persistent & !self.config.local_shards();
-        if persistent_peers != 0
-            && self.persistence.has_store()
+        if self.config.nodes > 0
             && message.qos > QoS::AtMostOnce
+            && self.persistence.has_store()
             && source != Source::Broker
             && matches.groups_left.is_none()
-            && !self.outboxes_have_room(persistent_peers)
+            && !self.outboxes_have_room(matches.persistent_streams() - self.config.local_shards())
         {
             self.router.put_matches(matches);
             return Routed {
@@ -191,16 +190,16 @@ impl Shard {
         retained: Option<Stamp>,
         routed: &mut Routed,
     ) {
-        let copies = retained.map_or(0, |_| self.cluster.replica().linked());
-        let mut shards = matches.shards | copies;
-        if shards & !self.config.local_shards() != 0
+        let copies = retained.map_or(StreamSet::EMPTY, |_| {
+            self.cluster.replica().linked_streams()
+        });
+        let mut shards = matches.streams() | copies;
+        if !(shards - self.config.local_shards()).is_empty()
             && corqtt_topics::is_system(outgoing.message().topic.as_str())
         {
             // each node publishes its `$SYS` topics to its own clients only
             shards &= self.config.local_shards();
         }
-        // a group prefers a reachable member to one on a peer that is down
-        let reachable = self.reachable();
         let mut elsewhere = SmallVec::<[&str; 2]>::new();
         for group in &matches.groups {
             match group.choice {
@@ -218,52 +217,53 @@ impl Shard {
                     };
                     self.deliver(client, outgoing, grant, routed);
                 }
+                // a group prefers a reachable member to one on a peer that is down
                 Choice::Shard { shard, .. }
-                    if reachable & shard.bit() == 0
+                    if !self.is_reachable(shard)
                         && (self.leave_to_shard(
                             &group.filter,
                             outgoing,
                             publisher,
-                            reachable,
+                            self.reachable(),
                             routed,
                         ) || self.deliver_to_group(
                             &group.filter,
                             outgoing,
                             publisher,
                             &[],
-                            reachable,
+                            self.reachable(),
                             routed,
                         )) =>
                 {
                     elsewhere.push(&*group.filter);
                 }
-                Choice::Shard { shard, .. } => shards |= shard.bit(),
+                Choice::Shard { shard, .. } => shards.insert(shard),
             }
         }
         let message = *outgoing.message();
-        for shard in bits(shards) {
-            let bit = ShardId(shard).bit();
+        for to in shards {
+            let shard = to.0;
             let mut groups = SmallVec::<[&str; 4]>::new();
-            let mut waits = self.is_awaited(matches, ShardId(shard));
+            let mut waits = self.is_awaited(matches, to);
             for group in &matches.groups {
                 if let Choice::Shard {
                     shard: chosen,
                     persistent,
                     ..
                 } = group.choice
-                    && chosen.0 == shard
+                    && chosen == to
                     && !elsewhere.contains(&&*group.filter)
                 {
                     groups.push(&*group.filter);
                     waits |= persistent;
                 }
             }
-            let plain = matches.shards & bit != 0;
-            let is_copy = copies & bit != 0;
+            let plain = matches.streams().contains(to);
+            let is_copy = copies.contains(to);
             if is_copy && !waits {
                 // `retained_copies` describes a stream's first awaited item, so leave it if a group's message came first
                 if routed.awaited.iter().all(|(stream, _)| *stream != shard) {
-                    routed.retained_copies |= bit;
+                    routed.retained_copies.insert(to);
                 }
                 waits = true;
             }
@@ -281,7 +281,7 @@ impl Shard {
             }
             // a peer retains the message under this timestamp; a shard uses it to skip older retained messages that it is
             // still sending to new subscribers
-            let stamp = retained.filter(|_| plain || self.config.is_node(ShardId(shard)));
+            let stamp = retained.filter(|_| plain || self.config.is_node(to));
             self.send_to_stream(
                 shard,
                 &message,
@@ -303,7 +303,7 @@ impl Shard {
                     outgoing,
                     publisher,
                     &[client],
-                    u64::MAX,
+                    StreamSet::ALL,
                     routed,
                 )
             {

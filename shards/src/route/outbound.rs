@@ -7,7 +7,7 @@ use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::routes::Label;
 use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::{Outgoing, QueueFull};
-use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
+use corqtt_topics::{Matches, Publisher, ShardId, Stamp, StreamSet};
 
 use crate::cluster::post::PeerMessage;
 use crate::persist::forwards::Forward;
@@ -133,7 +133,7 @@ impl Shard {
             }
         }
         let publisher = publisher.client_id_hash;
-        let is_linked = self.reachable() & ShardId(shard).bit() != 0;
+        let is_linked = self.is_reachable(ShardId(shard));
         let stream = &mut self.outbound[ShardId(shard)];
         let is_full = if is_node && is_linked && message.qos > QoS::AtMostOnce {
             // backpressure bounds what clients add for a live peer
@@ -185,17 +185,22 @@ impl Shard {
     /// Whether a publisher waits for the ack of that shard or peer. It waits if persistent sessions there want the message,
     /// and with `queue-full: reject` for any shard of this node.
     pub(super) fn is_awaited(&self, matches: &Matches, shard: ShardId) -> bool {
-        matches.shards_persistent & shard.bit() != 0 || self.hears_refusals(shard)
+        matches.persistent_streams().contains(shard) || self.hears_refusals(shard)
     }
 
     pub(super) fn hears_refusals(&self, shard: ShardId) -> bool {
         let rejects = self.config.session.queue_full == QueueFull::Reject;
-        rejects && self.config.local_shards() & shard.bit() != 0
+        rejects && shard.0 < self.config.shards
     }
 
-    /// This node's shards and the peers whose links are up, a bit each.
-    pub(super) fn reachable(&self) -> u64 {
-        self.config.local_shards() | self.cluster.replica().linked()
+    /// This node's shards and the peers whose links are up.
+    pub(crate) fn reachable(&self) -> StreamSet {
+        self.config.local_shards() | self.cluster.replica().linked_streams()
+    }
+
+    #[inline]
+    pub(super) fn is_reachable(&self, stream: ShardId) -> bool {
+        stream.0 < self.config.shards || self.cluster.replica().is_linked(stream)
     }
 
     /// Forwards `routed.intent` under a new message id, with an intent record of its own. The receiving shards treat it as

@@ -7,7 +7,7 @@
 use std::ops::{Index, IndexMut};
 
 use corqtt_port::mailbox::Sender;
-use corqtt_topics::{Interest, ShardId};
+use corqtt_topics::{Interest, ShardId, StreamSet};
 use smallvec::SmallVec;
 
 use crate::config::Config;
@@ -18,8 +18,10 @@ use crate::shard::message::ToShard;
 pub(crate) struct OutboundStreams {
     me: ShardId,
     streams: Vec<Stream>,
-    /// How many of the first streams lead to shards of this node.
-    local: usize,
+    /// Includes every stream that is not idle, so that a turn does not have to look at the others.
+    active: StreamSet,
+    /// The streams to the shards of this node.
+    local: StreamSet,
     /// How many of the first streams carry this shard's interest.
     interested: usize,
 }
@@ -34,7 +36,8 @@ impl OutboundStreams {
         Self {
             me,
             streams: streams.collect(),
-            local: usize::from(config.shards),
+            active: StreamSet::EMPTY,
+            local: config.local_shards(),
             interested: config.interested(),
         }
     }
@@ -49,43 +52,50 @@ impl OutboundStreams {
         (0..).map(ShardId).zip(&self.streams)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Stream)> {
-        (0..).map(ShardId).zip(&mut self.streams)
+    fn iter_active(&self) -> impl Iterator<Item = (ShardId, &Stream)> {
+        self.active.iter().map(|to| (to, &self[to]))
     }
 
     /// Whether a stream to a local shard is full, which stops all reading. A full stream to a peer holds only the publishers
     /// that use it.
     #[inline]
     pub(crate) fn is_local_stream_full(&self) -> bool {
-        self.streams.iter().take(self.local).any(Stream::is_full)
+        let mut local = (self.active & self.local).iter();
+        local.any(|to| self[to].is_full())
     }
 
     /// Sends all batches. Those with retained messages go first, so that a client that has seen a message and then
     /// subscribes does not get an older one.
     pub(crate) fn flush(&mut self) {
-        for stream in self
-            .streams
-            .iter_mut()
-            .filter(|stream| stream.has_retained())
-        {
-            stream.flush();
+        for to in self.active {
+            let stream = &mut self.streams[usize::from(to.0)];
+            if stream.has_retained() {
+                stream.flush();
+            }
         }
-        for stream in &mut self.streams {
+        for to in self.active {
+            let stream = &mut self.streams[usize::from(to.0)];
             stream.flush();
+            if stream.is_idle() {
+                self.active.remove(to);
+            }
         }
     }
 
     /// Tells the other shards and the cluster's routes of a change in this shard's interest.
     pub(crate) fn push_interest(&mut self, change: &Interest) {
-        let (me, interested) = (self.me, self.interested);
-        for (_, stream) in self.iter_mut().take(interested).filter(|(to, _)| *to != me) {
-            stream.push_interest(me, change.clone());
+        let me = self.me;
+        for to in (0..self.interested as u8)
+            .map(ShardId)
+            .filter(|to| *to != me)
+        {
+            self[to].push_interest(me, change.clone());
         }
     }
 
     /// (stream, item) for each stream that has not acknowledged its last change of interest.
     pub(crate) fn unconfirmed_interest(&self) -> SmallVec<[(u8, u64); 2]> {
-        self.iter()
+        self.iter_active()
             .filter_map(|(to, stream)| Some((to.0, stream.unconfirmed_interest()?)))
             .collect()
     }
@@ -93,7 +103,7 @@ impl OutboundStreams {
     /// (stream, item) for each stream that has not confirmed its last will.
     pub(crate) fn unconfirmed_wills(&self) -> SmallVec<[(u8, u64); 4]> {
         let behind = self
-            .iter()
+            .iter_active()
             .filter(|(_, stream)| !stream.has_released(stream.last_will()));
         behind
             .map(|(to, stream)| (to.0, stream.last_will()))
@@ -101,7 +111,10 @@ impl OutboundStreams {
     }
 
     pub(crate) fn assert_invariants(&self) {
-        self.streams.iter().for_each(Stream::assert_invariants);
+        for (to, stream) in self.iter() {
+            stream.assert_invariants();
+            assert!(stream.is_idle() || self.active.contains(to));
+        }
     }
 }
 
@@ -117,6 +130,7 @@ impl Index<ShardId> for OutboundStreams {
 impl IndexMut<ShardId> for OutboundStreams {
     #[inline]
     fn index_mut(&mut self, to: ShardId) -> &mut Stream {
+        self.active.insert(to);
         &mut self.streams[usize::from(to.0)]
     }
 }

@@ -8,7 +8,7 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::IntentRecord;
 use corqtt_session::Receipt;
-use corqtt_topics::{Asker, ShardId, Stamp};
+use corqtt_topics::{Asker, ShardId, Stamp, StreamSet};
 use smallvec::SmallVec;
 
 /// Where a message comes from. A connection or stream is paused while its message is in a fan-out.
@@ -57,8 +57,8 @@ pub(crate) struct NamedWill {
 pub(crate) struct Routed {
     /// (stream, item) of each stream item whose cumulative ack the publisher waits for.
     pub(crate) awaited: SmallVec<[(u8, u64); 2]>,
-    /// The streams, a bit each, whose first item in `awaited` is only a copy of a retained message.
-    pub(crate) retained_copies: u64,
+    /// The streams whose first item in `awaited` is only a copy of a retained message.
+    pub(crate) retained_copies: StreamSet,
     /// The message has added operations to the store, which the publisher waits for.
     pub(crate) stored: bool,
     /// Counts the stored sessions that got the message. If all of them acknowledge it, the publisher needs no commit.
@@ -93,8 +93,8 @@ pub(crate) struct Routed {
     pub(crate) passed_on: u8,
     /// The message's timestamp, if it is retained.
     pub(crate) retained: Option<Stamp>,
-    /// The peers' streams, a bit each, whose outbox entries the publisher waits for.
-    pub(crate) outboxes: u64,
+    /// The peers' streams whose outbox entries the publisher waits for.
+    pub(crate) outboxes: StreamSet,
     /// The index of the Raft log at which the message was matched; 0 for QoS 0 and without a cluster.
     pub(crate) index: u64,
     pub(crate) label: Option<Arc<Label>>,
@@ -123,7 +123,7 @@ impl Routed {
     /// Whether the publisher can be acknowledged at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
-        let waits = self.stored | self.continues | self.refused | (self.outboxes != 0);
+        let waits = self.stored | self.continues | self.refused | !self.outboxes.is_empty();
         !waits && self.awaited.is_empty() && self.receipt.is_none() && self.intent.is_none()
     }
 
@@ -137,13 +137,4 @@ impl Routed {
             ReasonCode::NO_MATCHING_SUBSCRIBERS
         }
     }
-}
-
-/// The numbers of the set bits, ascending.
-pub(crate) fn bits(mut set: u64) -> impl Iterator<Item = u8> {
-    std::iter::from_fn(move || {
-        let shard = (set != 0).then(|| set.trailing_zeros() as u8);
-        set &= set.wrapping_sub(1);
-        shard
-    })
 }

@@ -127,6 +127,11 @@ impl Stream {
         item <= self.released()
     }
 
+    /// Whether every item is [released](Self::has_released).
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.has_released(self.next - 1)
+    }
+
     /// The last change of interest, if the receiver has not acknowledged it.
     pub(crate) fn unconfirmed_interest(&self) -> Option<u64> {
         (self.last_interest > self.handled).then_some(self.last_interest)

@@ -116,7 +116,7 @@ impl Shard {
     /// delayed will that the store keeps. Other delayed wills are published now.
     pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
-            self.fence.is_current() && self.cluster.replica().linked() != 0,
+            self.fence.is_current() && !self.cluster.replica().linked_streams().is_empty(),
             self.redirects.is_leaving(),
         );
         let end = self.sessions.slot_count().min(from + WILLS_LOOKED_AT);

@@ -15,8 +15,9 @@ use crate::index::Index;
 use crate::interest::{ShardId, Want};
 use crate::matches::{Choice, Publisher};
 use crate::nodes::Nodes;
-use crate::partition::Reach;
+use crate::partition::Destinations;
 use crate::slab::{NONE, Slab};
+use crate::stream_set::StreamSet;
 use crate::subscribers::{Subscriber, SubscriberList};
 use crate::subscription::ClientKey;
 
@@ -231,7 +232,7 @@ impl Groups {
         let online = group.is_online();
         let is_local = group.strategy == Strategy::LocalFirst && group.here(online) > 0;
         if !group.remotes.is_empty() && !is_local {
-            let shard = self.shard(at, online, publisher, topic, u64::MAX, false)?;
+            let shard = self.shard(at, online, publisher, topic, StreamSet::ALL, false)?;
             if shard != self.own {
                 return self.groups[at].remote(shard, online);
             }
@@ -239,14 +240,14 @@ impl Groups {
         self.groups[at].member(online, publisher, topic, &[])
     }
 
-    /// Chooses a shard from the bit set `among` for a message that was not published here. `None` if the choice is this
+    /// Chooses a shard from `among` for a message that was not published here. `None` if the choice is this
     /// shard, or no shard in `among` has a member to choose. Disconnected members count only if none is connected anywhere.
     pub(crate) fn choose_shard(
         &mut self,
         at: u32,
         publisher: Publisher,
         topic: &str,
-        among: u64,
+        among: StreamSet,
     ) -> Option<Choice> {
         let online = self.groups[at].is_online();
         let shard = self.shard(at, online, publisher, topic, among, true)?;
@@ -261,9 +262,9 @@ impl Groups {
         publisher: Publisher,
         topic: &str,
         except: &[ClientKey],
-        among: u64,
+        among: StreamSet,
     ) -> Option<Choice> {
-        let others = among & !self.own.bit();
+        let others = among - StreamSet::of(self.own);
         [true, false].into_iter().find_map(|online| {
             let member = self.groups[at].member(online, publisher, topic, except);
             member.or_else(|| {
@@ -273,7 +274,7 @@ impl Groups {
         })
     }
 
-    /// Chooses a shard from the bit set `among` by the group's strategy, weighted by members. `is_again`: the message was
+    /// Chooses a shard from `among` by the group's strategy, weighted by members. `is_again`: the message was
     /// received from elsewhere or is re-dispatched, and uses the second of the group's `turns`.
     fn shard(
         &mut self,
@@ -281,7 +282,7 @@ impl Groups {
         online: bool,
         publisher: Publisher,
         topic: &str,
-        among: u64,
+        among: StreamSet,
         is_again: bool,
     ) -> Option<ShardId> {
         let own = self.own;
@@ -326,29 +327,27 @@ impl Group {
         self.members.len()
     }
 
-    /// One bit for each other shard or node with members.
-    pub(crate) fn remote_streams(&self) -> u64 {
-        self.remotes
-            .iter()
-            .fold(0, |streams, remote| streams | remote.shard.bit())
+    /// The other shards and nodes with members.
+    pub(crate) fn remote_streams(&self) -> StreamSet {
+        self.remotes.iter().map(|remote| remote.shard).collect()
     }
 
-    pub(crate) fn online_streams(&self, me: ShardId) -> u64 {
-        let own = if self.online > 0 { me.bit() } else { 0 };
+    pub(crate) fn online_streams(&self, me: ShardId) -> StreamSet {
+        let own = (self.online > 0).then_some(me);
         let remotes = self.remotes.iter().filter(|remote| remote.online > 0);
-        remotes.fold(own, |streams, remote| streams | remote.shard.bit())
+        remotes.map(|remote| remote.shard).chain(own).collect()
     }
 
     /// Adds every shard and node that a message for this group may go to.
-    pub(crate) fn extend_reach(&self, me: ShardId, reach: &mut Reach) {
-        reach.subscriptions += usize::from(self.members.len() > 0);
+    pub(crate) fn add_destinations(&self, me: ShardId, to: &mut Destinations) {
+        to.subscriptions += usize::from(self.members.len() > 0);
         if self.persistent > 0 {
-            reach.persistent |= me.bit();
+            to.persistent.insert(me);
         }
         for remote in &self.remotes {
-            reach.lanes |= remote.shard.bit();
+            to.streams.insert(remote.shard);
             if remote.persistent {
-                reach.persistent |= remote.shard.bit();
+                to.persistent.insert(remote.shard);
             }
         }
     }
@@ -473,13 +472,13 @@ impl Group {
         }
     }
 
-    /// The shards in the bit set `among`, this one included, in ascending order. Each comes with its number of connected
+    /// The shards in `among`, this one included, in ascending order. Each comes with its number of connected
     /// members, or with `online` false of disconnected ones.
     fn weights(
         &self,
         own: ShardId,
         online: bool,
-        among: u64,
+        among: StreamSet,
     ) -> impl Iterator<Item = (ShardId, u32)> {
         let own_position = self.remotes.partition_point(|remote| remote.shard < own);
         let (before, behind) = self.remotes.split_at(own_position);
@@ -487,7 +486,7 @@ impl Group {
         let before = before.iter().map(weight);
         let all = before.chain([(own, self.here(online))]);
         all.chain(behind.iter().map(weight))
-            .filter(move |(shard, _)| shard.bit() & among != 0)
+            .filter(move |(shard, _)| among.contains(*shard))
     }
 
     /// Picks a number below `total` by the group's strategy; `None` if `total` is 0.
@@ -571,12 +570,12 @@ impl Group {
     }
 }
 
-/// Chooses the node for a message with this key, and returns that node's streams as a bit set. Every node makes the same
+/// Chooses the node for a message with this key, and returns that node's streams. Every node makes the same
 /// choice (weighted rendezvous hashing): each node draws a time from the key and its id, divided by its number of members,
 /// and the shortest time wins.
-fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Nodes) -> u64 {
-    let (mut shortest, mut first) = (f64::INFINITY, 0);
-    let mut wait = |node: u64, streams: u64, members: u32| {
+fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Nodes) -> StreamSet {
+    let (mut shortest, mut first) = (f64::INFINITY, StreamSet::EMPTY);
+    let mut wait = |node: u64, streams: StreamSet, members: u32| {
         // uniform in the open interval (0, 1)
         let drawn = ((scatter(key ^ node) >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
         let time = -drawn.ln() / f64::from(members);
@@ -584,12 +583,12 @@ fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Node
             (shortest, first) = (time, streams);
         }
     };
-    let (mut here, mut members_here) = (0, 0);
+    let (mut here, mut members_here) = (StreamSet::EMPTY, 0);
     for (stream, members) in weights {
         match nodes.behind(stream) {
-            Some(node) => wait(node, stream.bit(), members),
+            Some(node) => wait(node, StreamSet::of(stream), members),
             None => {
-                here |= stream.bit();
+                here.insert(stream);
                 members_here += members;
             }
         }

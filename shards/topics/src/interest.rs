@@ -3,12 +3,13 @@
 
 use compact_str::CompactString;
 
-/// A shard of this process, the stream to the cluster's tables, or the stream to another node; 0 to 63.
+/// A shard of this process, the stream to the cluster's tables, or the stream to another node; 0 to 127. The shards
+/// come first, and are at most 64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub u8);
 
 impl ShardId {
-    /// This shard's bit in a set of shards.
+    /// This shard's bit in a set of shards. A set that may have streams to other nodes is a [`StreamSet`](crate::StreamSet).
     #[inline]
     #[must_use]
     pub const fn bit(self) -> u64 {

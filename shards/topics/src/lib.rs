@@ -31,19 +31,22 @@ mod partition;
 mod remotes;
 mod retained;
 mod slab;
+mod stream_set;
 mod subscribers;
 mod subscription;
 mod trie;
 
+pub use compat::Reach;
 pub use groups::Strategy;
 pub use index::Index;
 pub use interest::{Interest, ShardId, Want};
 pub use matches::{Choice, GroupHit, Hit, Matches, Publisher};
 pub use nodes::Nodes;
-pub use partition::{Asker, GROUPS_AT_ONCE, GroupsLeft, Listed, Partition, Reach, Step};
+pub use partition::{Asker, Destinations, GROUPS_AT_ONCE, GroupsLeft, Listed, Partition, Step};
 pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey, is_system,
 };
+pub use stream_set::{StreamSet, Streams};
 pub use subscription::{ClientKey, Subscription};
 
 /// The heap memory of a `CompactString` with this text. Up to 24 bytes are stored inline.

@@ -8,6 +8,7 @@ use corqtt_codec::QoS;
 use crate::hash::stable;
 use crate::interest::ShardId;
 use crate::partition::{GROUP_BYTES_AT_ONCE, GROUPS_AT_ONCE, GroupsLeft};
+use crate::stream_set::StreamSet;
 use crate::subscription::{ClientKey, Subscription};
 
 /// Who published, as far as the choice of receivers depends on it.
@@ -78,10 +79,13 @@ pub enum Choice {
 pub struct Matches {
     /// Local clients, each once.
     pub hits: Vec<Hit>,
-    /// One bit for each other shard or node with non-shared subscribers.
+    /// One bit for each other shard or node with non-shared subscribers, up to stream 63. See [`Self::streams`].
     pub shards: u64,
     /// The subset of `shards` with a persistent session that the publisher waits for.
     pub shards_persistent: u64,
+    /// The same two sets for the streams from 64 on.
+    high: u64,
+    high_persistent: u64,
     /// Shared groups, one choice each; groups with nobody to choose are left out.
     pub groups: Vec<GroupHit>,
     /// An input, not reset by [`Self::clear`]: how many groups choose in one step. 0 means the maximum,
@@ -111,10 +115,38 @@ impl Matches {
         &self.ids[hit.ids_start as usize..][..hit.ids_len as usize]
     }
 
+    /// The other shards and nodes with non-shared subscribers.
+    #[inline]
+    #[must_use]
+    pub const fn streams(&self) -> StreamSet {
+        StreamSet::from_words(self.shards, self.high)
+    }
+
+    /// The subset of [`Self::streams`] with a persistent session that the publisher waits for.
+    #[inline]
+    #[must_use]
+    pub const fn persistent_streams(&self) -> StreamSet {
+        StreamSet::from_words(self.shards_persistent, self.high_persistent)
+    }
+
+    /// Removes the streams that are not in `among` from [`Self::streams`].
+    pub const fn keep_streams(&mut self, among: StreamSet) {
+        self.shards &= among.low_bits();
+        self.high &= among.high_bits();
+    }
+
+    #[inline]
+    pub(crate) const fn add_streams(&mut self, streams: StreamSet, persistent: StreamSet) {
+        self.shards |= streams.low_bits();
+        self.shards_persistent |= persistent.low_bits();
+        self.high |= streams.high_bits();
+        self.high_persistent |= persistent.high_bits();
+    }
+
     /// Whether the message has no receiver.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.hits.is_empty() && self.shards == 0 && self.groups.is_empty()
+        self.hits.is_empty() && self.streams().is_empty() && self.groups.is_empty()
     }
 
     /// How many groups choose in one step.
@@ -136,6 +168,8 @@ impl Matches {
         self.hits.clear();
         self.shards = 0;
         self.shards_persistent = 0;
+        self.high = 0;
+        self.high_persistent = 0;
         self.groups.clear();
         self.groups_left = None;
         self.group_bytes = 0;

@@ -5,20 +5,21 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::interest::ShardId;
+use crate::stream_set::StreamSet;
 
 /// The cluster-wide ids of this node and of the node behind each stream. All shards of a node share one table.
 #[derive(Debug)]
 pub struct Nodes {
     own: AtomicU64,
     /// Indexed by stream; 0 if no node is assigned, as for a stream to a shard of this node.
-    others: [AtomicU64; 64],
+    others: [AtomicU64; StreamSet::CAPACITY as usize],
 }
 
 impl Default for Nodes {
     fn default() -> Self {
         Self {
             own: AtomicU64::new(0),
-            others: [const { AtomicU64::new(0) }; 64],
+            others: [const { AtomicU64::new(0) }; StreamSet::CAPACITY as usize],
         }
     }
 }

@@ -15,22 +15,23 @@ use crate::matches::{Choice, Hit, Matches, Publisher};
 use crate::nodes::Nodes;
 use crate::remotes::{self, ShardSets};
 use crate::slab::NONE;
+use crate::stream_set::StreamSet;
 use crate::subscribers::Subscriber;
 use crate::subscription::{ClientKey, Subscription};
 use crate::trie::Trie;
 
+mod destinations;
 mod listing;
 mod look_up;
 mod many_groups;
-mod reach;
 
+pub use destinations::Destinations;
 pub use listing::Listed;
 use look_up::LookUp;
 pub use look_up::{Asker, Step};
 pub(crate) use many_groups::GROUP_BYTES_AT_ONCE;
 use many_groups::Walks;
 pub use many_groups::{GROUPS_AT_ONCE, GroupsLeft};
-pub use reach::Reach;
 
 /// The subscription table of one shard, which owns it.
 ///
@@ -159,10 +160,10 @@ impl Partition {
     /// for shared groups.
     ///
     /// # Panics
-    /// If there are more than 64 shards or `own` is not one of them.
+    /// If there are more than [`StreamSet::CAPACITY`] shards or `own` is not one of them.
     #[must_use]
     pub fn new(own: ShardId, shards: u8, hash_seed: u64, strategy: Strategy) -> Self {
-        assert!(shards <= 64, "a set of shards is 64 bits");
+        assert!(shards <= StreamSet::CAPACITY, "a set holds every stream");
         assert!(own.0 < shards, "a shard is one of the shards");
         let hash = TextHash::new(hash_seed);
         Self {
@@ -512,13 +513,13 @@ impl Partition {
                 };
                 let at = self.filters.entry(entry).remotes;
                 let mut set = self.remotes.set(at);
-                set.shards &= !from.bit();
-                set.persistent &= !from.bit();
+                set.shards.remove(from);
+                set.persistent.remove(from);
                 if any {
-                    set.shards |= from.bit();
+                    set.shards.insert(from);
                 }
                 if any && persistent {
-                    set.persistent |= from.bit();
+                    set.persistent.insert(from);
                 }
                 self.filters.entry_mut(entry).remotes = self.remotes.replace(at, set);
                 self.release(entry);
@@ -555,8 +556,7 @@ impl Partition {
             let entry = self.filters.entry(self.look_up.found[found]);
             if entry.remotes != remotes::EMPTY {
                 let set = self.remotes.set(entry.remotes);
-                out.shards |= set.shards;
-                out.shards_persistent |= set.persistent;
+                out.add_streams(set.shards, set.persistent);
             }
             has_plain |= entry.has_subscribers();
             let mut group = entry.groups;
@@ -575,21 +575,20 @@ impl Partition {
     }
 
     /// Finds only the non-shared subscribers, as for a message whose sender has already chosen among the shared groups.
-    /// Other shards and nodes are limited to the bit set `among`, such as this node's shards for a message from a peer.
-    pub fn matches_plain(
+    /// Other shards and nodes are limited to `among`, such as this node's shards for a message from a peer.
+    pub fn matches_plain_among(
         &mut self,
         topic: TopicName<'_>,
         publisher: Publisher,
-        among: u64,
+        among: StreamSet,
         out: &mut Matches,
     ) {
         out.clear();
         out.looked_at = self.find(topic);
-        if among != 0 {
+        if !among.is_empty() {
             for entry in &self.look_up.found {
                 let set = self.remotes.set(self.filters.entry(*entry).remotes);
-                out.shards |= set.shards & among;
-                out.shards_persistent |= set.persistent & among;
+                out.add_streams(set.shards & among, set.persistent & among);
             }
         }
         self.hit_local(publisher, out);
@@ -597,29 +596,29 @@ impl Partition {
 
     /// Chooses a member of a shared group for a message that another shard or node sent here, or that a member did not take.
     /// Prefers connected members, and among those local ones. `except` lists local members that were already tried, and
-    /// `among` is the bit set of other shards and nodes that may get the message. `None` if no member is left.
-    pub fn choose_member(
+    /// `among` has the other shards and nodes that may get the message. `None` if no member is left.
+    pub fn choose_member_among(
         &mut self,
         full_filter: &str,
         publisher: Publisher,
         topic: TopicName<'_>,
         except: &[ClientKey],
-        among: u64,
+        among: StreamSet,
     ) -> Option<Choice> {
         let group = self.groups.find(full_filter)?;
         self.groups
             .choose_again(group, publisher, topic.as_str(), except, among)
     }
 
-    /// Chooses a shard from the bit set `among`, weighted by members, for a group's message that was not published here.
-    /// `None` if the choice is this shard, or no shard in `among` has a member to choose; call [`Self::choose_member`] then.
-    /// Disconnected members count only if none is connected anywhere.
-    pub fn choose_shard(
+    /// Chooses a shard from `among`, weighted by members, for a group's message that was not published here.
+    /// `None` if the choice is this shard, or no shard in `among` has a member to choose; call
+    /// [`Self::choose_member_among`] then. Disconnected members count only if none is connected anywhere.
+    pub fn choose_shard_among(
         &mut self,
         full_filter: &str,
         publisher: Publisher,
         topic: TopicName<'_>,
-        among: u64,
+        among: StreamSet,
     ) -> Option<Choice> {
         let group = self.groups.find(full_filter)?;
         self.groups
@@ -633,11 +632,11 @@ impl Partition {
         group.is_some_and(|group| self.groups.group(group).is_online())
     }
 
-    /// One bit for each shard or node, this shard included, with a connected member of a shared group.
+    /// The shards and nodes, this shard included, with a connected member of a shared group.
     #[must_use]
-    pub fn online_streams(&self, full_filter: &str) -> u64 {
+    pub fn online_streams(&self, full_filter: &str) -> StreamSet {
         let Some(group) = self.groups.find(full_filter) else {
-            return 0;
+            return StreamSet::EMPTY;
         };
         self.groups.group(group).online_streams(self.own)
     }

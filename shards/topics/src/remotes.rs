@@ -5,15 +5,16 @@ use hashbrown::HashTable;
 
 use crate::hash::mix;
 use crate::slab::Slab;
+use crate::stream_set::StreamSet;
 
 /// The index of the empty set.
 pub(crate) const EMPTY: u32 = 0;
 
-/// Two bit sets: the shards that subscribe to a filter, and the subset with a persistent subscriber.
+/// The shards that subscribe to a filter, and the subset with a persistent subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardSet {
-    pub(crate) shards: u64,
-    pub(crate) persistent: u64,
+    pub(crate) shards: StreamSet,
+    pub(crate) persistent: StreamSet,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +30,8 @@ pub(crate) struct ShardSets {
 }
 
 fn hash(set: ShardSet) -> u64 {
-    mix(set.shards ^ mix(set.persistent))
+    let fold = |set: StreamSet| set.low_bits() ^ mix(set.high_bits());
+    mix(fold(set.shards) ^ mix(fold(set.persistent)))
 }
 
 impl ShardSets {
@@ -95,8 +97,8 @@ mod tests {
     fn equal_sets_are_kept_once_and_freed_with_their_last_filter() {
         let mut sets = ShardSets::new();
         let set = ShardSet {
-            shards: 0b110,
-            persistent: 0b100,
+            shards: StreamSet::from_bits(0b110),
+            persistent: StreamSet::from_bits(0b100),
         };
         let first = sets.replace(EMPTY, set);
         let second = sets.replace(EMPTY, set);

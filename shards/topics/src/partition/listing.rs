@@ -15,7 +15,7 @@ pub struct Listed<'a> {
     pub filter: &'a str,
     /// Subscribers on this shard.
     pub subscribers: u64,
-    /// One bit for each other shard or node with subscribers.
+    /// One bit for each other shard or node with subscribers, up to stream 63.
     pub elsewhere: u64,
 }
 
@@ -28,7 +28,7 @@ impl Partition {
             cursor: at.into(),
             filter: &entry.filter,
             subscribers: self.filters.subscribers(at).len() as u64,
-            elsewhere: self.remotes.set(entry.remotes).shards,
+            elsewhere: self.remotes.set(entry.remotes).shards.low_bits(),
         });
         let groups = self
             .groups
@@ -37,7 +37,7 @@ impl Partition {
             cursor: FIRST_GROUP + u64::from(at),
             filter: &group.full,
             subscribers: group.member_count().into(),
-            elsewhere: group.remote_streams(),
+            elsewhere: group.remote_streams().low_bits(),
         }))
     }
 

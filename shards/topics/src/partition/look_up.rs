@@ -24,8 +24,8 @@ pub struct Asker {
 /// The result of one step of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The look-up is complete. If [`Partition::matches`] or [`Partition::matches_plain`] is called next, it needs no trie
-    /// walk.
+    /// The look-up is complete. If [`Partition::matches`] or [`Partition::matches_plain_among`] is called next, it needs
+    /// no trie walk.
     Last,
     /// The look-up is incomplete, and the same asker has to call again.
     More {

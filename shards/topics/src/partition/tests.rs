@@ -427,9 +427,12 @@ fn a_message_from_another_shard_meets_plain_local_subscribers_only() {
     shard.subscribe(2, "$share/g/a", QOS0);
     shard.partition.apply_interest(B, &plain("a", true, true));
     let mut matches = Matches::new();
-    shard
-        .partition
-        .matches_plain(topic("a"), Publisher::default(), 0, &mut matches);
+    shard.partition.matches_plain_among(
+        topic("a"),
+        Publisher::default(),
+        StreamSet::EMPTY,
+        &mut matches,
+    );
     assert_eq!(
         (matches.hits.len(), matches.shards, matches.groups.len()),
         (1, 0, 0)
@@ -490,16 +493,50 @@ fn reach_has_every_member_of_a_group_and_takes_no_turn() {
     let partition = &mut shard.partition;
     partition.apply_interest(B, &group("$share/g/a", 1, 0, false));
     partition.apply_interest(c, &plain("a", true, true));
-    let expected = Reach {
-        lanes: B.bit() | c.bit(),
-        persistent: A.bit() | c.bit(),
+    let expected = Destinations {
+        streams: StreamSet::from_iter([B, c]),
+        persistent: StreamSet::from_iter([A, c]),
         subscriptions: 2,
     };
     for chosen in ["1", "B", "1"] {
-        assert_eq!(shard.partition.reach(topic("a")), expected);
+        assert_eq!(shard.partition.destinations(topic("a")), expected);
         assert_eq!(shard.sequence("a", 1), chosen);
     }
-    assert_eq!(shard.partition.reach(topic("b/c")), Reach::default());
+    assert_eq!(
+        shard.partition.destinations(topic("b/c")),
+        Destinations::default()
+    );
+}
+
+#[test]
+fn streams_that_are_64_apart_are_told_apart() {
+    let mut partition = Partition::new(A, StreamSet::CAPACITY, 7, Strategy::RoundRobin);
+    let (near, far, member) = (ShardId(35), ShardId(99), ShardId(64));
+    let mut wants = |from, filter: &str, want| {
+        let filter = filter.into();
+        partition.apply_interest(from, &Interest { filter, want });
+    };
+    for (from, persistent) in [(near, false), (far, true)] {
+        let any = true;
+        wants(from, "a", Want::Plain { any, persistent });
+    }
+    let group = Want::Group {
+        online: 1,
+        offline: 0,
+        persistent: false,
+    };
+    wants(member, "$share/g/a", group);
+    let (publisher, mut matches) = (Publisher::default(), Matches::new());
+    partition.matches(topic("a"), publisher, &mut matches);
+    assert_eq!(matches.streams(), StreamSet::from_iter([near, far]));
+    assert_eq!(matches.persistent_streams(), StreamSet::of(far));
+    assert!(matches!(matches.groups[0].choice, Choice::Shard { shard, .. } if shard == member));
+    partition.matches_plain_among(topic("a"), publisher, StreamSet::of(far), &mut matches);
+    assert_eq!(matches.streams(), StreamSet::of(far));
+    assert!(!matches.is_empty());
+    let local = StreamSet::from_bits(u64::MAX);
+    let choice = partition.choose_member_among("$share/g/a", publisher, topic("a"), &[], local);
+    assert_eq!(choice, None);
 }
 
 #[test]
@@ -659,7 +696,12 @@ impl Cluster {
             Choice::Shard { shard, .. } => {
                 let node = Self::behind(node, shard.0);
                 let first = &mut self.0[node][usize::from(own)].partition;
-                match first.choose_shard("$share/g/+", publisher, topic(text), 0b11) {
+                match first.choose_shard_among(
+                    "$share/g/+",
+                    publisher,
+                    topic(text),
+                    StreamSet::from_bits(0b11),
+                ) {
                     Some(Choice::Shard { shard, .. }) => (node, shard.0),
                     _ => (node, own),
                 }
@@ -740,10 +782,10 @@ fn a_group_can_have_its_own_strategy() {
 impl Shard {
     /// Who gets the next message for `$share/g/a` that another node sent to this one, which has shards A and B.
     fn chosen_for_node(&mut self) -> char {
-        let (here, publisher) = (A.bit() | B.bit(), Publisher::default());
+        let (here, publisher) = (StreamSet::from_iter([A, B]), Publisher::default());
         let chosen = self
             .partition
-            .choose_shard("$share/g/a", publisher, topic("a"), here);
+            .choose_shard_among("$share/g/a", publisher, topic("a"), here);
         match chosen {
             Some(Choice::Shard { shard, .. }) => char::from(b'A' + shard.0),
             _ => 'A',
@@ -783,7 +825,13 @@ fn messages_of_other_nodes_take_nobodys_turn() {
 
 /// Chooses a member, with all streams allowed.
 fn choose_member(of: &mut Partition, filter: &str, except: &[ClientKey]) -> Option<Choice> {
-    of.choose_member(filter, Publisher::default(), topic("a"), except, u64::MAX)
+    of.choose_member_among(
+        filter,
+        Publisher::default(),
+        topic("a"),
+        except,
+        StreamSet::ALL,
+    )
 }
 
 #[test]
