@@ -65,9 +65,9 @@ pub struct StreamMetrics {
     pub entries: u64,
     /// Entries that the peer has not acknowledged as handled.
     pub unhandled: u64,
-    /// Entries that the peer has not acknowledged as durable.
+    /// Entries that are still buffered, because the peer has not acknowledged their whole frame as durable.
     pub unkept: u64,
-    /// The bytes of the entries that the peer has not acknowledged as durable.
+    /// The bytes of the buffered frames.
     pub unkept_bytes: u64,
     /// The stored outbox entries for the peer.
     pub outbox: Backlog,

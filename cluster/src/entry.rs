@@ -39,9 +39,9 @@ pub enum Want {
     },
     /// The node's members of a shared subscription group.
     Group {
-        /// Connected members on the shards for which `persistent` is false. They are gone if the node dies.
+        /// Connected members on shards where no member meets the condition of `persistent`. They are gone if the node dies.
         clean: u32,
-        /// Connected members on the shards for which `persistent` is true. They count as offline if the node dies.
+        /// Connected members on the other shards. They count as offline if the node dies.
         kept: u32,
         /// Members with persistent sessions that are not connected.
         offline: u32,
@@ -75,7 +75,7 @@ pub enum Delta {
         client_id: CompactString,
         /// The client's login key (the user name or client id under which it has logged in), if it has one.
         user: Option<CompactString>,
-        /// The number that the node gave the connection. A later connection has a greater number.
+        /// The number that the node gave the connection. A later connection of the same process has a greater number.
         connection: u64,
         /// The log index that the node had applied when it admitted the client.
         since: u64,
@@ -89,10 +89,10 @@ pub enum Delta {
         /// The number that the node gave the connection.
         connection: u64,
     },
-    /// A persistent session has ended on this node, and the node has deleted the session from its store.
+    /// The node has deleted a persistent session, or its copy of one that another node holds.
     Ended {
         client_id: CompactString,
-        /// The epoch of the session's row, or the index of the entry that ended the session.
+        /// The epoch of the session's row, or the epoch with which the tables ordered the deletion.
         epoch: u64,
     },
     /// Sets the will that another node publishes if this node dies. A `will` of `None` removes the row.
@@ -191,7 +191,7 @@ pub struct Claim {
     pub client_id: CompactString,
     /// The client's login key (the user name or client id under which it has logged in), if it has one.
     pub user: Option<CompactString>,
-    /// The number that the node gave the connection. A later connection has a greater number.
+    /// The number that the node gave the connection. A later connection of the same process has a greater number.
     pub connection: u64,
     /// The node's wall-clock time of the CONNECT (ms).
     pub at_ms: u64,
@@ -224,7 +224,7 @@ impl Timeouts {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// Sets the cluster's id and timeouts. Only the first such entry has an effect.
+    /// Sets the cluster's id and timeouts. Refused if they are set already, or if the timeouts are not possible.
     Founded {
         /// The cluster's id, drawn at random by the founder.
         cluster: NonZeroU64,
@@ -284,8 +284,8 @@ pub enum Entry {
         began: u64,
         stage: Stage,
     },
-    /// Records that a node has been silent for `holder-timeout`, or is heard again. While a node is down, the clients of its
-    /// sessions may begin new sessions on other nodes.
+    /// Records that a node has been silent for at least `holder-timeout`, or is heard again. While a node is down, the
+    /// clients of its sessions may begin new sessions on other nodes.
     HolderDown {
         node: NodeId,
         /// The node's last incarnation.

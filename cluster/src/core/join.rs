@@ -17,7 +17,7 @@ use crate::gossip::NodeMetadata;
 use crate::machine::{Answer, MEMBERS_MAX, Refusal};
 use crate::raft::{Agreed, RaftFailure};
 
-/// How long a would-be founder looks for an existing cluster through its seeds.
+/// How long a would-be founder looks for an existing cluster through its seeds, at least.
 const ASK_SEEDS: Duration = Duration::from_secs(5);
 
 impl Announcer {

@@ -24,7 +24,7 @@ use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// A change is settled after this many leases at the latest: one lease, plus a margin for the drift between two clocks.
+/// A change waits for other members this many leases at most: one lease, plus a margin for the drift between two clocks.
 pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
 
 impl Shared {
@@ -95,8 +95,8 @@ impl Shared {
             .mul_f64(LEASES_TO_SETTLE)
     }
 
-    /// Reports each change as settled once every live member has confirmed it, or has lost any lease from before it. One
-    /// round of requests runs at a time, but each change has its own deadline.
+    /// Reports each change as settled once this node's shards have applied it, and every other live member has confirmed it
+    /// or has lost any lease from before it. One round of requests runs at a time, but each change has its own deadline.
     pub(super) async fn settle(self: Arc<Self>, mut to_settle: watch::Receiver<Option<ToSettle>>) {
         let mut waiting: VecDeque<ToSettle> = VecDeque::new();
         loop {
@@ -137,7 +137,7 @@ impl Shared {
         }
     }
 
-    /// Waits until each live member has applied an index, or has died.
+    /// Waits until each other live member has applied an index, or has died.
     async fn ask_members(&self, index: u64) {
         // apply the entry here first, so that every node that joined before it is asked too
         let _ = self
@@ -164,7 +164,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = confirms(node) => {}
-                // a node that stops declares itself dead, and answers nothing from then on
+                // a node that stops declares itself dead, and may never answer
                 Some(_) = self.await_tables(|tables| tables.died_at(node)) => {}
             }
         });

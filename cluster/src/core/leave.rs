@@ -22,7 +22,7 @@ const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 impl Shared {
     /// Leaves the cluster for good: removes this node's row, which must be committed `within` that time, and waits until
-    /// Raft has dropped the node.
+    /// Raft has dropped the node. Refused if the node holds sessions or is the only member.
     pub(super) async fn leave(&self, within: Duration) -> Result<(), String> {
         let sessions = self.sessions_held_by(self.me);
         if sessions > 0 {

@@ -28,7 +28,7 @@ impl LocalNode {
     /// with a new Raft id.
     ///
     /// # Errors
-    /// The directory cannot be used, or its file `node` is malformed.
+    /// The directory cannot be used, its file `node` is malformed, or no random id can be drawn.
     pub(crate) fn begin(directory: &Path) -> io::Result<Self> {
         let named = |error: io::Error| {
             let path = directory.display();

@@ -7,7 +7,7 @@
 //!  leader: makes members learners and voters; declares a node dead after `dead_node` of silence on gossip and link
 //! ```
 //!
-//! Everything runs on one thread. Once it has started, other threads do its disk writes and name resolution.
+//! All tasks run on one thread. Once it has started, other threads do its disk writes and name resolution.
 
 mod accept;
 mod admin;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides when to log why this node cannot reach its cluster: once for each cause.
+//! Decides when to log why this node cannot reach its cluster: once, and again when the cause changes or returns.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::gossip::NotJoined;
 
-/// A missing leader is logged only after this long. An election, or a founder's wait for its seeds, takes less.
+/// A missing leader is logged only after this long. An election, or a founder's wait for its seeds, usually takes less.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
-/// The not-ready reason of a node that belongs to no cluster and sees no node that does.
+/// The not-ready reason of a node that belongs to no cluster and sees no live node that does.
 pub(super) const NO_CLUSTER: &str = "no cluster found; start exactly one node with --raft-bootstrap, or check --members, ports and secret";
 /// The not-ready reason when there is a cluster but no leader.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other";

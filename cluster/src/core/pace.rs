@@ -10,11 +10,12 @@ use tokio::time::Instant;
 
 use crate::entry::Delta;
 
-/// The shortest pause before an entry that is not full and has no routes. Routes go sooner, because a SUBACK may wait.
+/// The shortest pause before an entry that is not full and has no routes. Routes may go sooner: a SUBACK may wait.
 const GAP: Duration = Duration::from_millis(20);
 /// If the previous entry had routes from `n` pushes, an entry with routes follows after `n - 1` times this, up to [`GAP`].
 const GAP_PER_PUSH: Duration = Duration::from_millis(2);
-/// The pause between entries that have only connects and disconnects, on average over [`BURST`].
+/// The pause between entries that have only connects and disconnects, once they have filled a leaky bucket of the size
+/// [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);
 const BURST: Duration = Duration::from_secs(1);
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The members' last known gossip addresses, in the file `members` of the Raft directory. With them a restarted node finds
-//! its cluster without a seed, even from a new address. Losing the file only costs time.
+//! its cluster without a seed, even from a new address. Without the file it needs a seed, or a peer that finds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

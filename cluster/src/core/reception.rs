@@ -42,7 +42,7 @@ impl Proposer {
             shared.direct(ANSWER_MAX.min(limit / 2)).await;
             let _ = done.send(());
         });
-        // after a timeout the shards have no directions, and tell their clients that the broker shuts down
+        // after a timeout the shards may have no directions, and then tell their clients that the broker shuts down
         let _ = waiting.recv_timeout(limit);
     }
 
@@ -60,7 +60,7 @@ impl Proposer {
     /// Drains or undrains `node`, which may be this node or a peer. Returns false if `node` is shutting down.
     ///
     /// # Errors
-    /// There is no link to `node`, or it does not answer in time. It may have received the order anyway.
+    /// There is no link to `node`, or no usable answer arrives in time. The node may have received the order anyway.
     pub async fn set_drained(&self, node: NodeId, is_drained: bool) -> Result<bool, AskError> {
         let shared = self.shared.clone();
         if node != shared.me {

@@ -18,9 +18,9 @@ const AGREE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecordError {
-    /// A member runs a release without records.
+    /// The cluster's protocol level has no records yet, for example because a member runs an older release.
     OldMember,
-    /// This node has no lease, or no majority has answered in time. A write may still take effect.
+    /// This node has no lease, or the request was not confirmed and applied here in time. A write may still take effect.
     NoMajority,
 }
 

@@ -45,10 +45,10 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Reads a Raft directory.
+    /// Reads a Raft directory, after finishing an interrupted recovery in it.
     ///
     /// # Errors
-    /// The directory is not a member's, cannot be read, or its node is running.
+    /// The directory is not a member's, cannot be read or written, or its node is running.
     pub fn read(directory: &Path) -> io::Result<Self> {
         resume(directory)?;
         let (node, cluster) = local_node::member_of(directory)?;
@@ -97,7 +97,8 @@ impl Recovery {
     /// Founds a cluster of this node alone, with the old cluster's bans. Returns the new cluster id.
     ///
     /// # Errors
-    /// The directory cannot be written. The node then belongs entirely to the old cluster or entirely to the new one.
+    /// For example, the directory cannot be written, or `timeouts` are not possible. The node then belongs entirely to the
+    /// old cluster or entirely to the new one.
     pub fn carry_out(self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
         let cluster = self.decide(name, timeouts)?;
         install(&self.directory)?;

@@ -51,7 +51,8 @@ impl Shared {
         }
     }
 
-    /// Removes the member named `name` for the node `from`, if that member is dead. `None`: there is no majority.
+    /// Removes the member named `name` for the node `from`, if that member is not heard, and is dead or has never announced
+    /// its rows. `None`: Raft has failed or timed out, as without a majority.
     pub(super) async fn remove_namesake(&self, from: NodeId, name: &str) -> Option<Namesake> {
         let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
         let mut applied = self.applied.clone();

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use crate::entry::NodeId;
 use crate::raft::{Agreed, AskError, Peers, RaftFailure};
 
-/// The time limit for a join request, and for most other requests to a peer.
+/// The time limit for a join request, and for several other requests to a peer.
 pub(super) const JOIN_MAX: Duration = Duration::from_secs(5);
 
 /// Asks a member to propose the sender's `Joined` entry.

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The names of the nodes that an orchestrator means the cluster to have.
 //!
-//! Each node has its own copy, which may be minutes late. Nothing that is decided by it may therefore lose data.
+//! Each node has its own copy, which may be minutes late. A member's data must therefore never be given up because of the
+//! roster.
 
 use std::sync::{Arc, Mutex};
 

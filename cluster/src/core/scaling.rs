@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets a cluster with a [`super::Roster`] shrink.
 //!
-//! A node that gets SIGTERM cannot tell a restart from a scale-down, because its roster may be late. It therefore stops so
-//! that it need not come back: with an empty store, and leaving a majority behind. It stays a member. The leader removes it
-//! when the leader's own roster no longer lists it.
+//! A node that gets SIGTERM cannot tell a restart from a scale-down, because its roster may be late. It therefore tries to
+//! stop so that it need not come back: with an empty store, and leaving a majority behind. It stays a member. The leader
+//! removes it when the leader's own roster no longer lists it and its store is no longer needed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +24,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 const STEP_DOWN_MIN: Duration = Duration::from_secs(4);
 
 impl Proposer {
-    /// Makes this node's stop leave a majority behind, if that is possible `within` that time from now. `is_empty` is the
-    /// result of [`crate::HandOvers::vacate`].
+    /// Has this node step down when it stops, so as to leave a majority behind. The deadline is `within` from now, but the
+    /// attempt gets at least `STEP_DOWN_MIN`. `is_empty` is the result of [`crate::HandOvers::vacate`].
     pub fn step_down_at_stop(&self, is_empty: bool, within: Duration) {
         let deadline = Instant::now() + within;
         *lock(&self.shared.step_down) = Some(StepDown { is_empty, deadline });
@@ -44,7 +44,8 @@ impl Proposer {
 
 /// What the stopping node does.
 impl Shared {
-    /// Declares this incarnation dead, and goes on voting until the others have a majority without it.
+    /// Declares this incarnation dead, and goes on voting until the others have a majority without it. Does nothing if the
+    /// store is not empty, the roster lists this node, and the roster's first node is stopping too.
     pub(super) async fn step_down(&self, incarnation: Incarnation, plan: StepDown) {
         let deadline = plan.deadline.max(Instant::now() + STEP_DOWN_MIN);
         if !plan.is_empty && !self.is_scaled_away() && !self.is_first_running().await {
@@ -53,7 +54,7 @@ impl Shared {
         let stepping_down = async {
             self.declare_dead(incarnation, plan.is_empty).await;
             loop {
-                // if the roster's first node stops too, the whole cluster is restarting, and the nodes keep their votes
+                // if the roster's first node is stopping, assume a restart of all nodes: listed nodes keep their votes
                 let is_over = match self.is_first_running().await {
                     true => self.is_released().await,
                     false => !self.is_scaled_away(),
@@ -122,7 +123,7 @@ impl Shared {
         self.roster.as_ref().is_none_or(|roster| roster.lists(name))
     }
 
-    /// Whether the roster's first node is another one, and is not shutting down.
+    /// Whether the roster's first node is another member, and answers that it is not shutting down.
     async fn is_first_running(&self) -> bool {
         let is_first = |row: &NodeRow| {
             let roster = self.roster.as_ref();
@@ -155,7 +156,7 @@ impl Shared {
 
 /// What the leader does for nodes that stop or are scaled away.
 impl Shared {
-    /// Makes the members that have not stopped the voters, unless they are a majority already. False: ask again.
+    /// Makes the `staying` members the voters, unless they are a majority already. False: ask again.
     pub(super) async fn release(&self) -> bool {
         let _turn = self.changing_members.lock().await;
         let Ok(index) = self.raft.confirmed_index(TRY_MAX).await else {
@@ -176,7 +177,7 @@ impl Shared {
         self.raft.set_voters(&staying, true).await.is_ok()
     }
 
-    /// The members that have not stopped, and that this node reaches.
+    /// The members that the tables show live, and that are this node or linked to it.
     fn staying(&self) -> Vec<NodeId> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_reached = |node: &NodeId| *node == self.me || self.peers.link(*node).is_some();
@@ -190,8 +191,8 @@ impl Shared {
         voting.count() > voters.len() / 2 && self.raft.half_changed().is_none()
     }
 
-    /// Removes one dead member that the roster does not list. A member whose store is still needed only loses its vote, and
-    /// is logged unless `reported` has it. Returns false if there was nothing to change.
+    /// Removes one dead and silent member that the roster does not list. A member whose store is still needed only loses its
+    /// vote, and is logged unless `reported` has it. Returns false if there was nothing to change.
     pub(super) async fn follow_roster(
         &self,
         rows: &[NodeRow],

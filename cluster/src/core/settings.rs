@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings of the cluster thread, and its start-up error.
+//! The settings of the cluster thread, and its error type.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,12 +12,12 @@ use corqtt_quic::{Identity, InvalidIdentity};
 use crate::entry::Timeouts;
 use crate::gossip::Tags;
 
-/// Whether a node founds a cluster.
+/// Whether a node that belongs to no cluster founds one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
     /// Never founds a cluster; only joins one.
     No,
-    /// Founds a cluster if no seed knows of one.
+    /// Founds a cluster if gossip shows none, and no node with a lower id would found one.
     IfNone,
     /// Founds a cluster without asking the seeds.
     Force,
@@ -45,7 +45,7 @@ pub struct CoreSettings {
     pub gossip_advertise: Option<SocketAddr>,
     /// The UDP address on which links are accepted.
     pub links: SocketAddr,
-    /// The address that other nodes are told to dial; `None` derives it from `links`.
+    /// The address that other nodes are told to dial; `None` uses `links`, with gossip's IP address in place of a wildcard.
     pub links_advertise: Option<SocketAddr>,
     /// The gossip addresses of other nodes, as `HOST:PORT`.
     pub seeds: Vec<String>,
@@ -59,7 +59,8 @@ pub struct CoreSettings {
     pub timeouts: Timeouts,
     /// As leader, this node removes a member that has been dead for this long; `None`: never.
     pub forget_node: Option<Duration>,
-    /// As leader, this node lets clients begin new sessions elsewhere when their holder has been silent for this long.
+    /// As leader, this node lets clients begin new sessions elsewhere when their holder has been silent for this long, or
+    /// for 1.1 leases if that is longer.
     pub holder_timeout: Duration,
 }
 
@@ -102,7 +103,7 @@ impl Credentials {
     }
 }
 
-/// Why the cluster thread cannot start.
+/// Why the cluster thread cannot start, or cannot use new credentials.
 #[derive(Debug)]
 pub struct CoreError(pub(super) String);
 

@@ -30,7 +30,7 @@ use crate::machine::Machine;
 use crate::raft::{Batcher, Peers, RaftNode};
 use crate::threads::lock;
 
-/// The time limit for one attempt to commit an entry or to confirm the commit index.
+/// The usual time limit for one attempt to commit an entry or to confirm the commit index.
 pub(super) const TRY_MAX: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_millis(100);
 

@@ -31,7 +31,7 @@ impl Core {
     /// the streams that links carry beside Raft.
     ///
     /// # Errors
-    /// An address, the credentials or the Raft directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.
     pub fn start(
         settings: CoreSettings,
         rows: impl FnMut() -> OwnRows + Send + 'static,
@@ -44,7 +44,7 @@ impl Core {
     /// As [`Self::start`], with other timers for Raft than the default.
     ///
     /// # Errors
-    /// An address, the credentials or the Raft directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.
     pub fn start_with(
         settings: CoreSettings,
         timing: RaftTiming,
@@ -65,7 +65,7 @@ impl Core {
     /// As [`Self::start_with`], with another policy for joining than the default.
     ///
     /// # Errors
-    /// An address, the credentials or the Raft directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.
     pub fn start_with_policy(
         settings: CoreSettings,
         timing: RaftTiming,
@@ -80,7 +80,7 @@ impl Core {
     /// As [`Self::start_with_policy`], for a node that may follow a roster.
     ///
     /// # Errors
-    /// An address, the credentials or the Raft directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.
     pub fn start_with_roster(
         settings: CoreSettings,
         timing: RaftTiming,
@@ -151,7 +151,7 @@ impl Core {
         self.proposer.clone()
     }
 
-    /// Uses other credentials for new connections; established links stay up. Takes about 100 ms of CPU time for each
+    /// Uses other credentials for new connections; established links stay up. Takes up to about 100 ms of CPU time for each
     /// secret.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Chooses the voters: the largest odd number of eligible members, up to five. In a cluster of two, both vote.
+//! Chooses the voters: the largest odd number of eligible members, up to five. If exactly two are eligible, both vote.
+//! Eligible are the present voters, and the live learners that have caught up.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,9 @@ const VOTERS_MAX: usize = 5;
 pub(crate) struct Member {
     pub(crate) node: NodeId,
     pub(crate) votes: bool,
-    /// The member has been heard within `dead-node-timeout`.
+    /// The member's present silence, counted from the leader's election at the earliest, is below `dead-node-timeout`.
     pub(crate) is_live: bool,
-    /// The member has replicated nearly all of the leader's log.
+    /// The member is not dead, and is the leader, or is linked and has replicated nearly all of the leader's log.
     pub(crate) has_caught_up: bool,
 }
 

@@ -60,6 +60,6 @@ pub(super) struct Search {
     pub(super) down_since: Instant,
     /// For each shard's stream, the last entry that was searched.
     pub(super) positions: Vec<u64>,
-    /// Groups whose messages were left in the streams, because no other member was connected.
+    /// Groups whose messages were left in the streams, because no other member was connected here or at a linked node.
     pub(super) left: BTreeSet<CompactString>,
 }
