@@ -122,7 +122,8 @@ pub fn check(data: &[u8]) {
     }
 }
 
-/// Splits `bytes` into pseudo-random pieces of at most `cuts` bytes, and calls `handle` for each until it returns false.
+/// Splits `bytes` into pseudo-random pieces of at most `cuts.max(1)` bytes, and calls `handle` for each until it returns
+/// false.
 fn for_each_piece(bytes: &[u8], cuts: u8, mut handle: impl FnMut(&[u8]) -> bool) {
     let mut rest = bytes;
     let mut random = u32::from(cuts);
@@ -137,7 +138,8 @@ fn for_each_piece(bytes: &[u8], cuts: u8, mut handle: impl FnMut(&[u8]) -> bool)
     }
 }
 
-/// Checks every prefix: the result is `None` until the header is complete and constant from then on, and an error is final.
+/// Checks the prefixes below 300 bytes and those near the header's end: the result is `None` until the header is complete
+/// and constant from then on, and an error is final.
 fn check_proxy(bytes: &[u8]) {
     let whole = proxy::parse(bytes);
     let header_bytes = whole.map_or(None, |header| Some(header?.bytes));
@@ -211,8 +213,8 @@ fn check_tls(bytes: &[u8], cuts: u8) {
     assert_eq!(answer.len(), sent);
 }
 
-/// Runs a handshake and one message, corrupting bytes as `changes` says in (offset, XOR mask) pairs. The server must receive
-/// a prefix of the message, possibly empty.
+/// Runs a handshake and one message, corrupting bytes as `changes` says in (offset, XOR mask) pairs, one pair for each
+/// flight of the client. The server must receive a prefix of the message, possibly empty.
 fn check_records(changes: &[u8], cuts: u8) {
     const SENT: &[u8] = b"a message that is to arrive";
     let mut server = Tls::new(&tls_ends().0).expect("a configuration that serves");

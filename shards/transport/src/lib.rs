@@ -8,7 +8,8 @@
 //!              └─────────────────────────────────────────────┘
 //! ```
 //!
-//! * Each layer takes bytes in pieces of any size and returns bytes. No layer waits, reads a clock or owns a descriptor.
+//! * Each layer takes bytes in pieces of any size and returns bytes. No layer waits or owns a descriptor. Only rustls reads
+//!   a clock, for certificates and tickets.
 //! * The memory in use follows the received bytes, not the length that a peer announces. An idle connection holds no buffer.
 //! * Plain TCP carries MQTT unchanged, so such a connection has no [`Transport`] at all.
 //! * Nothing here knows sockets, so another source of bytes, such as a QUIC stream, can use the same layers.

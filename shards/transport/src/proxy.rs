@@ -4,7 +4,7 @@
 //! * The caller must accept a header only from a trusted network.
 //! * Invalid bytes are refused as early as possible, so that a client on the wrong listener is not mistaken for a slow one.
 //!   Signatures and the fixed part of version 2 are checked byte by byte. A field of version 1 is checked at its end or at
-//!   an impossible byte, and the addresses of version 2 when the header is complete.
+//!   an impossible byte, and the extensions of version 2 when the header is complete.
 //! * The parser has no state and allocates nothing. Each call gets all bytes from the start of the connection.
 //!
 //! Sections are those of haproxy's `proxy-protocol.txt`.

@@ -296,7 +296,7 @@ impl Transport {
         self.source.take()
     }
 
-    /// The certificate that the client showed and that was verified (DER).
+    /// The certificate that the client showed (DER). It counts as verified only once the handshake is complete.
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         match &self.tls {
@@ -312,7 +312,7 @@ impl Transport {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// Whether a layer is open for which [`Self::close`] sends a closing message.
+    /// Whether [`Self::close`] has a layer to close: TLS that has completed its handshake, or else an open WebSocket.
     #[must_use]
     pub fn is_open(&self) -> bool {
         match &self.tls {
@@ -330,7 +330,8 @@ impl Transport {
             && self.certificate.is_none()
     }
 
-    /// Whether the peer has closed its side, with a TLS close_notify or a WebSocket Close.
+    /// Whether the peer has closed its side, with a TLS close_notify or a WebSocket Close. Also true if `close` came before
+    /// the WebSocket upgrade.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_ended())

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The server's side of TLS 1.2 and 1.3, over rustls' unbuffered connection.
 //!
-//! In that form rustls has no buffers of its own. Bytes are decrypted where they were read, and this module holds only the
-//! bytes of an incomplete record or handshake message. After an error rustls is only asked for its alert, and gets no more
-//! input: it would expect the failed bytes once more, and panics without them.
+//! In that form the caller owns the buffers for the socket's bytes. This module holds only the bytes of an incomplete record
+//! or handshake message. While there are none, an established connection decrypts bytes where they were read. After an error
+//! rustls is only asked for its alert, and gets no more input: it would expect the failed bytes once more, and panics
+//! without them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub struct Terms {
 /// A handshake or a record failed, or the keys are used up.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TlsError {
-    /// An error from rustls. The peer has been sent an alert, if the error has one.
+    /// An error from rustls or the certificate verifier, or too much incomplete data. If rustls has an alert for the peer,
+    /// the alert was appended to the output.
     Rustls(Error),
     /// No more records may be sent under this key.
     KeyExhausted,
@@ -67,8 +69,8 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The initial buffer size for a handshake message. For a longer one, such as a certificate, rustls reports the size it
 /// needs.
 const MESSAGE_BYTES: usize = 512;
-/// The limit on a peer's buffered, incomplete data: a handshake message of 64 KiB with its record overhead, plus one more
-/// record. Without it, tiny or padded records could make the broker hold a thousand times as much.
+/// The limit on a peer's buffered, incomplete data: enough for a handshake message of 64 KiB with its record overhead, plus
+/// one more record. Without it, tiny or padded records could make the broker hold a thousand times as much.
 const PARTIAL_BYTES_MAX: usize = 160 * 1024;
 /// Plain bytes of a record, at most.
 const FRAGMENT_BYTES_MAX: usize = 16 * 1024;
@@ -124,7 +126,7 @@ impl Tls {
         })
     }
 
-    /// Processes bytes from the socket, decrypting in place. Appends the plaintext to `plain`, and handshake messages,
+    /// Processes bytes from the socket, and may overwrite them. Appends the plaintext to `plain`, and handshake messages,
     /// tickets and alerts to `answer`. A resumed client's certificate must be valid at the time `wall_ms`.
     ///
     /// # Errors
@@ -253,7 +255,7 @@ impl Tls {
         self.act(Aim::Write(plain), socket)
     }
 
-    /// Appends a close_notify, if the handshake is complete.
+    /// Appends a close_notify, if the handshake is complete and nothing has failed.
     pub fn close(&mut self, socket: &mut Vec<u8>) {
         if self.is_established {
             // a connection that fails here is closed all the same
@@ -329,7 +331,7 @@ impl Tls {
                     };
                     Some(written.map(drop).ok_or(TlsError::KeyExhausted))
                 }
-                // early data is not accepted, so there never is any
+                // both sides have closed; early data is not accepted, so there never is any
                 Ok(ConnectionState::ReadEarlyData(_) | ConnectionState::Closed) => {
                     self.is_ended = true;
                     Some(Ok(()))
@@ -362,7 +364,7 @@ impl Tls {
         }
     }
 
-    /// The certificate that the client showed and that was verified (DER).
+    /// The certificate that the client showed (DER). It counts as verified only once the handshake is complete.
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         Some(self.connection.peer_certificates()?.first()?)

@@ -33,7 +33,7 @@ fn transport(layers: &Layers) -> Transport {
     Transport::new(layers).expect("layers").expect("some layer")
 }
 
-/// Hands over `bytes` in parts of `cut`; the MQTT bytes, and what is to be sent.
+/// Passes `bytes` to `transport` in reads of `cut` bytes. Returns the MQTT bytes, and the bytes for the socket.
 fn hand_over(transport: &mut Transport, bytes: &[u8], cut: usize) -> (Vec<u8>, Vec<u8>) {
     let (mut mqtt, mut out, mut workspace) = (Vec::new(), Vec::new(), Workspace::default());
     for part in bytes.to_vec().chunks_mut(cut) {

@@ -22,7 +22,8 @@ const CLIENT_HELLO: u8 = 1;
 const MAX_FRAGMENT_LENGTH: usize = 1;
 const RECORD_SIZE_LIMIT: usize = 28;
 
-/// The `max_fragment_size` of rustls with which no record on the wire, with its header and tag, exceeds `record_bytes`.
+/// The `max_fragment_size` of rustls with which no record on the wire, with its header and tag, exceeds `record_bytes`. A
+/// limit below 64 counts as 64.
 #[must_use]
 pub fn max_fragment_size(record_bytes: usize) -> usize {
     record_bytes.clamp(RECORD_BYTES_MIN, FULL_RECORD_BYTES) - CIPHER_BYTES_MAX

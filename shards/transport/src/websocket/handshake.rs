@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The request that turns an HTTP connection into a WebSocket, and its answer (RFC 6455 section 4.2).
 //!
-//! The head is parsed once, when its empty line is there; until then only bytes are refused that no head can have, so
-//! that a client which speaks TLS or bare MQTT to this port is answered at its first byte.
+//! The head is parsed once, when its empty line is there; until then only its size is checked, and that it has no impossible
+//! byte. So a client which speaks TLS or bare MQTT to this port is answered at its first byte.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl Handshake {
         self.head.capacity()
     }
 
-    /// Appends the answer and returns how many of the bytes belong to the head; `None`: more are needed.
+    /// Once a valid head is complete, appends the 101 response and returns how many bytes of `socket` belong to the head.
+    /// `None`: more bytes are needed.
     pub(super) fn handle_bytes(
         &mut self,
         socket: &[u8],
