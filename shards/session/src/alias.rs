@@ -73,7 +73,8 @@ impl InboundAliases {
     }
 }
 
-/// Aliases that the broker assigns. The first topics that are sent get one, until the aliases or their memory run out.
+/// Aliases that the broker assigns. The first topics that are sent get one, unless they are very short, until the aliases or
+/// their memory run out.
 #[derive(Debug, Default)]
 pub(crate) struct OutboundAliases {
     topics: HashMap<CompactString, u16, foldhash::fast::RandomState>,

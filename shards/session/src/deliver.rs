@@ -40,7 +40,7 @@ pub struct Grant<'a> {
 pub enum Delivered {
     /// The PUBLISH was encoded into the connection's output.
     Sent,
-    /// The message is in the session's queue.
+    /// The message was queued. A durable session may already have given it a packet id, but has not sent it.
     Queued,
     /// The message was dropped, and the drop is counted.
     Dropped(DropReason),
@@ -92,7 +92,7 @@ impl Extra {
 #[derive(Debug)]
 pub struct Unsent {
     pub message: Held,
-    /// The message's sequence number in the session.
+    /// The message's sequence number in the session; 0 if a durable session does not store the message.
     pub seq: u64,
     /// The shared subscription whose other members may get the message; `None`: the message ends with the session.
     pub group: Option<Arc<str>>,
@@ -104,8 +104,8 @@ pub struct Unsent {
 }
 
 impl Session {
-    /// Writes a message to `out`, or queues it. `out` is the connection's output; `None` if there is no connection, or
-    /// nothing is to be written to it now.
+    /// Writes a message to `out`, queues it or drops it. `out` is the connection's output; `None` if there is no connection,
+    /// or nothing is to be written to it now.
     #[inline]
     pub fn deliver(
         &mut self,
@@ -340,7 +340,8 @@ impl Session {
         Delivered::Sent
     }
 
-    /// Whether [`Session::pump`] could send something now: a packet waits, and the client's Receive Maximum has room for it.
+    /// Whether [`Session::pump`] may have work now, such as a due PUBREL, or a waiting message for which the in-flight
+    /// limits have room. Does not look at the connection's output.
     #[inline]
     #[must_use]
     pub fn wants_pump(&mut self, limits: &Limits) -> bool {
@@ -354,8 +355,8 @@ impl Session {
 
     /// Sends waiting messages: first those that an earlier connection left in flight, in their original order
     /// `[MQTT-4.4.0-1] [MQTT5-4.4.0-1] [MQTT-4.6.0-1] [MQTT5-4.6.0-1]`, then the queue. Stops at the client's Receive
-    /// Maximum, at a full output, or after looking at `messages_max` messages. Returns how many PUBLISH packets were
-    /// written.
+    /// Maximum or `inflight_max`, at a full output, at a PUBLISH that waits for the store, or after looking at
+    /// `messages_max` messages. Returns how many PUBLISH packets were written.
     pub fn pump(
         &mut self,
         out: &mut Output,
@@ -497,8 +498,8 @@ impl Session {
     }
 }
 
-/// While memory is full, a client counts as slow if more bytes than this wait for its socket. A turn flushes its output
-/// before it reaches this size.
+/// While memory is full, a client counts as slow if more bytes than this wait for its socket. The shard already flushes an
+/// output at half this size.
 const SLOW_READER_BYTES: usize = 256 * 1024;
 
 /// If the client reads too slowly to be sent more, the limit that its output has reached.

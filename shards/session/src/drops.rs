@@ -7,7 +7,7 @@
 pub enum DropReason {
     /// The Message Expiry Interval passed before the message was sent.
     Expired,
-    /// Larger than the client's Maximum Packet Size `[MQTT5-3.1.2-25]`.
+    /// Larger than the client's Maximum Packet Size `[MQTT5-3.1.2-25]`, or than the largest MQTT packet.
     TooLarge,
     /// A QoS 0 message for a client with too many bytes waiting for its socket.
     OutBuffer,
@@ -19,28 +19,29 @@ pub enum DropReason {
     QueueFullOldest,
     /// The session's queue was full, and the new message was dropped.
     QueueFullNew,
-    /// The session's queue was full, and the new message was refused to its publisher.
+    /// The session's queue was full, and the new message was refused, to its publisher if that still waits.
     QueueFullRejected,
     /// The node had reached `memory-max`: a QoS 0 message for a slow reader, or a message for a queue, which then counts as
     /// full.
     MemoryMax,
-    /// The session ended with the message in its queue or in flight, or before the message reached it.
+    /// The session ended with the message in its queue or in flight, or before the message reached it. Also a message whose
+    /// shared group had no member left.
     SessionEnded,
     /// The client answered PUBACK or PUBREC with an error.
     RefusedByClient,
     /// The store had no room for the message.
     StoreFull,
-    /// The outbox for the subscriber's node was full. The message was refused, or was the outbox's oldest entry.
+    /// The outbox for the subscriber's node was full. The message was refused, or was an old entry that made room.
     OutboxFull,
-    /// The message was acknowledged from an outbox, and the receiving node then refused it because a queue or its store was
-    /// full.
+    /// The message was acknowledged from an outbox, and the receiving node then refused it, for example because a queue or
+    /// its store was full.
     OutboxRefused,
     /// The message was in the outbox for a node that is no longer a member.
     NodeRemoved,
     /// The message could not follow its session to another node: it was in flight with QoS 2, or has no subscriber now. Also
-    /// a late message from a dead node whose sessions another node has adopted; its publisher is refused.
+    /// a message that a node matched before it was declared dead, and that is refused as too late.
     Stranded,
-    /// The client's ACL rules forbid it to read the topic.
+    /// The client's ACL rules forbid it to read the topic, or they have lapsed and the message has QoS 0.
     NotAuthorized,
     /// A will came after its client had connected again.
     WillSuperseded,

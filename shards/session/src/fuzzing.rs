@@ -17,7 +17,8 @@ use crate::{
 };
 
 impl Session {
-    /// Checks the invariants that hold between any two calls.
+    /// Checks the invariants that hold between any two calls of the fuzzer. Elsewhere a queue may exceed its limits, for
+    /// example after a restore.
     ///
     /// # Panics
     /// If an invariant is broken.

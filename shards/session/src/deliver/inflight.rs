@@ -25,7 +25,7 @@ pub(crate) struct Flight {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) step: Step,
-    /// The message's sequence number in the session and in the store.
+    /// The message's sequence number in the session and in the store; 0 if a durable session does not store the message.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
 }
@@ -48,7 +48,7 @@ pub(super) enum Step {
     Committing,
     /// PUBLISH is to be sent for the first time.
     FirstDue,
-    /// PUBLISH is to be sent again.
+    /// PUBLISH is to be sent with DUP, because an earlier connection may have had it.
     PublishDue,
     /// PUBLISH was sent on this connection.
     Published,
@@ -58,7 +58,7 @@ pub(super) enum Step {
     ReleasingAgain,
     /// PUBLISH and PUBREL were sent on this connection.
     Released,
-    /// PUBREL is to be sent again.
+    /// PUBREL is to be sent on a new connection, whether or not an earlier one had it.
     ReleaseDue,
     /// PUBREL was sent on this connection, PUBLISH on an earlier one.
     ReleasedAgain,
@@ -67,13 +67,13 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Whether the message counts against the client's Receive Maximum: its PUBLISH was sent on this connection (section 4.9
-    /// of 5.0).
+    /// Whether the message counts against the client's Receive Maximum: its PUBLISH was sent on this connection, and PUBCOMP
+    /// has not come (section 4.9 of 5.0).
     const fn counts(self) -> bool {
         matches!(self, Self::Published | Self::Releasing | Self::Released)
     }
 
-    /// Whether the PUBLISH was sent, on any connection, and the exchange is not complete.
+    /// Whether the PUBLISH may have been sent, on any connection, and the exchange is not complete.
     const fn was_sent(self) -> bool {
         !matches!(self, Self::Committing | Self::FirstDue | Self::Freeing)
     }
@@ -148,7 +148,8 @@ impl Flight {
 }
 
 impl Session {
-    /// Whether one more PUBLISH stays within the client's Receive Maximum `[MQTT5-3.3.4-9] [MQTT5-4.9.0-2]`.
+    /// Whether one more PUBLISH stays within `inflight_max` and the client's Receive Maximum `[MQTT5-3.3.4-9]
+    /// [MQTT5-4.9.0-2]`.
     #[inline]
     fn may_resend(&self, limits: &Limits) -> bool {
         self.unacked < self.receive_maximum.min(limits.inflight_max)
@@ -339,7 +340,8 @@ impl Session {
                 drops.count(DropReason::Expired);
                 return Some(false);
             }
-            // [MQTT5-4.3.3-7] delivery had begun, so expiry no longer ends it
+            // [MQTT5-4.3.3-7] delivery had begun, so expiry no longer ends it; a message with an expiry interval of 0 was
+            // accepted as if it had been sent at once
             expiry_secs = Some(0);
         }
         flight.step = Step::Published;
@@ -408,7 +410,7 @@ impl Session {
     /// outstanding. An unknown id is ignored, because PUBACK has no response that could carry 0x92.
     ///
     /// # Errors
-    /// [`Violation`] if the message with this id is of QoS 2.
+    /// [`Violation`] if the outstanding PUBLISH with this id is of QoS 2.
     #[inline]
     pub fn handle_puback(
         &mut self,
@@ -452,7 +454,7 @@ impl Session {
     /// error the exchange is over `[MQTT5-4.4.0-2] [MQTT5-4.8.2-6]`.
     ///
     /// # Errors
-    /// [`Violation`] if the message with this id is of QoS 1.
+    /// [`Violation`] if the outstanding PUBLISH with this id is of QoS 1.
     pub fn handle_pubrec(
         &mut self,
         id: PacketId,
@@ -501,10 +503,11 @@ impl Session {
         Ok(())
     }
 
-    /// PUBCOMP: frees the packet id, in a durable session only after the commit. Returns whether the packet id was known.
+    /// PUBCOMP: frees the packet id, in a durable session only after the commit. Returns false if no PUBLISH with this
+    /// packet id is outstanding.
     ///
     /// # Errors
-    /// [`Violation`] if the message with this id has had no PUBREL.
+    /// [`Violation`] if a PUBLISH with this id is outstanding, and its PUBREL is neither sent nor due.
     pub fn handle_pubcomp(&mut self, id: PacketId) -> Result<bool, Violation> {
         let flight = match self.outbound.get_mut(id) {
             Some(flight) if flight.step.is_released() => flight,

@@ -14,7 +14,7 @@ use crate::session::{Filled, Fullness};
 use crate::transfer::TransferredMessage;
 use crate::{Limits, Now, QueueFull, Session};
 
-/// A queue's capacity is never shrunk below this many messages.
+/// Removing the oldest message never shrinks a queue's capacity below this many messages.
 const QUEUE_ROOM_MIN: usize = 64;
 /// How many expired messages one new message may push out of a full queue.
 const EXPIRED_MAX: usize = 64;
@@ -28,15 +28,15 @@ pub(crate) struct Queued {
     size: u32,
     pub(super) qos: QoS,
     pub(super) retain: bool,
-    /// The message's sequence number in the session and in the store.
+    /// The message's sequence number in the session and in the store; 0 if a durable session does not store the message.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
 }
 
 const _: () = assert!(size_of::<Queued>() == 64);
 
-/// The bytes that a message and its subscription identifiers count in a queue. The packet size bounds both, so the sum fits
-/// a `u32`.
+/// The bytes that a message and its subscription identifiers count in a queue. A message has about 256 MiB at most, and a
+/// matching subscription adds four bytes, so the sum fits a `u32`.
 fn queued_bytes(message: &MessageRef<'_>, ids: &[u32]) -> usize {
     message.size() + size_of_val(ids)
 }
@@ -138,7 +138,7 @@ impl Session {
         {
             self.filled = Filled::Unreported(by);
         }
-        // no publisher can be told of a refusal any more, so `Reject` takes the message up to twice the queue's limit
+        // if no publisher can be told of a refusal any more, `Reject` takes the message up to twice the queue's limit
         let is_taken = outgoing.accepted
             && limits.queue_full == QueueFull::Reject
             && !self.queue_holds(size, limits, 2);
