@@ -34,7 +34,7 @@ pub enum Ask {
     /// cluster. The shard that owns the client id answers when the ban is durable, and not at all if the cluster does not
     /// agree. Other shards answer [`Answer::NotHere`].
     Ban(Box<str>),
-    /// Lift the ban of a client id. Answered when the change is durable.
+    /// Lift the ban of a client id. Answered like a ban.
     Unban(Box<str>),
     /// List the banned client ids that this shard owns.
     Bans,
@@ -64,7 +64,7 @@ pub enum Answer {
     Done,
     /// Answers [`Ask::Bans`]. The client ids are not sorted.
     Bans(Vec<Box<str>>),
-    /// There is no such client or ban on this shard, or this shard does not own the client id.
+    /// There is no such client or ban on this shard, or the client id is invalid or belongs to another shard.
     NotHere,
     /// The ban was refused because the list of bans is full.
     NoRoom,
@@ -100,9 +100,10 @@ pub struct ShardMetrics {
     pub refused: ByReason,
     /// Connected clients whose connection ended.
     pub closed: ByReason,
-    /// PUBLISH packets that were refused.
+    /// PUBLISH packets that were refused for their topic, by authorization, or during shutdown. A full queue or store does
+    /// not count here.
     pub publishes_refused: ByReason,
-    /// Subscription filters that were refused, except those refused by a limit.
+    /// Subscription filters that were refused, or ended by new ACL rules. Some refusals by a limit count only in `limited`.
     pub subscriptions_refused: ByReason,
     /// ACL checks that allowed an action, by kind of action.
     pub acl_allowed: ByReason,
@@ -126,7 +127,7 @@ pub struct ShardMetrics {
     pub held_bytes: u64,
     /// QoS 1 and 2 messages to clients whose acknowledgement flow is not complete.
     pub inflight: u64,
-    /// In-flight messages that were dropped because their session ended.
+    /// Messages that were in flight when their session ended, even if another member of a shared group then got them.
     pub inflight_dropped: u64,
     /// Operations collected for the next store batch, plus the message copies that wait to be added to a batch.
     pub store_gathered: u64,
@@ -134,7 +135,7 @@ pub struct ShardMetrics {
     pub turn_cpu: Histogram,
     /// Elapsed time from wake-up to the last flush, for turns that had work.
     pub turn_wall: Histogram,
-    /// How long a sample of acknowledgements waited for another shard.
+    /// How long a sample of acknowledgements waited for another shard, a peer or the cluster's routes.
     pub waited_for_shards: Histogram,
     /// How long a sample of acknowledgements waited for the store.
     pub waited_for_store: Histogram,
@@ -147,7 +148,7 @@ pub struct Client {
     pub username: Option<Box<str>>,
     /// Whether the client is connected now.
     pub online: bool,
-    /// `ip:port` of the client's connection.
+    /// `ip:port` of the client's connection, or `unix`.
     pub remote: Option<Box<str>>,
     /// The subscribed filters, including any `$share/GROUP/`.
     pub filters: Vec<Box<str>>,

@@ -37,7 +37,8 @@ pub enum Durability {
 /// never a mix. A symbolic link at `path` is replaced, not followed.
 ///
 /// # Errors
-/// When the file cannot be written. The old file is then intact, unless only the final sync of the directory failed.
+/// When a step fails, such as writing, assigning an inherited owner, or renaming. The old file is then intact, unless only
+/// the final sync of the directory failed.
 pub fn replace(
     path: &Path,
     contents: &[&[u8]],

@@ -25,13 +25,14 @@ pub struct Identity {
     pub client_id: Arc<str>,
     /// The user name of CONNECT, unless a [`Grant`] has replaced it.
     pub username: Option<Arc<str>>,
-    /// The client's `ip:port`. For a will, the address of the connection that set the will, or empty if that is unknown.
+    /// The client's `ip:port`, or `unix`. For a will, the address of the connection that set the will, or empty if that is
+    /// unknown.
     pub remote: Arc<str>,
     /// Index of the connection's listener in the configuration; `None` without a connection, as for a will.
     pub listener: Option<u16>,
     /// The certificate that the client showed and the listener verified (DER); only with [`Action::Connect`].
     pub certificate: Option<Box<[u8]>>,
-    /// How the client was admitted; `None` if the client has no session yet, or connected while authentication was off.
+    /// How the client was admitted; `None` before its CONNECT is accepted, or if it connected while authentication was off.
     pub login: Option<Login>,
 }
 
@@ -71,13 +72,13 @@ impl LoginKey {
 pub enum Proof {
     /// The client's listener allows everything, so no rule applies to the client.
     OpenListener,
-    /// Logins are not checked (`auth-mode: 0`); rules apply.
+    /// The login was not checked (`auth-mode: 0`, or an anonymous client); rules apply.
     Unchecked,
     /// An entry of the black and white list.
     List,
     /// The client's TLS certificate.
     Certificate,
-    /// A password, sent in CONNECT or proved by SCRAM.
+    /// A password, sent in CONNECT or proved by SCRAM. Also recorded for a client that was admitted without a grant.
     Password,
     /// A token, which also holds the client's rules.
     Token,
@@ -87,7 +88,7 @@ pub enum Proof {
 /// number of renewals. Each question must be answered exactly once, because nobody retries.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// The connection that waits for the [`Answer`].
+    /// The connection that waits for the [`Answer`]. A will or a renewal has a key that no connection has.
     pub connection: ConnectionKey,
     pub identity: Identity,
     /// The action to authorize.
@@ -109,14 +110,14 @@ pub enum Action {
         /// Topic of the will, to be checked like a publish.
         will_topic: Option<Box<str>>,
     },
-    /// The next step of extended authentication.
+    /// The next step of extended authentication, or the first of a re-authentication.
     Continue {
         /// Authentication Data of the client's AUTH packet.
         data: Option<Box<[u8]>>,
     },
     /// To subscribe to filters (without their `$share/GROUP/`), each with its requested QoS.
     Subscribe(Vec<(Box<str>, QoS)>),
-    /// To publish to a topic. Also asked for a will, if the shard no longer has the rules of the will's connection.
+    /// To publish to a topic. Also asked for a will, if the shard does not have the rules of the will's connection.
     Publish(Box<str>),
     /// To stay connected when the client's [`Permissions`] are due for renewal. [`Verdict::Renew`] accepts. After a refusal
     /// with 0x88 (Server unavailable) or 0x89 (Server busy) the shard asks again soon; any other refusal ends the
@@ -127,7 +128,8 @@ pub enum Action {
     },
 }
 
-/// Auth to shard, through the shard's mailbox. Exactly one answer follows each [`Question`]; nobody retries.
+/// Auth to shard, through the shard's mailbox. Exactly one answer follows each [`Question`] that was not answered at once;
+/// nobody retries.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The [`Question::connection`] that asked.
@@ -171,7 +173,7 @@ pub enum Verdict {
 /// The terms on which a client is admitted. The shard also checks the client's will against these terms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Replaces the user name of CONNECT with the name from a certificate or a SCRAM exchange.
+    /// Replaces the user name of CONNECT with another, such as the name from a certificate or a SCRAM exchange.
     pub username: Option<Arc<str>>,
     /// Whether the session belongs to the user name or to the client id.
     pub key: LoginKey,
@@ -191,7 +193,7 @@ pub struct Permissions {
     pub acl: Option<Arc<Acl>>,
     /// The shard asks [`Action::Renew`] within this time; `None`: only when the shard is told to recheck its clients.
     pub renew_in: Option<Duration>,
-    /// Unless they were renewed, the rules deny everything after this time; `None`: never.
+    /// Unless they were renewed, the rules allow nothing after this time; `None`: never. Has no effect without `acl`.
     pub lapses_in: Option<Duration>,
 }
 
@@ -210,7 +212,7 @@ pub trait Auth: Send {
     /// Returns the verdict if it is known at once. After `None`, an [`Answer`] arrives later in the shard's mailbox.
     fn ask(&mut self, question: Question) -> Option<Verdict>;
     /// Asks whether the user who owns a session was deleted, so that a Clean Start by another user may end the session.
-    /// `owner` has only a client id if the session is on another node.
+    /// `owner` has no user name and no login if the session is on another node.
     ///
     /// It is answered like [`Auth::ask`]. Yes is a [`Grant`] whose user name is the owner's login key.
     fn ask_owner_deleted(

@@ -20,7 +20,7 @@ pub use rules::Rules;
 pub enum FromBridge {
     /// Sent once, before the shard starts. From then on the shard's events go to the bridge.
     Attach(Box<Port>),
-    /// The entries of the shard's batches up to this number are on disk or in Kafka.
+    /// The entries of the shard's batches up to this number are on disk or in Kafka, unless a full buffer has dropped them.
     Durable(u64),
 }
 
@@ -56,7 +56,7 @@ pub trait Sink: Debug + Send {
 pub struct Batch {
     /// Numbers the shard's batches from 1.
     pub number: u64,
-    /// The shard waits for [`FromBridge::Durable`] with this number.
+    /// The shard waits for [`FromBridge::Durable`] with this number or a higher one.
     pub is_awaited: bool,
     /// The entries, concatenated as [`Entry::encode`] writes them.
     pub entries: Vec<u8>,

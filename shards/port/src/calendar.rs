@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The broker's calendar time, by which sessions and messages expire. Setting the machine's clock does not affect it.
+//! The broker's calendar time, by which sessions and messages expire. Setting the machine's clock does not affect a running
+//! calendar.
 
 use crate::kernel::{boottime_ns, wall_ms};
 
-/// A clock of milliseconds since 1970: one reading of the machine's clock, plus the time elapsed since. All parts of a
+/// A clock of milliseconds since 1970: one reading of the machine's clock, plus the time elapsed since. All shards of a
 /// process use the same calendar, and the next process on the same store continues it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calendar {

@@ -13,7 +13,7 @@
 //!   `inbound`, the broker's in `outbound`.
 //! * An acknowledgement may wait for *answers*: confirmations from the store, other shards or peers. However late those
 //!   come, acknowledgements leave in the order of their packets `[MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2]
-//!   [MQTT5-4.6.0-3]`.
+//!   [MQTT5-4.6.0-3]`. SUBACK and UNSUBACK have a separate order.
 //! * A *durable* session is one whose changes are recorded in a store.
 //! * Times are arguments ([`Now`]); nothing here reads a clock.
 #![forbid(unsafe_code)]
@@ -64,12 +64,13 @@ pub struct Now {
 /// What a full session queue does with the next message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueFull {
-    /// The oldest message in the queue is dropped.
+    /// The oldest messages are dropped to make room. If that cannot make room, the new message is dropped instead.
     #[default]
     DropOldest,
     /// The new message is dropped.
     DropNew,
-    /// The new message is dropped, and its publisher gets 0x97 Quota exceeded (MQTT 3: a closed connection).
+    /// The new message is dropped, and its publisher gets 0x97 Quota exceeded (MQTT 3: a closed connection). For the
+    /// exception, see `Outgoing::set_accepted`.
     Reject,
     /// The new message is dropped and the subscriber is disconnected. The queue stays as it is.
     Disconnect,
@@ -87,7 +88,7 @@ pub struct Limits {
     pub queue_full: QueueFull,
     /// When more bytes than this wait for the socket, QoS 0 messages are dropped and QoS 1 and 2 messages stay in the queue.
     pub out_buffer_bytes_max: usize,
-    /// As `out_buffer_bytes_max`, for the number of messages that wait for the socket.
+    /// As `out_buffer_bytes_max`, once this many messages wait for the socket.
     pub writes_pending_max: usize,
     /// The node has reached `memory-max`: every queue counts as full, and QoS 0 for slow readers is dropped sooner. The
     /// shard updates this flag at run time.
@@ -95,7 +96,7 @@ pub struct Limits {
     /// The store may have lost its last commits in a crash: see [`Session::free_again`] and
     /// [`Session::go_on_with_packet_id`].
     pub store_lags: bool,
-    /// QoS 1 and 2 messages that a client may have unacknowledged (our Receive Maximum).
+    /// QoS 1 and 2 messages that an MQTT 5 client may have unacknowledged (our Receive Maximum).
     pub receive_maximum: u16,
     /// The highest topic alias that a client may use (our Topic Alias Maximum).
     pub topic_alias_maximum: u16,
@@ -103,7 +104,7 @@ pub struct Limits {
     pub alias_bytes_max: usize,
 }
 
-/// Memory for a connection's topic aliases in each direction while `memory-max` is reached.
+/// The most memory for a connection's topic aliases in each direction while `memory-max` is reached.
 const FEW_ALIAS_BYTES: usize = 4 << 10;
 
 impl Limits {

@@ -112,8 +112,8 @@ impl<'a> Outgoing<'a> {
         self.id
     }
 
-    /// Sets the receipt that the next session gives back when its client acknowledges the message, or the message is
-    /// dropped.
+    /// Sets the receipt for all following deliveries. A session gives the receipt back at its client's PUBACK. A session
+    /// that is not durable also does so when it drops the message from its queue.
     #[inline]
     pub const fn set_receipt(&mut self, receipt: Receipt) {
         self.receipt = receipt;

@@ -45,7 +45,7 @@ fn refill(buffer: Bytes, bytes: &[u8]) -> Option<Bytes> {
     Some(buffer.freeze())
 }
 
-/// Drops a message, and keeps its memory for [`share`] if it is small and nobody else has it.
+/// Drops a message, and keeps its memory for [`share`] if it is small, nobody else has it, and the pool has room.
 pub fn recycle(message: Arc<Message>) {
     if Arc::strong_count(&message) == 1 && message.size() <= SPARE_BYTES_MAX {
         SPARE.with_borrow_mut(|spare| {

@@ -11,7 +11,7 @@ use crate::{Delivery, Held, Session};
 /// One message of a session that moves to another node, from the session's queue or in flight.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransferredMessage {
-    /// The message's sequence number in its session, from 1.
+    /// The message's sequence number in its session, from 1; 0 if a durable session does not store the message.
     pub seq: u64,
     /// `None`: PUBREC came, and only the packet id is left.
     pub message: Option<Arc<Message>>,
@@ -66,7 +66,8 @@ impl Session {
     }
 
     /// Discards all messages except those of shared groups with a sequence number above `seq`, which will go to other
-    /// members. For a session that is about to end because it has moved to another node. Records no change for the store.
+    /// members. For a session that is about to end because its client has moved to another node. Records no change for the
+    /// store.
     pub fn keep_shared_above(&mut self, seq: u64) {
         let stays = |flight: &Flight| flight.is_shared() && flight.seq > seq;
         for (id, flight) in self.outbound.take() {

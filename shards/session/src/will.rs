@@ -11,7 +11,7 @@ use crate::held::Counted;
 pub struct Will {
     /// Topic, payload, QoS, RETAIN and properties; its `expires_at_ms` is set when it is published.
     pub message: Message,
-    /// Seconds from the end of the connection to publication.
+    /// Seconds from the end of the connection to publication, unless the session ends sooner.
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,
@@ -35,7 +35,7 @@ impl Will {
             qos: will.qos,
             // [MQTT-3.1.2-16] [MQTT-3.1.2-17] [MQTT5-3.1.2-14] [MQTT5-3.1.2-15]
             retain: will.retain,
-            // [MQTT5-3.1.3-10] the properties are copied unchanged, which preserves their order
+            // [MQTT5-3.1.3-10] the forwarded properties are copied as bytes, which preserves their order
             properties: &will.properties.forwarded(),
             expires_at_ms: None,
             payload: Payload::borrowed(will.payload),

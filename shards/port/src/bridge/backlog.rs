@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// The limit on bytes in transit: handed over by the shards, and not yet in the bridge's buffer. It is reached only if the
-/// disk is slower than the publishers.
+/// The limit on bytes in transit: handed over by the shards, and not yet in the bridge's buffer. It is reached if the
+/// buffer's thread or disk is slower than the publishers.
 const IN_TRANSIT_BYTES_MAX: u64 = 64 << 20;
 
 /// Counters that the bridge and all shards share. A shard adds to them once per turn, so a limit may be exceeded by
@@ -47,7 +47,7 @@ impl Backlog {
             && !(is_awaited && self.is_disk_failing.load(Relaxed))
     }
 
-    /// Whether a full buffer refuses QoS 1 and 2 publishes.
+    /// Whether a full buffer takes no new entries, instead of dropping its oldest.
     #[must_use]
     pub const fn refuses(&self) -> bool {
         self.refuses_above.is_some()

@@ -23,7 +23,7 @@ pub struct Entry<'a> {
 pub enum Action<'a> {
     /// CONNACK with success was sent.
     Connect {
-        /// The client's `ip:port`.
+        /// The client's `ip:port`, or `unix`.
         remote: &'a str,
         /// Name of the listener.
         listener: &'a str,
@@ -43,7 +43,7 @@ pub enum Action<'a> {
     Subscribe {
         /// The packet id of the SUBSCRIBE.
         packet_id: u16,
-        /// The filters as the client sent them.
+        /// The granted filters that the bridge's rules take, as the client sent them.
         #[serde(borrow)]
         filters: Vec<&'a str>,
     },
@@ -51,7 +51,7 @@ pub enum Action<'a> {
     Unsubscribe {
         /// The packet id of the UNSUBSCRIBE; 0 when the session ended.
         packet_id: u16,
-        /// The filters as the client sent them.
+        /// The filters that the bridge's rules take, as the client sent them.
         #[serde(borrow)]
         filters: Vec<&'a str>,
     },
@@ -60,7 +60,7 @@ pub enum Action<'a> {
 /// The message of an [`Action::Publish`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publish<'a> {
-    /// 0 at QoS 0.
+    /// 0 at QoS 0. An operator's message has its QoS here.
     pub packet_id: u16,
     /// 0, 1 or 2.
     pub qos: u8,

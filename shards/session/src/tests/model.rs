@@ -16,7 +16,7 @@ struct Read {
     number: u32,
 }
 
-/// Splits what a session wrote and reads it without our decoder. All packets here are shorter than 128 bytes.
+/// Splits what a session wrote into packets, without our decoder. All packets here are shorter than 128 bytes.
 fn packets(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = bytes;
     let mut all = Vec::new();

@@ -305,7 +305,7 @@ fn a_message_too_large_for_the_new_connection_is_as_if_completed() {
 
 #[test]
 fn a_qos_2_message_too_large_for_the_new_connection_still_gets_its_pubrel() {
-    // [MQTT5-3.1.2-25] or the client would take the next message with that id for a repeat
+    // [MQTT5-3.1.2-25] without PUBREL, the client would take the next message with that id for a repeat
     let mut bench = Bench::persistent(Version::V5);
     bench.deliver_as(&message("t", b"long", ExactlyOnce), plain(ExactlyOnce));
     bench.reconnect(Opening {
