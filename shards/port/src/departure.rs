@@ -15,11 +15,11 @@ pub enum Departure {
 }
 
 /// Whether and where a shard redirects its clients. Each value replaces the previous one; while the node departs, a new
-/// value comes every second.
+/// value comes every one to three seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directions {
     /// `None`: the node accepts clients.
     pub departure: Option<Departure>,
-    /// The `server-reference` of each other node that takes clients.
+    /// The `server-reference` of each other node that has answered that it takes clients. Empty without a `departure`.
     pub references: Vec<Arc<str>>,
 }

@@ -93,10 +93,11 @@ pub fn delaying<T: Send + 'static>(to: Sender<T>, seed: u64, in_order: bool) -> 
     sender
 }
 
-/// An auth double that allows everything, but has the shard ask about every action and answers late.
+/// An auth double that allows everything except a wrong proof in AUTH, but has the shard ask about every action and answers
+/// late.
 ///
-/// It supports the authentication method [`METHOD`]. CONNECT and the data `again` get the challenge `who?`, the data `me` is
-/// accepted with `welcome`, and any other data is refused. The client id [`PANIC`] makes it panic.
+/// It supports the authentication method [`METHOD`]. A CONNECT with that method and the data `again` get the challenge
+/// `who?`, the data `me` is accepted with `welcome`, and any other data is refused. The client id [`PANIC`] makes it panic.
 #[derive(Debug)]
 pub struct LateAuth<T> {
     to: Sender<T>,

@@ -24,12 +24,12 @@ pub enum Event {
         client_id: Arc<str>,
         reason: ReasonCode,
     },
-    /// A client's message was accepted.
+    /// A client's message was routed. Another shard or node may still refuse it.
     Published {
         client_id: Arc<str>,
         message: Arc<Message>,
     },
-    /// A client subscribed to filters.
+    /// A client was granted these filters.
     Subscribed {
         client_id: Arc<str>,
         /// Including any `$share/GROUP/`.

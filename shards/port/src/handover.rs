@@ -6,9 +6,9 @@
 //!  new holder                 └─► Shadow ─ (routes known, the cut)    └─► Adopt(cut) ─ (the entry that moves it)
 //! ```
 //!
-//! Once the new holder has subscribed its *shadow* session, both nodes get every message. The *cut* is an index of the Raft
-//! log. Messages matched below the cut belong to the old holder and arrive with its copy; all others belong to the new
-//! holder.
+//! Once the new holder has subscribed its *shadow* session, both nodes get every message of the non-shared subscriptions.
+//! The *cut* is an index of the Raft log. Messages matched below the cut belong to the old holder and arrive with its copy,
+//! or are forwarded later; all others belong to the new holder.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ pub use crate::compat::{Carried, Tenure};
 use crate::outbox::OutboxEntry;
 use crate::store::{Terms, Will};
 
-/// Cluster thread to shard, with a ticket; each request gets one [`Reply`]. Bounded by the number of hand-overs that may run
-/// at once. If a request were dropped, its hand-over would be aborted after a while, and the client would retry.
+/// Cluster thread to shard, with a ticket; each request gets one [`Reply`]. Steps are bounded by the number of hand-overs
+/// that may run at once. If a step were dropped, its hand-over would be aborted after a while, and the client would retry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask {
     /// A step of a hand-over.
     Step {
         client_id: Arc<str>,
-        /// Identifies the hand-over: the Raft log index of its first entry.
+        /// With the client id, identifies the hand-over: the Raft log index of its first entry.
         began: u64,
         step: Step,
     },
@@ -38,7 +38,8 @@ pub enum Ask {
         /// The destination: the node with this Raft id, or with `None` the shards of this node.
         peer: Option<u64>,
     },
-    /// Asks for a page of outbox entries for a dead node, on behalf of that node's adopter. Answer: [`Reply::Parcels`].
+    /// Asks for a page of outbox entries for a dead node, on behalf of that node's adopter. Answer: [`Reply::Parcels`] or
+    /// `NotYet`.
     Parcels {
         /// The dead node's Raft id.
         peer: u64,
@@ -53,9 +54,9 @@ pub enum Ask {
         members: Vec<u64>,
         /// The members whose stores are full. Messages for them stay in their outboxes.
         full: Vec<u64>,
-        /// The dead nodes whose stores an adopter has emptied, each with the Raft log index of its death. Messages that such
-        /// a node matched before that index are refused from now on. They can only come from a paused process, were never
-        /// acknowledged, and no forwarding record waits for them.
+        /// The dead nodes whose stores an adopter has emptied, each with the Raft log index of its death. QoS 1 and 2
+        /// messages that such a node matched before that index are refused from now on. They can only come from a paused
+        /// process, were never acknowledged, and no forwarding record waits for them.
         wound_up: Vec<(u64, u64)>,
         /// All messages that were matched at these Raft log indexes have arrived.
         arrived: Range<u64>,
@@ -63,22 +64,22 @@ pub enum Ask {
         applied: u64,
     },
     /// Answered with [`Reply::Done`] when the wills that this shard has published for a client have reached their
-    /// subscribers' shards, or the wait has timed out.
+    /// subscribers' shards or nodes, or the wait has timed out.
     Wills { client_id: Arc<str> },
 }
 
-/// What a shard does for a hand-over.
+/// What a shard does for a hand-over. A step that is not carried out is answered with `NotYet`, `Missing` or `Refused`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// The old holder closes the client's connection; the session keeps queueing. Answer: [`Reply::Filters`].
     Freeze,
-    /// The new holder subscribes a shadow session, in memory, to these filters. Answer: [`Reply::Done`], when every node
-    /// knows the filters.
+    /// The new holder subscribes a shadow session, in memory, to the non-shared ones of these filters. Answer:
+    /// [`Reply::Done`], when every node knows the filters.
     Shadow(Vec<Filter>),
     /// The old holder copies the session. Answer: [`Reply::Copy`], when everything in the copy is durable in the old
     /// holder's store.
     Copy {
-        /// The copy has the messages that were matched below this Raft log index.
+        /// The copy leaves out what non-shared subscriptions matched from this Raft log index on.
         cut: u64,
         /// Whether all messages matched below the cut have arrived. If not, the rest is forwarded when it arrives.
         is_whole: bool,
@@ -100,12 +101,12 @@ pub enum Step {
 pub enum Reply {
     /// The request was carried out.
     Done,
-    /// The session still has unfinished work, such as a pending commit: ask again.
+    /// The request has to wait for something, such as a pending commit: ask again.
     NotYet,
     /// There is no such session, or the session is not part of this hand-over.
     Missing,
-    /// The shard cannot take the session: the store or memory is full, the broker is shutting down, the client id is too
-    /// long to store, or the client already has a session here.
+    /// The shard cannot take the session: the store is full or far behind, memory is full, the broker is shutting down, the
+    /// client id is too long to store, or the client already has a session here.
     Refused,
     /// The session's subscriptions.
     Filters(Vec<Filter>),
@@ -137,7 +138,7 @@ pub struct Filter {
     pub filter: Box<str>,
     /// The options that the subscription was granted with.
     pub subscription: Subscription,
-    /// The client has not yet received all retained messages for this filter.
+    /// The client may not have received all retained messages for this filter.
     pub wants_retained: bool,
 }
 
@@ -145,7 +146,7 @@ pub struct Filter {
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionCopy {
     pub terms: Terms,
-    /// Time since the session's last connection ended.
+    /// Time since the session's last connection ended. May be 0 if neither an expiry nor a will delay is running.
     pub left_ago_ms: u64,
     /// A will that waits for its Will Delay Interval.
     pub will: Option<Will>,
@@ -165,14 +166,16 @@ pub enum Fate {
         /// The copy lacks the shared groups' messages above this sequence number. Those go to another member of their group.
         shared_upto: u64,
     },
-    /// The client started a new session elsewhere while this node was down. The messages are forwarded to the new session.
+    /// The client started a new session elsewhere while this node was down. The messages of non-shared subscriptions are
+    /// forwarded to the new session, except QoS 2 messages in flight.
     Stranded,
 }
 
 /// Makes this node forward late messages for a session that has moved.
 ///
-/// A session of the client on this node takes no message matched below `until`, because it gets those from another node.
-/// Messages matched in `since..until` were this node's responsibility, and are forwarded to wherever the session is now.
+/// A session of the client on this node takes no QoS 1 or 2 message matched below `until` through a non-shared subscription,
+/// because it gets those from another node. Messages for `filters` matched in `since..until` were this node's
+/// responsibility, and are forwarded to wherever the session is now.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardingRecord {
     pub client_id: Arc<str>,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS};
 
-/// A request. The variants that name a client id or a topic may go to all shards; only the shard that owns the id or topic
-/// acts.
+/// A request. The variants that concern one client id or one topic may go to all shards; only the shard that owns the id or
+/// topic acts.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Scans this shard's sessions by client id and user name. Response: [`Response::Clients`].
@@ -72,7 +72,7 @@ pub enum Response {
         messages: Vec<RetainedMessage>,
         /// Where the scan goes on; `None` at the end.
         next: Option<Box<str>>,
-        /// How many retained messages this shard has in all.
+        /// How many retained messages this shard has in all, without `$SYS`.
         total: u64,
     },
     /// A slice of the topic tree.
@@ -87,13 +87,14 @@ pub enum Response {
 /// Why a shard refused a [`Request`], such as a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A full queue, outbox or store, or a limit on retained messages.
+    /// There is no room, for example in a queue, an outbox or the store, or for a retained message.
     Quota,
     /// The Kafka bridge's buffer is full.
     BridgeFull,
     /// The node has no lease, so it may not know all subscribers.
     NoLease,
-    /// Too many requests wait already, or the session to end is connecting, closing or moving to another node.
+    /// Too many requests wait already. Also answers `EndSession` without a lease, or while the session is connecting,
+    /// closing or moving between nodes.
     Busy,
     /// The settings rule out the message's QoS, its retain flag or its number of topic levels.
     NotSupported,
@@ -171,7 +172,7 @@ pub struct ClientDetails {
     pub shard: u8,
     /// Whether the client is connected.
     pub online: bool,
-    /// `ip:port`; empty if the client has not connected since the broker started.
+    /// `ip:port`; empty if the client has not connected since the session was restored or moved here.
     pub remote: String,
     /// The session's filters with their QoS. A very long list is truncated.
     pub subscriptions: Vec<(Box<str>, QoS)>,
@@ -186,21 +187,21 @@ pub struct ClientDetails {
     pub inflight: usize,
     /// Messages in the session's queue.
     pub queued: usize,
-    /// Messages that were dropped when they reached the session.
+    /// Messages that were dropped during deliveries to the session.
     pub dropped: u64,
-    /// Unix time in milliseconds; 0 if the client has not connected since the broker started.
+    /// Unix time in milliseconds; 0 if the client has not connected since the session was restored or moved here.
     pub connected_at_ms: u64,
     /// Bytes read from the connection.
     pub bytes_received: u64,
     /// Bytes written to the connection.
     pub bytes_sent: u64,
-    /// 0: no keep-alive.
+    /// 0: no keep-alive, or `connected_at_ms` is 0.
     pub keep_alive_secs: u16,
     /// The client's last disconnect, if that is among the shard's recent disconnects.
     pub last_disconnect: Option<Arc<Disconnect>>,
 }
 
-/// A connection that ended or was refused.
+/// A connection that ended or was refused. A long client id or user name is truncated.
 #[derive(Debug)]
 pub struct Disconnect {
     pub id: Box<str>,
@@ -245,11 +246,11 @@ pub enum TreeCursor {
 /// What is known of one path of the topic tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeEntry {
-    /// Subscriptions to the path, and to those paths below it that are deeper than [`TreeWindow::depth`].
+    /// Subscriptions to the path. A path at [`TreeWindow::depth`] also counts those of all paths below it.
     pub subscribers: u64,
     /// The path has a retained message.
     pub has_retained: bool,
-    /// There are paths below this path that are deeper than [`TreeWindow::depth`].
+    /// The path is at [`TreeWindow::depth`], and has paths below it.
     pub is_cut: bool,
 }
 

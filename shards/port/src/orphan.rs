@@ -3,7 +3,7 @@
 //! the dead node would have done to hand its sessions over. Each call leaves the store in a state that the dead node could
 //! have produced, so that node may come back at any time.
 //!
-//! All calls may block on the store, so neither a shard nor the cluster thread may make them.
+//! Calls that access a store may block, so neither a shard nor the cluster thread may make them.
 
 use std::io;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::routes::Batch;
 
 /// Access to the stores of all nodes, by node name.
 pub trait OrphanedStores: Send + Sync {
-    /// A running node commits to its store at least once per period.
+    /// A running node commits to its store at least once per period, if the store has a session or a retained message.
     fn pulse_period(&self) -> Duration;
 
-    /// The epoch and number of the last commit to `node`'s store. They change as long as that node runs.
+    /// The epoch and number of the last commit to `node`'s store. They change with each commit.
     ///
     /// # Errors
     /// When the store cannot be reached.
@@ -27,7 +27,7 @@ pub trait OrphanedStores: Send + Sync {
     /// Takes over `node`'s store and fences it: a process that still has the store open can no longer commit.
     ///
     /// # Errors
-    /// When the store cannot be reached, or there is no store of that name.
+    /// When the store cannot be reached, read or written, or the node has no store in this build's format.
     fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>>;
 }
 
@@ -42,8 +42,8 @@ pub struct ForwardTargets {
     pub index: u64,
 }
 
-/// An open orphaned store. A call fails when the store cannot be reached. A call that writes also fails when another process
-/// has taken the store over since. After a failure, make no more calls.
+/// An open orphaned store. A call fails when the store cannot be reached or a row cannot be read. A call that writes also
+/// fails when another process has taken the store over since. After a failure, make no more calls.
 pub trait OrphanedStore: Send {
     /// The calendar that the times in this store refer to.
     fn calendar(&self) -> Calendar;
@@ -59,7 +59,7 @@ pub trait OrphanedStore: Send {
     ) -> io::Result<()>;
 
     /// Commits messages from another node's outbox for the dead node, with their deduplication watermarks. Repeats are
-    /// skipped.
+    /// recognised only among messages that have a serial.
     fn receive(&mut self, batch: Batch, targets: &ForwardTargets) -> io::Result<()>;
 
     /// Queues the messages that [`Self::receive`] committed for their sessions, or forwards them to sessions that have
@@ -69,7 +69,8 @@ pub trait OrphanedStore: Send {
     /// The subscriptions of a session; `None`: there is no such session.
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>>;
 
-    /// A session without its subscriptions, as for [`Step::Copy`](crate::handover::Step::Copy). Counts as a write.
+    /// A session without its subscriptions, as for [`Step::Copy`](crate::handover::Step::Copy). Counts as a write, and fails
+    /// if there is no such session.
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy>;
 
     /// Deletes the `delivered` entries from the outbox for `peer`, and returns the first page of the remaining outbox

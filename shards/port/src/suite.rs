@@ -47,7 +47,7 @@ struct Session {
     received: BTreeSet<u16>,
 }
 
-/// The client id and packet id of an intent record's publisher; `None` for the broker itself.
+/// The client id and packet id of an intent record's publisher; `None` unless the message is a client's with QoS 2.
 type Publisher = Option<(Arc<str>, PacketId)>;
 
 /// What a store holds, as plain maps.
@@ -68,7 +68,7 @@ impl Model {
     /// Applies one operation.
     ///
     /// # Panics
-    /// If a shard would never make this operation.
+    /// If the operation changes a session that does not exist.
     pub fn apply(&mut self, op: &Op) {
         match op.clone() {
             Op::Session {
@@ -459,7 +459,7 @@ impl Maker {
         }
     }
 
-    /// A new message, or one that another session has too.
+    /// A new message, or one that some session has already.
     fn body(&mut self) -> (MessageId, Arc<Message>) {
         if self.below(3) == 0 {
             let entries: Vec<_> = self

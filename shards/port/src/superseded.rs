@@ -8,7 +8,7 @@ use corqtt_codec::{Message, MessageRef, QoS};
 
 use crate::routes::WILL_WATERMARKS_MAX;
 
-/// No client can publish below `$SYS`, and no node forwards such a topic to another.
+/// No client can publish below `$SYS`, so no client can forge a notice.
 const NOTICE_TOPIC: &str = "$SYS/superseded-wills";
 
 /// The message that tells a peer the ids of superseded wills. No subscriber gets this message.

@@ -14,7 +14,8 @@ use crate::slot::ConnectionSlot;
 const TOO_SMALL: &str = "its Maximum Packet Size is below that of the next AUTH";
 
 impl Shard {
-    /// Sends the auth provider's challenge in AUTH 0x18, and waits for the client's AUTH `[MQTT5-4.12.0-2]`.
+    /// Sends the auth provider's challenge in AUTH 0x18, and waits for the client's AUTH `[MQTT5-4.12.0-2]`. Closes the
+    /// connection if the challenge is too large for the client.
     pub(crate) fn challenge(
         &mut self,
         slot: ConnectionSlot,

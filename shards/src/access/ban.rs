@@ -22,7 +22,8 @@ impl Shard {
         }
     }
 
-    /// Bans or unbans a client id. The operator is answered when the change is durable, or in a cluster agreed.
+    /// Bans or unbans a client id that belongs to this shard. The operator gets `Done` when the change is durable, or in a
+    /// cluster agreed.
     pub(crate) fn ban(&mut self, client_id: &str, banned: bool, id: u64, reply: Sender<Reply>) {
         let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
         let is_there = self.access.bans().contains(client_id);

@@ -11,7 +11,7 @@ use corqtt_port::admin::Reply;
 use corqtt_port::mailbox::Sender;
 use hashbrown::HashSet;
 
-/// The most bans that one shard holds.
+/// A shard with this many bans refuses an operator's further ones. It still takes restored and agreed bans.
 const BANS_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -74,11 +74,11 @@ impl Bans {
         });
     }
 
-    /// The cluster has decided about a client id.
+    /// Ends the orders that wait for a client id, whose state in the cluster is now `banned`.
     pub(crate) fn handle_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
         let is_due = |order: &mut Order| order.client_id == *client_id;
         for order in self.agreeing.extract_if(.., is_due) {
-            // an order that the cluster has decided against gets no answer
+            // an order for the opposite state gets no answer: it was overruled, or not committed in time
             if order.banned == banned {
                 let (id, answer) = (order.id, Answer::Done);
                 order.reply.push(Reply { id, answer });
