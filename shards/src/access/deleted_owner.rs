@@ -14,7 +14,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
     /// Handles a CONNECT whose client id belongs to another user, here or on another node. With Clean Start, asks the auth
-    /// provider whether that user was deleted; otherwise refuses.
+    /// provider whether that user was deleted, unless it has asked already; otherwise refuses.
     pub(crate) fn meet_other_user(
         &mut self,
         slot: ConnectionSlot,
@@ -102,7 +102,8 @@ impl Shard {
         }
     }
 
-    /// Closes the session's connection without its will. A delayed will is refused when the auth provider is asked about it.
+    /// Closes the session's connection without its will, unless the connection is closing already. A delayed will is refused
+    /// when the auth provider is asked about it.
     fn disconnect_deleted_user(&mut self, session: SessionSlot) {
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {

@@ -13,8 +13,8 @@ use crate::slot::SessionSlot;
 
 /// Checking this many ACL rules costs one unit of the turn's work budget.
 const RULES_PER_WORK: usize = 4;
-/// The most comparisons of subscriptions with rules when a session's rules change. Beyond that, each delivery is judged
-/// instead.
+/// If a session's subscriptions times its new rules exceed this, each delivery is judged instead. Shared subscriptions are
+/// still judged.
 const COMPARISONS_MAX: usize = 4096;
 
 /// The rule that decided, for the log.

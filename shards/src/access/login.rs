@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    /// The identity of a client that has not logged in yet.
+    /// An identity with the connection's address and listener, and without a certificate or login.
     pub(crate) fn identity(
         &self,
         slot: ConnectionSlot,
@@ -156,7 +156,7 @@ impl Shard {
         }
     }
 
-    /// Why the client's rules forbid its will, if they do.
+    /// Why the CONNECT is refused because the client's rules forbid its will, if it is.
     fn forbidden_will(&mut self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Box<str>> {
         let acl = admitted.granted.as_ref()?.terms.as_ref()?.acl.as_ref()?;
         let topic = will_of(connect)?.topic.as_str();
@@ -219,7 +219,8 @@ impl Shard {
         }
     }
 
-    /// Applies a re-authentication. Returns false, and changes nothing, if the client has authenticated as another user.
+    /// Applies a re-authentication. Returns false, and changes nothing, if the client has authenticated as another user or
+    /// with another kind of login key.
     pub(crate) fn log_in_again(&mut self, session: SessionSlot, granted: Granted) -> bool {
         let owner = self.owner(session);
         let username = granted.username.as_deref().or(owner.username);

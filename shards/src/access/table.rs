@@ -214,7 +214,7 @@ impl Access {
         client.map_or(&Rules::Unknown, |client| &client.rules)
     }
 
-    /// Gives rules to a session with a login. Returns true if they have changed; every delivery is then judged until
+    /// Gives rules to a session with a login. Returns true if they have changed; a new ACL then judges every delivery until
     /// [`Access::set_judges_deliveries`].
     pub(super) fn set_terms(&mut self, session: SessionSlot, terms: Terms) -> bool {
         let client = &mut self.clients[session.index()];
@@ -349,7 +349,7 @@ impl Access {
         self.renewals.pass_at_ms >= Some(since_ms)
     }
 
-    /// Whether [`Access::poll_renewal`] has a session to look at.
+    /// Whether [`Access::poll_renewal`] has a session to look at, and another question may be asked.
     #[inline]
     pub(crate) fn has_renewals(&self) -> bool {
         let renewals = &self.renewals;
@@ -389,7 +389,8 @@ impl Access {
         key.slot == RENEWAL_SLOT
     }
 
-    /// The session of an answered renewal, unless it has another connection or a later renewal by now.
+    /// The session of an answered renewal, unless it has since lost its connection, got new rules, or been asked about
+    /// again.
     pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<SessionSlot> {
         let session = self.renewals.asked.remove(&key.generation)?;
         (self.clients[session.index()].renewal == key.generation).then_some(session)

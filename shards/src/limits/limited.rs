@@ -21,11 +21,13 @@ pub enum Limited {
     MemoryMax,
     /// A connection was refused because of `memory-max`.
     MemoryConnections,
-    /// A connection was closed because of `memory-max`: it had sent only a part of a large packet.
+    /// A connection was closed because of `memory-max`: its incomplete input took 1 KiB or more, or it began a large
+    /// CONNECT.
     MemoryReads,
     /// A connection was closed because of `memory-max`: its client had long read none of its output.
     MemoryWrites,
-    /// A message was not retained: `memory-max` is reached, or retained messages have used their share of it.
+    /// A message was not retained: retained messages have used their share of `memory-max`, or it is large and memory is
+    /// full.
     MemoryRetained,
     /// A SUBSCRIBE got 0x97 for a filter because of `memory-max`: the filter was long, or the client had many.
     MemorySubscriptions,

@@ -3,7 +3,8 @@
 //!
 //! * Below its limit a path takes everything.
 //! * Above its limit it takes at most half of what it has drained, so it empties faster than it fills. One quarter goes to
-//!   the waiting publishers in turn. The other quarter refills a reserve for publishers that send little.
+//!   the waiting publishers in turn. The other quarter refills a reserve for publishers that send little. The reserve starts
+//!   full, on top of that half.
 //! * Sizes are weights in bytes: a message counts with [`MESSAGE_BYTES`] more than it has.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -220,7 +221,7 @@ impl Paths {
         }
     }
 
-    /// Halves the publishers' usage when that is due, and forgets connections for which `is_waiting` is false.
+    /// Once per `HALF_LIFE_MS`, halves the publishers' usage and forgets connections for which `is_waiting` is false.
     pub(crate) fn age(&mut self, now_ms: u64, is_waiting: impl Fn(ConnectionKey) -> bool) {
         if now_ms < self.halves_at_ms {
             return;

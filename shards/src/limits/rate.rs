@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A rate per second with a burst of one second's worth, kept in one number (generic cell rate algorithm).
 //!
-//! The number is the time at which the next event would be due if all were evenly spaced. An event is allowed while that
-//! time is less than a second ahead. No timer is needed, and the number 0 allows a full burst.
+//! The number is the time at which the next event would be due if all were evenly spaced. An event is allowed if it moves
+//! that time no more than a second ahead. No timer is needed, and the number 0 allows a full burst.
 
 /// The length of a burst.
 const BURST_NS: u64 = 1_000_000_000;

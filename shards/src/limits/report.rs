@@ -57,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// Counts a refused filter of a SUBSCRIBE, and logs it at a bounded rate.
+    /// Counts a refused filter of a SUBSCRIBE, or a shared subscription that new rules end, and logs it at a bounded rate.
     #[cold]
     pub(crate) fn subscription_refused(
         &mut self,

@@ -37,7 +37,7 @@ pub(crate) struct Past {
     /// The peer of the last connection that has ended. `traffic` is that connection's too.
     pub(crate) peer: Option<Peer>,
     pub(crate) traffic: Traffic,
-    /// Messages dropped on delivery to the session, over all its connections.
+    /// Messages that the session dropped on a delivery, such as for a full queue, over all its connections.
     pub(crate) dropped: u64,
 }
 
@@ -63,7 +63,7 @@ impl Record {
     }
 }
 
-/// The newest disconnects and refusals of clients that have sent CONNECT.
+/// The newest disconnects and refusals of connections that have a client id.
 #[derive(Debug, Default)]
 pub(crate) struct Disconnects(VecDeque<Record>);
 

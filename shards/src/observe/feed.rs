@@ -2,8 +2,8 @@
 //! A shard's side of the Kafka bridge: this turn's batch of entries, and what waits for the bridge.
 //!
 //! * A client's entries enter the batch in the order of its packets.
-//! * A publish that another shard or node may still refuse is *undecided*. Its entry waits outside the batch, and the
-//!   client's later publishes wait behind it.
+//! * A publish that may still be refused, such as by another shard or node, is *undecided*. Its entry waits outside the
+//!   batch until it is decided or forced in, and the client's later publishes wait behind it.
 //! * Each [`Waiter`] given to the feed comes back exactly once.
 
 use std::collections::VecDeque;
@@ -20,9 +20,9 @@ use crate::slot::SessionSlot;
 /// The most bytes of entries that wait to hear whether their publishes are refused. Above this, a session that adds one has
 /// its entries accepted without waiting.
 const UNDECIDED_BYTES_MAX: usize = 8 << 20;
-/// The most that an entry takes beside its texts and payload.
+/// An estimate of the bytes that an entry takes beside its texts and payload.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
-/// A new batch starts with the size of the last one, up to this.
+/// A new batch starts with room for the bytes of the last one, up to this.
 const RESERVED_BYTES_MAX: usize = 128 << 10;
 
 /// Whether the bridge takes an entry.

@@ -3,8 +3,8 @@
 //!
 //! * Every gauge is updated as it changes. Nothing scans sessions or connections, so a query costs the same with a million
 //!   of them.
-//! * A turn is timed with a clock that needs no system call. The thread's CPU clock needs one, and is read only around turns
-//!   that were long on the wall clock; see [`Turns`].
+//! * A turn is timed with a clock that needs no system call. The thread's CPU clock needs one, and is read only after a long
+//!   turn, and before a turn if the last reading is old; see [`Turns`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ use crate::net::reason::{Close, Why};
 const CPU_SLACK_NS: u64 = 250_000;
 /// The metric label for a connection that the broker ended without an MQTT reason code.
 const BY_BROKER: &str = "broker";
-/// The metric label for a connection that the client ended.
+/// The metric label for a connection that the client ended, or on which it did not speak MQTT.
 const BY_CLIENT: &str = "client";
 /// The metric label for a connection that a network error ended.
 const BY_TRANSPORT: &str = "transport";
@@ -192,7 +192,7 @@ impl Metrics {
         self.inflight = self.inflight + after as u64 - before as u64;
     }
 
-    /// A session has ended with this many messages in flight.
+    /// A session has ended, or moved to another node, with this many messages in flight.
     pub(crate) fn inflight_ended(&mut self, messages: usize) {
         self.inflight -= messages as u64;
         self.inflight_dropped += messages as u64;

@@ -89,8 +89,8 @@ impl Operators {
         self.waiting.len() >= WAITING_MAX
     }
 
-    /// Registers a request and returns its ticket. One confirmation is due at first: the caller's own, after it has
-    /// registered the others.
+    /// Registers a request and returns its ticket. One confirmation is due at first, which the shard gives itself once it
+    /// has registered the others.
     pub(crate) fn wait(&mut self, waiting: Waiting) -> u64 {
         self.tickets += 1;
         self.waiting.insert(self.tickets, (waiting, 1));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! All subscriptions of a shard that are still getting retained messages, by connection or session.
 //!
-//! A connection has an entry exactly while its `paging` flag is set, so the message path never looks here.
+//! A connection has an entry exactly while its `paging` flag is set, so deliveries to other connections never look here.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -17,7 +17,7 @@ pub(crate) struct PageTable {
     ready: VecDeque<ConnectionSlot>,
     /// The number of the last subscription that began paging.
     last_number: u64,
-    /// Requests and pages that wait for deferred batches of other shards.
+    /// Requests and pages that wait for deferred batches of other shards or peers.
     late: Vec<Late>,
 }
 
