@@ -15,7 +15,7 @@ use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::replica::{Difference, ReplicaState};
 use corqtt_port::routes::{Batch, CumulativeAck, Item};
-use corqtt_topics::{Interest, Retained, ShardId, Stamp, StreamSet, Want};
+use corqtt_topics::{Interest, Retained, RouteReader, ShardId, Stamp, StreamSet, Want};
 
 use common::{Directory, core_settings};
 
@@ -487,6 +487,36 @@ fn shards_know_the_peer_of_a_stream() {
     ExchangeCarrier(exchange).streams(me, peer);
     let nodes = replica.nodes();
     assert_eq!((nodes.own(), nodes.behind(ShardId(2))), (1, Some(2)));
+}
+
+#[test]
+fn a_route_enters_the_index_once_and_is_applied_when_every_shard_has_acknowledged() {
+    let sent = Arc::new(Sent::default());
+    let replica = Arc::new(ReplicaState::shared(0, 1).with_route_index(2, 7));
+    let index = replica.route_index().expect("two shards").clone();
+    let ends = Box::new(Ends(sent.clone()));
+    let exchange = Exchange::new(2, 1, 7, replica, Calendar::begin(), STALL, ends);
+    let routes = ["a/+", "b"].map(|filter| Output::Route {
+        node: NodeId::new(1).expect("not 0"),
+        filter: filter.into(),
+        want: Some(NodeWant::Plain { persistent: true }),
+    });
+    assert_eq!(exchange.apply(5, &routes), 4);
+    let peer = StreamSet::of(ShardId(3));
+    let found = RouteReader::new(index, ShardId(0)).find(TopicName::trusted("a/b"));
+    assert_eq!(found, (peer, peer));
+    let batches = std::mem::take(&mut sent.all.lock().expect("no panic").0);
+    let applied = batches.into_iter().map(|(shard, batch)| {
+        assert!(matches!(&batch.items[..], [Item::Interest(it)] if *it == Interest::BARRIER));
+        let ack = CumulativeAck {
+            from: shard,
+            upto: 1,
+            kept: 1,
+            refused: Vec::new(),
+        };
+        exchange.handle_shard_ack(batch.from, &ack)
+    });
+    assert_eq!(applied.collect::<Vec<_>>(), [4, 5]);
 }
 
 #[test]

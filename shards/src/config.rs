@@ -304,10 +304,9 @@ impl Config {
         }
     }
 
-    /// The number of streams that carry this shard's interest: those to the shards and to the cluster state.
-    pub(crate) const fn interested(&self) -> usize {
-        let tables = (self.nodes > 0) as u8;
-        (self.shards + tables) as usize
+    /// The stream that carries a shard's interest to the cluster state; `None` without a cluster.
+    pub(crate) fn routes_stream(&self) -> Option<ShardId> {
+        (self.nodes > 0).then_some(ShardId(self.shards))
     }
 
     /// Whether a stream leads to a peer.

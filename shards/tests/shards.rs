@@ -162,7 +162,7 @@ impl Broker {
         let mailboxes = (0..setup.shards).map(|_| mailbox::polled().expect("an eventfd"));
         let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
-        let copies = Arc::new(ReplicaState::default());
+        let copies = Arc::new(ReplicaState::default().with_route_index(setup.shards, 0x5EED));
         let shards = (0..setup.shards).zip(receivers).map(|(shard, inbox)| {
             let mut ports = ports(shard, setup, &inboxes, inbox, &admission);
             ports.copies = copies.clone();
@@ -848,6 +848,8 @@ mod limits;
 mod nodes;
 #[path = "shards/retained.rs"]
 mod retained;
+#[path = "shards/route_index.rs"]
+mod route_index;
 #[path = "shards/turns.rs"]
 mod turns;
 #[path = "shards/wills.rs"]

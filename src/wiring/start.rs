@@ -184,10 +184,11 @@ impl<'a> Node<'a> {
             opened.serve(&mut config);
             newest = opened.newest_stamp();
         }
-        let replica = Arc::new(match settings.cluster {
+        let replica = match settings.cluster {
             Some(_) => ReplicaState::shared(newest, random::draw()?),
             None => ReplicaState::new(newest),
-        });
+        };
+        let replica = Arc::new(replica.with_route_index(config.shards, config.hash_seed));
         let config = Arc::new(config);
         let (store_thread, mut restored) = match opened {
             Some(opened) => {

@@ -342,7 +342,8 @@ impl Process {
             newest = opened.newest_stamp();
         }
         let config = Arc::new(config);
-        let copies = Arc::new(ReplicaState::shared(newest, node.dice.roll()));
+        let copies = ReplicaState::shared(newest, node.dice.roll());
+        let copies = Arc::new(copies.with_route_index(config.shards, config.hash_seed));
         let mailboxes = ClusterMailboxes::new()?;
         let lease = mailboxes.lease.clone();
         let (inboxes, receivers): (Vec<_>, Vec<_>) = (0..config.shards)

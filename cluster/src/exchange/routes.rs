@@ -82,13 +82,20 @@ impl Exchange {
                 };
                 let filter = filter.clone();
                 let want = shard_want(&filter, *want);
-                interests
-                    .entry(slot)
-                    .or_default()
-                    .push(Interest { filter, want });
+                let interest = Interest { filter, want };
+                let for_shards = interests.entry(slot).or_default();
+                let route_index = self.replica.route_index();
+                if !route_index.is_some_and(|routes| routes.apply(self.stream_id(slot), &interest))
+                {
+                    for_shards.push(interest);
+                }
             }
         }
-        for (slot, interests) in interests {
+        for (slot, mut interests) in interests {
+            if interests.is_empty() {
+                // a change counts as applied only when every shard has sent on what it matched without that change
+                interests.push(Interest::BARRIER);
+            }
             for shard in 0..self.shards {
                 let stream_id = self.stream_id(slot);
                 let Some(node) = &mut state.nodes[usize::from(slot)] else {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! State about peers that a node's shards and its cluster thread share: the clock of retained messages, the peers that get
-//! copies of retained messages, and the peers' outbox backlogs.
+//! copies of retained messages, the peers' outbox backlogs, and the route index.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corqtt_topics::{Digests, Nodes, Parts, ShardId, Stamp, StreamSet};
+use corqtt_topics::{Digests, Nodes, Parts, RouteIndex, ShardId, Stamp, StreamSet};
 
 use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
@@ -26,6 +26,7 @@ pub struct ReplicaState {
     passed: AtomicU64,
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
+    route_index: Option<Arc<RouteIndex>>,
     backlogs: Backlogs,
     superseded_wills: SupersededWills,
 }
@@ -60,6 +61,22 @@ impl ReplicaState {
             digests: Some(Arc::default()),
             ..Self::new(newest)
         }
+    }
+
+    /// Gives a node with several shards one [`RouteIndex`]. Without it, each shard's trie holds the filters of all other
+    /// shards and peers. `hash_seed` must be secret from clients.
+    #[must_use]
+    pub fn with_route_index(self, shards: u8, hash_seed: u64) -> Self {
+        Self {
+            route_index: (shards > 1).then(|| Arc::new(RouteIndex::new(shards, hash_seed))),
+            ..self
+        }
+    }
+
+    /// The node's route index, if it has one.
+    #[must_use]
+    pub const fn route_index(&self) -> Option<&Arc<RouteIndex>> {
+        self.route_index.as_ref()
     }
 
     /// The stamp for a message that is published now: the wall clock, but later than every stamp that this node has seen. A

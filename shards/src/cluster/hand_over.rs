@@ -75,6 +75,7 @@ impl Shard {
         let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
         // the reply to `Adopt` need not wait for the cluster's routes, because the cluster thread waits for them itself
         let skipped = self
+            .config
             .routes_stream()
             .filter(|_| matches!(step, Step::Adopt { .. }));
         let is_stored = matches!(step, Step::Copy { .. } | Step::Adopt { .. });

@@ -7,7 +7,6 @@
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;
-use corqtt_topics::ShardId;
 
 use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
@@ -89,11 +88,6 @@ impl Shard {
         }
     }
 
-    /// The stream that carries this shard's interest to the cluster state; `None` without a cluster.
-    pub(crate) fn routes_stream(&self) -> Option<ShardId> {
-        (self.config.nodes > 0).then_some(ShardId(self.config.shards))
-    }
-
     /// The periodic check of the lease.
     pub(crate) fn lease_timer(&mut self) {
         self.fence.replace_timer(false);
@@ -109,7 +103,7 @@ impl Shard {
 
     /// Sends the waiting SUBACKs of clean sessions, because the cluster may not answer for a long time.
     fn release_clean_subacks(&mut self) {
-        let Some(stream) = self.routes_stream() else {
+        let Some(stream) = self.config.routes_stream() else {
             return;
         };
         let sessions = &mut self.sessions;

@@ -124,8 +124,7 @@ impl Shard {
         // only peers and this shard are matched, because on this node the client belongs to this shard
         let nodes = !self.config.local_shards();
         self.router
-            .topics_mut()
-            .matches_plain_among(message.topic, publisher, nodes, &mut matches);
+            .matches_plain(&message, publisher, nodes, &mut matches);
         for ShardId(stream) in matches.streams() {
             self.send_to_stream(
                 stream,

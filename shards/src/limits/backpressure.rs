@@ -107,7 +107,7 @@ impl Shard {
 
     /// What a message of that size would add to the paths that it may take.
     fn needs(&mut self, topic: TopicName<'_>, bytes: usize, is_retained: bool) -> Needs {
-        let found = self.router.topics_mut().destinations(topic);
+        let found = self.router.destinations(topic);
         let (linked, weight) = (
             self.cluster.replica().linked_streams(),
             bytes as u64 + MESSAGE_BYTES,

@@ -50,7 +50,7 @@ impl Shard {
         self.connections.held_bytes()
             + corqtt_session::held_bytes()
             + self.sessions.count() * SESSION_BYTES
-            + self.router.topics().memory_bytes()
+            + self.router.memory_bytes(self.me)
             + self.retained.memory_bytes()
             - self.retained.large_bytes()
             + self.limits.memory().large_bytes()

@@ -426,7 +426,7 @@ impl Shard {
         }
         // while this node is cut off from the cluster (no lease), its route changes pile up in the stream to the cluster
         // thread
-        if let Some(tables) = self.routes_stream()
+        if let Some(tables) = self.config.routes_stream()
             && self.outbound[tables].is_full()
             && !self.fence.is_current()
         {
@@ -502,7 +502,7 @@ impl Shard {
         let stored = state.session.is_durable() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
         let mut interest = self.outbound.unconfirmed_interest();
-        if let Some(tables) = self.routes_stream()
+        if let Some(tables) = self.config.routes_stream()
             && let Some(at) = interest.iter().position(|(stream, _)| *stream == tables.0)
             && !is_persistent
             && !self.fence.is_current()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
 use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
-use corqtt_topics::{Publisher, Subscription};
+use corqtt_topics::{Publisher, ShardId, Subscription};
 
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
@@ -44,7 +44,8 @@ impl Shard {
                 }),
             Request::Filters(scan) => listing::filters(
                 self.router.topics(),
-                self.config.local_shards().low_bits(),
+                self.router.index(),
+                self.config.local_shards(),
                 &scan,
                 &mut cost,
             ),
@@ -216,12 +217,14 @@ impl Shard {
         self.router
             .subscribe(slot, TopicFilter::trusted(filter), options);
         self.spread_interest();
-        let routed = Routed {
-            awaited: self.outbound.unconfirmed_interest(),
-            ..Routed::default()
-        };
+        let interest = self.outbound.unconfirmed_interest();
         let ticket = self.begin_order(caller, None);
-        self.await_order(ticket, &routed);
+        let waiter = self.operators.expect(ticket, interest.len());
+        for (stream, item) in interest {
+            self.outbound[ShardId(stream)].wait_done(item, waiter);
+            self.metrics.waits_for_stream(ShardId(stream), item);
+        }
+        self.confirm_order(ticket, false);
     }
 
     fn end_session_by_order(&mut self, client_id: &str, caller: Caller) {

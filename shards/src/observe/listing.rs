@@ -4,12 +4,14 @@
 use corqtt_port::inspect::{
     LEVEL_SEPARATOR, Response, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
 };
-use corqtt_topics::{Partition, Retained, is_system};
+use corqtt_topics::{Partition, Retained, RouteIndex, StreamSet, is_system};
 
 /// One step of a listing stops at this [`Cost`]. Looking at a short row costs 1, which is some 20 to 100 nanoseconds.
 const STEP_COST_MAX: usize = 4096;
 /// The cost of copying a short row, or of counting its subscribers.
 pub(crate) const COPY_COST: usize = 4;
+/// The cost of reading a short filter from the route index.
+const INDEX_ROW_COST: usize = 3;
 const BYTES_PER_COST: usize = 64;
 
 /// What a step has cost so far.
@@ -37,10 +39,12 @@ pub(crate) const fn is_wanted<T>(scanned: &mut Scanned<T>, scan: &Scan) -> bool 
     scanned.matched > scan.skip && (scanned.rows.len() as u64) < scan.take
 }
 
-/// Lists the filters that have subscribers on this node. `local_shards` has a bit for each of its shards.
+/// Lists the filters that have subscribers on this node. The route index has the plain ones, if there is an index; the cursors
+/// of the shard's own table then follow those of the index.
 pub(crate) fn filters(
     topics: &Partition,
-    local_shards: u64,
+    index: Option<&RouteIndex>,
+    local_shards: StreamSet,
     scan: &Scan,
     cost: &mut Cost,
 ) -> Response {
@@ -50,22 +54,41 @@ pub(crate) fn filters(
         next: None,
     };
     let mut scratch = String::new();
-    for row in topics.list(scan.from) {
+    let mut add = |filter: &str, cost: &mut Cost| {
+        if scan.search.finds(filter, &mut scratch) && is_wanted(&mut scanned, scan) {
+            cost.add(COPY_COST, 0);
+            scanned.rows.push(filter.into());
+        }
+    };
+    let (mut from, mut offset, mut next) = (scan.from, 0, None);
+    if let Some(index) = index {
+        while from < RouteIndex::CURSOR_END && !cost.is_spent() {
+            let filters;
+            (filters, from) = index.list(from, local_shards);
+            cost.add(1, 0);
+            for filter in filters {
+                cost.add(INDEX_ROW_COST, filter.len());
+                add(&filter, cost);
+            }
+        }
+        if from < RouteIndex::CURSOR_END {
+            scanned.next = Some(from);
+            return Response::Names(scanned);
+        }
+        offset = RouteIndex::CURSOR_END;
+        from = (from - offset).max(Partition::FIRST_GROUP_CURSOR);
+    }
+    for row in topics.list(from) {
         if cost.is_spent() {
-            scanned.next = Some(row.cursor);
+            next = Some(offset + row.cursor);
             break;
         }
         cost.add(1, row.filter.len());
-        let is_subscribed = row.subscribers > 0 || row.elsewhere & local_shards != 0;
-        if is_subscribed
-            && scan.search.finds(row.filter, &mut scratch)
-            && is_wanted(&mut scanned, scan)
-        {
-            cost.add(COPY_COST, 0);
-            scanned.rows.push(row.filter.into());
+        if row.subscribers > 0 || row.elsewhere & local_shards.low_bits() != 0 {
+            add(row.filter, cost);
         }
     }
-    Response::Names(scanned)
+    Response::Names(Scanned { next, ..scanned })
 }
 
 pub(crate) fn retained(

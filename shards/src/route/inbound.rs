@@ -195,12 +195,8 @@ impl Shard {
             } else {
                 StreamSet::EMPTY
             };
-            self.router.topics_mut().matches_plain_among(
-                message.topic,
-                publisher,
-                among,
-                &mut matches,
-            );
+            self.router
+                .matches_plain(&message, publisher, among, &mut matches);
             self.budget
                 .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
         }

@@ -56,9 +56,7 @@ impl Shard {
             *matches = Matches::default();
         } else {
             // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
-            self.router
-                .topics_mut()
-                .matches(message.topic, publisher, &mut matches);
+            self.router.matches(&message, publisher, &mut matches);
         }
         if will.is_some_and(|will| will.is_known) {
             matches.hits.clear();

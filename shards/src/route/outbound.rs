@@ -52,11 +52,9 @@ pub(crate) fn add_to_intent(
 }
 
 impl Shard {
-    /// Tells the other shards what changed in the interest of this one.
+    /// Tells the other shards and the cluster what changed in the interest of this shard.
     pub(crate) fn spread_interest(&mut self) {
-        for change in self.router.drain_changes() {
-            self.outbound.push_interest(&change);
-        }
+        self.router.spread_changes(self.me, &mut self.outbound);
     }
 
     /// Whether the message goes to `shard` only after a commit. That holds if the message [needs an intent

@@ -22,8 +22,8 @@ pub(crate) struct OutboundStreams {
     active: StreamSet,
     /// The streams to the shards of this node.
     local: StreamSet,
-    /// How many of the first streams carry this shard's interest.
-    interested: usize,
+    /// The stream to the cluster's routes.
+    routes: Option<ShardId>,
 }
 
 impl OutboundStreams {
@@ -38,7 +38,7 @@ impl OutboundStreams {
             streams: streams.collect(),
             active: StreamSet::EMPTY,
             local: config.local_shards(),
-            interested: config.interested(),
+            routes: config.routes_stream(),
         }
     }
 
@@ -82,15 +82,26 @@ impl OutboundStreams {
         }
     }
 
-    /// Tells the other shards and the cluster's routes of a change in this shard's interest.
-    pub(crate) fn push_interest(&mut self, change: &Interest) {
+    /// Tells every other shard of a change in this shard's interest.
+    pub(crate) fn push_interest_to_shards(&mut self, change: &Interest) {
         let me = self.me;
-        for to in (0..self.interested as u8)
-            .map(ShardId)
-            .filter(|to| *to != me)
-        {
+        for to in self.local - StreamSet::of(me) {
             self[to].push_interest(me, change.clone());
         }
+    }
+
+    /// Tells the cluster's routes, if there is a cluster, of a change in this shard's interest.
+    pub(crate) fn push_interest_to_cluster(&mut self, change: Interest) {
+        let me = self.me;
+        if let Some(routes) = self.routes {
+            self[routes].push_interest(me, change);
+        }
+    }
+
+    /// Whether a shard has yet to acknowledge a message that it is to retain.
+    pub(crate) fn has_unconfirmed_retain(&self) -> bool {
+        self.iter_active()
+            .any(|(_, stream)| stream.has_unconfirmed_retain())
     }
 
     /// (stream, item) for each stream that has not acknowledged its last change of interest.

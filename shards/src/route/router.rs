@@ -1,18 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The shard's partition of the subscription trie, and the buffers with which one message after the other is routed.
+//! The shard's subscription trie, its view of the node's route index, and the buffers with which one message after the other
+//! is routed.
 //!
 //! A change of subscriptions may change the shard's interest. Such changes collect here until
-//! [`Router::drain_changes`] takes them for the other shards, at the latest by the end of the turn.
+//! [`Router::spread_changes`] makes them known, at the latest by the end of the turn.
 
-use corqtt_codec::TopicFilter;
+use corqtt_codec::{MessageRef, TopicFilter, TopicName};
 use corqtt_session::Frame;
-use corqtt_topics::{Interest, Matches, Partition, Subscription};
+use corqtt_topics::{
+    Destinations, Interest, Matches, Partition, Publisher, RouteIndex, RouteReader, ShardId,
+    StreamSet, Subscription, Want,
+};
 
+use crate::route::outbound_streams::OutboundStreams;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
 pub(crate) struct Router {
     topics: Partition,
+    /// Finds the plain filters of other shards and peers. Without it, `topics` has those too.
+    routes: Option<Box<RouteReader>>,
     changes: Vec<Interest>,
     /// A reused buffer; `None` while a message is being routed with it.
     matches: Option<Box<Matches>>,
@@ -23,9 +30,10 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) fn new(topics: Partition, seed: u64) -> Self {
+    pub(crate) fn new(topics: Partition, routes: Option<RouteReader>, seed: u64) -> Self {
         Self {
             topics,
+            routes: routes.map(Box::new),
             changes: Vec::new(),
             matches: None,
             frame: Frame::default(),
@@ -39,10 +47,81 @@ impl Router {
         &self.topics
     }
 
-    /// For matching and for other shards' interest. This shard's subscriptions change through the methods below.
+    /// For look-ups, shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods
+    /// below.
     #[inline]
     pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
         &mut self.topics
+    }
+
+    pub(crate) fn index(&self) -> Option<&RouteIndex> {
+        self.routes.as_deref().map(RouteReader::index)
+    }
+
+    /// The estimated memory of the trie, and of this shard's part of the route index.
+    pub(crate) fn memory_bytes(&self, me: ShardId) -> usize {
+        self.topics.memory_bytes() + self.index().map_or(0, |index| index.memory_bytes(me))
+    }
+
+    /// Finds all receivers of a message that was published on this shard.
+    #[inline]
+    pub(crate) fn matches(
+        &mut self,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        out: &mut Matches,
+    ) {
+        self.topics.matches(message.topic, publisher, out);
+        if let Some(routes) = &mut self.routes {
+            if message.retain {
+                routes.set_retaining(true);
+            }
+            routes.extend(message.topic, StreamSet::ALL, out);
+        }
+    }
+
+    /// Finds the subscribers outside shared groups: those of this shard, and the streams in `among` that have some.
+    #[inline]
+    pub(crate) fn matches_plain(
+        &mut self,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        among: StreamSet,
+        out: &mut Matches,
+    ) {
+        self.topics
+            .matches_plain_among(message.topic, publisher, among, out);
+        if !among.is_empty()
+            && let Some(routes) = &mut self.routes
+        {
+            if message.retain {
+                routes.set_retaining(true);
+            }
+            routes.extend(message.topic, among, out);
+        }
+    }
+
+    /// Where a message to `topic` may go.
+    pub(crate) fn destinations(&mut self, topic: TopicName<'_>) -> Destinations {
+        let mut to = self.topics.destinations(topic);
+        if let Some(routes) = &mut self.routes {
+            let (streams, persistent) = routes.find(topic);
+            to.streams |= streams;
+            to.persistent |= persistent;
+        }
+        to
+    }
+
+    /// At the end of a turn: lets new subscriptions stop waiting for this shard, once the retained messages that it has
+    /// matched are with their topics' shards.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, outbound: &OutboundStreams) {
+        if let Some(routes) = &mut self.routes
+            && routes.is_retaining()
+            && !outbound.has_unconfirmed_retain()
+        {
+            routes.set_retaining(false);
+        }
     }
 
     /// Adds or replaces a subscription. Returns whether it is new.
@@ -81,8 +160,25 @@ impl Router {
             .remove_client_step(session.key(), count_max, &mut self.changes)
     }
 
-    pub(crate) fn drain_changes(&mut self) -> impl Iterator<Item = Interest> {
-        self.changes.drain(..)
+    /// Makes the changes of this shard's interest known: through the route index where that covers the filter, or else
+    /// through the stream to every shard. The cluster's routes get all of them.
+    pub(crate) fn spread_changes(&mut self, me: ShardId, outbound: &mut OutboundStreams) {
+        let index = self.routes.as_deref().map(RouteReader::index);
+        let mut has_added = false;
+        for change in self.changes.drain(..) {
+            if index.is_some_and(|index| index.apply(me, &change)) {
+                has_added |= matches!(change.want, Want::Plain { any: true, .. });
+            } else {
+                outbound.push_interest_to_shards(&change);
+            }
+            outbound.push_interest_to_cluster(change);
+        }
+        if let Some(index) = index.filter(|_| has_added) {
+            // SUBACK and the first retained page wait for these
+            for shard in index.retaining() - StreamSet::of(me) {
+                outbound[shard].push_interest(me, Interest::BARRIER);
+            }
+        }
     }
 
     /// Takes the reused buffer for matches. Routing one message may route another, such as a will, which gets a new buffer.

@@ -59,6 +59,8 @@ pub(crate) struct Stream {
     durable: u64,
     /// The last item that is a change of interest.
     last_interest: u64,
+    /// The last item that is a message for the receiving shard to retain.
+    last_retain: u64,
     /// The last item that is a will with a cluster-wide id, or an outbox entry without a publisher.
     last_will: u64,
     /// The unsent batch has a retained message.
@@ -100,6 +102,7 @@ impl Stream {
             handled: 0,
             durable: 0,
             last_interest: 0,
+            last_retain: 0,
             last_will: 0,
             retains: false,
             batch: None,
@@ -135,6 +138,10 @@ impl Stream {
     /// The last change of interest, if the receiver has not acknowledged it.
     pub(crate) fn unconfirmed_interest(&self) -> Option<u64> {
         (self.last_interest > self.handled).then_some(self.last_interest)
+    }
+
+    pub(crate) const fn has_unconfirmed_retain(&self) -> bool {
+        self.last_retain > self.handled
     }
 
     /// Whether the unsent batch has a retained message.
@@ -221,7 +228,8 @@ impl Stream {
     pub(crate) fn push_retain(&mut self, me: ShardId, message: Arc<Message>, stamp: Stamp) -> u64 {
         self.batch(me).is_awaited = true;
         self.retains = true;
-        self.push(me, Item::Retain(message, stamp))
+        self.last_retain = self.push(me, Item::Retain(message, stamp));
+        self.last_retain
     }
 
     /// Whether the unsent batch is large enough to be sent before the turn ends.

@@ -28,7 +28,7 @@ use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Store;
 use corqtt_session::Now;
-use corqtt_topics::{Partition, Retained, ShardId};
+use corqtt_topics::{Partition, Retained, RouteReader, ShardId};
 
 use crate::access::table::Access;
 use crate::cluster::departure::Redirects;
@@ -164,6 +164,8 @@ impl Shard {
             topics.set_group_strategy(group, *strategy);
         }
         topics.set_nodes(ports.copies.nodes().clone());
+        let routes = ports.copies.route_index();
+        let routes = routes.map(|index| RouteReader::new(index.clone(), me));
         let retained = match ports.copies.digests() {
             Some(digests) => Retained::shared(digests.clone()),
             None => Retained::new(),
@@ -181,7 +183,7 @@ impl Shard {
             sessions: Sessions::new(config.hash_seed),
             wills: Wills::default(),
             access: Access::new(ports.auth),
-            router: Router::new(topics, seed),
+            router: Router::new(topics, routes, seed),
             fan_outs: FanOuts::default(),
             outbound: OutboundStreams::new(me, ports.shards, &config),
             inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),

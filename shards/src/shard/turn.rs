@@ -135,6 +135,7 @@ impl Shard {
         self.commit();
         // for the wills and changes of interest of the connections that were just closed
         self.outbound.flush();
+        self.router.end_turn(&self.outbound);
         self.flush_events();
         if self.limits.paths().is_active() {
             // a batch that has left for the store makes room

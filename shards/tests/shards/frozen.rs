@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Shards whose turns and clock the test controls, so that what they commit does not depend on the machine's speed.
 
+use std::ops::Range;
+
 use corqtt_port::kernel::simulated::{self, Clocks};
 use corqtt_port::kernel::{boottime_ns, wall_ns};
 
@@ -39,9 +41,11 @@ impl Frozen {
         let mailboxes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
         let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
+        let copies = Arc::new(ReplicaState::default().with_route_index(shards, 0x5EED));
         let shards = (0..shards).zip(receivers).map(|(shard, inbox)| {
             let mut ports = ports(shard, setup, &inboxes, inbox, &admission);
             ports.store = Box::new(store.clone());
+            ports.copies = copies.clone();
             Shard::new(ShardId(shard), config.clone(), ports).expect("a shard")
         });
         Self {
@@ -85,6 +89,18 @@ impl Frozen {
         self.settle();
     }
 
+    /// As [`Self::send`], but only the client's shard takes turns.
+    pub(super) fn send_to_shard(&mut self, shard: usize, client: &mut Client, bytes: &[u8]) {
+        let only = shard..shard + 1;
+        let expected = self.turn_of(only.clone()) + bytes.len() as u64;
+        client.send(bytes);
+        self.sent += bytes.len() as u64;
+        let deadline = Instant::now() + DEADLINE;
+        while self.turn_of(only.clone()) < expected {
+            assert!(Instant::now() < deadline, "the shard reads what was sent");
+        }
+    }
+
     /// Checks that the client has no packet to read: the answer to a ping comes first.
     pub(super) fn expect_silence(&mut self, client: &mut Client) {
         self.send(client, &[0xC0, 0]);
@@ -108,8 +124,15 @@ impl Frozen {
 
     /// One turn of each shard. Returns the bytes that the shards had read before it.
     fn turn(&mut self) -> u64 {
+        self.turn_of(0..self.shards.len())
+    }
+
+    fn turn_of(&mut self, shards: Range<usize>) -> u64 {
         let (reply, replies) = mailbox::blocking();
-        for (shard, inbox) in self.shards.iter_mut().zip(&self.inboxes) {
+        for (shard, inbox) in self.shards[shards.clone()]
+            .iter_mut()
+            .zip(&self.inboxes[shards])
+        {
             let (ask, reply) = (Ask::Numbers, reply.clone());
             inbox.push(ToShard::Admin(Query { id: 0, ask, reply }));
             shard

@@ -8,6 +8,7 @@ use corqtt_codec::{MessageRef, Payload, TopicName};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Action, Answer, Question, Verdict};
 use corqtt_port::claims::LeaseGrant;
+use corqtt_port::inspect::{Request, Response};
 use corqtt_port::kernel::boottime_ns;
 use corqtt_port::replica::Difference;
 use corqtt_port::routes::{
@@ -327,6 +328,36 @@ fn suback_waits_for_the_tables_and_nodes_are_not_told() {
         assert!(member.nodes.iter().all(End::is_quiet));
         member.broker.drain(client);
     });
+}
+
+#[test]
+fn taps_on_one_filter_all_wait_for_the_same_route() {
+    let member = Member::start(setup(1, Runtime::Epoll, false));
+    let (reply, replies) = mailbox::blocking();
+    for tap in [1, 2] {
+        let (filter, reply) = ("a/+".into(), reply.clone());
+        let ask = Ask::Inspect(Request::OpenTap { tap, filter });
+        let query = Query {
+            id: tap,
+            ask,
+            reply,
+        };
+        member.shard(ShardId(0)).push(ToShard::Admin(query));
+    }
+    let (shard, number, _) = member.tables.interest();
+    // the shard answers this after it has opened both taps
+    member.broker.metrics();
+    let mut answers = Vec::new();
+    replies.drain(&mut answers);
+    assert!(answers.is_empty());
+    member.ack(&member.tables, shard, number, number, &[]);
+    for _ in [1, 2] {
+        if answers.is_empty() {
+            replies.wait(&mut answers, Some(DEADLINE));
+        }
+        let answer = answers.remove(0).answer;
+        assert!(matches!(answer, super::Answer::Inspected(Response::Done)));
+    }
 }
 
 #[test]

@@ -20,14 +20,26 @@ impl ShardId {
 /// A shard's current interest in one filter. It is a complete state, not a difference, so a repeat changes nothing and only
 /// the newest one counts.
 ///
-/// The shard with the subscribers sends it to every other shard, in order. A lost interest would lose messages, so SUBACK
-/// waits until all shards have applied it.
+/// The shard with the subscribers gives it to the node's [`RouteIndex`](crate::RouteIndex), or else sends it to every other
+/// shard, in order. A lost interest would lose messages, so SUBACK waits until those shards have applied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
     /// The whole filter, `$share/GROUP/` included.
     pub filter: CompactString,
     /// The sending shard's subscribers of the filter.
     pub want: Want,
+}
+
+impl Interest {
+    /// An interest that changes nothing, because no filter is empty. Its acknowledgement says that the receiving shard has
+    /// sent on every message that it matched before.
+    pub const BARRIER: Self = Self {
+        filter: CompactString::const_new(""),
+        want: Want::Plain {
+            any: false,
+            persistent: false,
+        },
+    };
 }
 
 /// The part of an [`Interest`] that changes.

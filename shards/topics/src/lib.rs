@@ -14,6 +14,9 @@
 //! wildcards are found by one hash table look-up. Filters with wildcards are found by a walk through a trie, whose depth is
 //! bounded by the deepest filter, whatever the topic looks like.
 //!
+//! A node's shards share one [`RouteIndex`], which finds the other shards and nodes with plain subscriptions. It is the only
+//! type here with a lock, and only its writers take that lock. A partition then gets only the interest that the index leaves.
+//!
 //! A *plain* subscription is one that is not shared. A [`ShardId`] names a stream, which leads to a shard or to another
 //! node.
 #![forbid(unsafe_code)]
@@ -30,6 +33,7 @@ mod nodes;
 mod partition;
 mod remotes;
 mod retained;
+mod route_index;
 mod slab;
 mod stream_set;
 mod subscribers;
@@ -46,6 +50,7 @@ pub use partition::{Asker, Destinations, GROUPS_AT_ONCE, GroupsLeft, Listed, Par
 pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey, is_system,
 };
+pub use route_index::{RouteIndex, RouteReader};
 pub use stream_set::{StreamSet, Streams};
 pub use subscription::{ClientKey, Subscription};
 

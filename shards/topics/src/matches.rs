@@ -144,6 +144,7 @@ impl Matches {
     }
 
     /// Whether the message has no receiver.
+    #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hits.is_empty() && self.streams().is_empty() && self.groups.is_empty()
@@ -164,6 +165,7 @@ impl Matches {
     }
 
     /// Clears the result, and keeps the allocations and `groups_max`.
+    #[inline]
     pub fn clear(&mut self) {
         self.hits.clear();
         self.shards = 0;

@@ -37,6 +37,7 @@ impl Nodes {
     }
 
     /// The id of the node behind a stream; `None` if no node is assigned, as for a stream to a shard of this node.
+    #[inline]
     #[must_use]
     pub fn behind(&self, stream: ShardId) -> Option<u64> {
         let id = self.others[usize::from(stream.0)].load(Ordering::Relaxed);

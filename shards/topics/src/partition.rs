@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One shard's subscriptions, and the interest of other shards and nodes.
+//! One shard's subscriptions, and the interest of other shards and nodes that the route index does not cover.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub use many_groups::{GROUPS_AT_ONCE, GroupsLeft};
 ///
 /// Declare a client with [`Self::client_changed`] before it subscribes, and again whenever it connects, disconnects, or
 /// changes between a clean and a persistent session. A call that changes what other shards must know appends the new
-/// [`Interest`] to `changes`. The caller sends those to all other shards, in order.
+/// [`Interest`] to `changes`. The caller gives those to the [`RouteIndex`](crate::RouteIndex) or to all other shards, in order.
 #[derive(Debug)]
 pub struct Partition {
     own: ShardId,

@@ -3,9 +3,6 @@
 
 use super::Partition;
 
-/// Cursors from this one on name slots of shared groups; those below it name slots of plain filters.
-const FIRST_GROUP: u64 = 1 << 32;
-
 /// One slot of the partition. A free slot has an empty filter and no subscribers.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed<'a> {
@@ -20,6 +17,9 @@ pub struct Listed<'a> {
 }
 
 impl Partition {
+    /// Cursors from this one on name slots of shared groups; those below it name slots of plain filters.
+    pub const FIRST_GROUP_CURSOR: u64 = 1 << 32;
+
     /// The slots from the cursor `from` on; 0 is the beginning. A filter keeps its slot as long as it exists.
     pub fn list(&self, from: u64) -> impl Iterator<Item = Listed<'_>> {
         let slot = |cursor: u64| u32::try_from(cursor).unwrap_or(u32::MAX);
@@ -32,9 +32,9 @@ impl Partition {
         });
         let groups = self
             .groups
-            .slots_from(slot(from.saturating_sub(FIRST_GROUP)));
+            .slots_from(slot(from.saturating_sub(Self::FIRST_GROUP_CURSOR)));
         plain.chain(groups.map(|(at, group)| Listed {
-            cursor: FIRST_GROUP + u64::from(at),
+            cursor: Self::FIRST_GROUP_CURSOR + u64::from(at),
             filter: &group.full,
             subscribers: group.member_count().into(),
             elsewhere: group.remote_streams().low_bits(),

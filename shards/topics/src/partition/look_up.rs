@@ -70,10 +70,18 @@ impl Partition {
     ///
     /// After [`Step::More`] the same asker calls again with `goes_on`, or [gives up](Self::give_up). The result is what
     /// matches at the time of the last step.
+    #[inline]
     pub fn look_up(&mut self, topic: TopicName<'_>, asker: Asker, goes_on: bool) -> Step {
-        let topic = topic.as_str();
+        let is_known = self.look_up.topic == topic.as_str();
+        if is_known && self.look_up.long.is_empty() {
+            return Step::Last;
+        }
+        self.step(topic.as_str(), asker, goes_on, is_known)
+    }
+
+    /// `is_known`: the result for `topic` is cached.
+    fn step(&mut self, topic: &str, asker: Asker, goes_on: bool, is_known: bool) -> Step {
         let state = &self.look_up;
-        let is_known = state.topic == topic;
         if !state.long.is_empty() {
             let begun = state.long.iter().position(|long| long.asker.id == asker.id);
             match begun {

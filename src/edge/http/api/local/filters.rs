@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's filters with their numbers of subscribers.
 //!
-//! Every shard knows all filters of the node. The first shard lists them, so each comes once without a merge; then all
+//! Every shard can read all filters of the node. The first shard lists them, so each comes once without a merge; then all
 //! shards count the subscribers of those that are returned.
 
 use std::sync::Arc;
