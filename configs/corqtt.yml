@@ -154,7 +154,8 @@ mqtt:
   limits:
     # maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as
     # maximum-clients
-    # takes a whole number; default: the limit of open files less 512; half of that with a QUIC listener
+    # takes a whole number; default: the limit of open files less 512 or more; half of that with a QUIC
+    # listener
     #connections:
     # maximum open connections per IPv4 address or IPv6 /64; 0 = no limit
     # takes a whole number

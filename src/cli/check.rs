@@ -200,9 +200,12 @@ fn would_run(
     match settings.limits.connections {
         Limit::Derived if settings.has_quic() => item(
             "connections",
-            format_args!("limit of open files less 512, halved for QUIC"),
+            format_args!("limit of open files less 512 or more, halved for QUIC"),
         ),
-        Limit::Derived => item("connections", format_args!("limit of open files less 512")),
+        Limit::Derived => item(
+            "connections",
+            format_args!("limit of open files less 512 or more"),
+        ),
         Limit::None => item("connections", format_args!("no limit")),
         Limit::Max(max) => item("connections", format_args!("{max}")),
     }

@@ -236,7 +236,7 @@ pub struct SharedSettings {
 /// Limits of the whole node and of each client; None is no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitSettings {
-    /// Derived: RLIMIT_NOFILE less 512; half of that with a QUIC listener.
+    /// Derived: RLIMIT_NOFILE less 512 or more; half of that with a QUIC listener.
     pub connections: Limit,
     pub connections_per_ip: Option<u64>,
     pub connects_per_sec: Option<u64>,

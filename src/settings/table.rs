@@ -283,7 +283,7 @@ pub(super) const ROWS: &[Row] = &[
         "how a shared group chooses the member for a message"),
     key("mqtt.shared.groups", Kind::Map, Preset::None, "strategies of groups by their names, where they differ"),
 
-    key("mqtt.limits.connections", COUNT, Derived("the limit of open files less 512; half of that with a QUIC listener"),
+    key("mqtt.limits.connections", COUNT, Derived("the limit of open files less 512 or more; half of that with a QUIC listener"),
         "maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as maximum-clients"),
     key("mqtt.limits.connections-per-ip", COUNT, Is("0"), "maximum open connections per IPv4 address or IPv6 /64; 0 = no limit"),
     key("mqtt.limits.connect-rate", COUNT, Is("0"), "CONNECT packets per second, with a burst of the same size; 0 = no limit"),

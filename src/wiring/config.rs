@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corqtt_codec::{QoS, Version};
 use corqtt_port::calendar::Calendar;
-use corqtt_shards::{Capabilities, Compatibilities, Config, Limits, NameHasher, Restored};
+use corqtt_shards::{Capabilities, Compatibilities, Config, Limits, NameHasher, Restored, Runtime};
 use corqtt_topics::Strategy;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -19,8 +19,13 @@ use crate::settings::{
 };
 use crate::tls::ListenerCertificates;
 
-/// File descriptors that are reserved for uses other than client connections.
-const RESERVED_DESCRIPTORS: u64 = 512;
+/// The least number of file descriptors that are reserved for uses other than client connections.
+const RESERVED_DESCRIPTORS_MIN: u64 = 512;
+/// File descriptors for the store, HTTP, the cluster and the other threads beside the shards.
+const NODE_DESCRIPTORS: u64 = 256;
+/// File descriptors of a shard beside its listeners: epoll set, timer and mailbox, and those of a glommio executor.
+const SHARD_DESCRIPTORS: u64 = 3;
+const EXECUTOR_DESCRIPTORS: u64 = 4;
 /// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
 const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
 /// Warn if the limit of open files allows fewer connections than this.
@@ -39,13 +44,15 @@ pub(crate) fn config(
         let record_bytes_max = settings.record_bytes_max.get(&listener.id).copied();
         listeners.extend(listen(listener, record_bytes_max, certificates)?);
     }
+    let runtime = runtime(settings, shards)?;
+    let reserved = reserved_descriptors(shards, runtime, listeners.len());
     Ok(Config {
         shards,
         nodes: match settings.cluster {
             Some(_) => cluster::NODES_MAX,
             None => 0,
         },
-        runtime: runtime(settings, shards)?,
+        runtime,
         cpus,
         listeners,
         capabilities: capabilities(&settings.capabilities),
@@ -53,7 +60,7 @@ pub(crate) fn config(
             obscure_not_authorized: settings.compatibilities.obscure_not_authorized,
         },
         session: session_limits(settings),
-        limits: limits(settings, descriptors),
+        limits: limits(settings, descriptors, reserved),
         strategy: strategy(settings.shared.strategy),
         group_strategies: settings
             .shared
@@ -143,11 +150,21 @@ fn size(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-fn limits(settings: &Settings, descriptors: u64) -> Limits {
+/// Each shard has its own socket for each listener.
+fn reserved_descriptors(shards: u8, runtime: Runtime, listeners: usize) -> u64 {
+    let executor = match runtime {
+        Runtime::Epoll => 0,
+        Runtime::Glommio => EXECUTOR_DESCRIPTORS,
+    };
+    let per_shard = SHARD_DESCRIPTORS + executor + listeners as u64;
+    RESERVED_DESCRIPTORS_MIN.max(NODE_DESCRIPTORS + u64::from(shards) * per_shard)
+}
+
+fn limits(settings: &Settings, descriptors: u64, reserved: u64) -> Limits {
     let (from, cluster) = (&settings.limits, settings.cluster.as_ref());
     // A QUIC stream reaches its shard through a socket pair.
     let per_connection = if settings.has_quic() { 2 } else { 1 };
-    let possible = size((descriptors.saturating_sub(RESERVED_DESCRIPTORS) / per_connection).max(1));
+    let possible = size((descriptors.saturating_sub(reserved) / per_connection).max(1));
     let connections_max = match from.connections {
         Limit::Derived => possible,
         Limit::None => 0,

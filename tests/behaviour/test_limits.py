@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Settings that narrow what the broker grants: advertised where 5.0 has a property, and enforced."""
 
+import os
 import re
 import time
 
@@ -185,6 +186,12 @@ def test_connection_limit(spawn):
     within.append(admitted(own))
     for client in within:
         client.close()
+
+
+def test_the_connection_limit_leaves_room_for_the_descriptors_of_many_shards(spawn):
+    broker = spawn(shards=64, flags={"ws": "127.0.0.1:0"}, prefix=["prlimit", "--nofile=2048:2048"])
+    in_use = len(os.listdir(f"/proc/{broker.process.pid}/fd"))
+    assert 128 < 2048 - in_use - broker.metric("corqtt_connections_max") <= 256
 
 
 def test_refusals_are_told_by_number(spawn):
