@@ -121,6 +121,11 @@ impl OutboundStreams {
             .collect()
     }
 
+    /// Frees the buffers that the traffic since the last call has not needed.
+    pub(crate) fn shrink(&mut self) {
+        self.streams.iter_mut().for_each(Stream::shrink);
+    }
+
     pub(crate) fn assert_invariants(&self) {
         for (to, stream) in self.iter() {
             stream.assert_invariants();

@@ -29,6 +29,8 @@ const BATCH_TEXT_BYTES_MAX: usize = 64 * 1024;
 const AWAITED_SWEPT_MIN: usize = 1024;
 /// The most empty batches that a shard keeps for reuse, divided among its streams. Each stream may keep at least one.
 const EMPTIED_MAX: usize = 8;
+/// [`Stream::shrink`] leaves room for this multiple of the items that the stream has carried since the last call.
+const ROOM_TIMES: usize = 4;
 
 /// An item whose durability somebody waits for.
 #[derive(Debug)]
@@ -70,6 +72,8 @@ pub(crate) struct Stream {
     /// page faults.
     emptied: Vec<Batch>,
     emptied_max: usize,
+    /// `next` at the last [`Self::shrink`].
+    shrunk_at: u64,
     /// Items and text bytes of the last batch, as the capacity for the next. A peer returns no batches for reuse.
     last_size: (usize, usize),
     /// The receiver is a peer, so items take memory here until they are durable there.
@@ -96,6 +100,7 @@ impl Stream {
             to,
             emptied: Vec::new(),
             emptied_max: (EMPTIED_MAX / streams.max(1)).max(1),
+            shrunk_at: 1,
             last_size: (0, 0),
             is_to_node,
             next: 1,
@@ -206,6 +211,19 @@ impl Stream {
         if self.emptied.len() < self.emptied_max {
             self.emptied.push(batch);
         }
+    }
+
+    /// Frees the buffers that a past burst has left. Every pair of shards would otherwise keep those of its largest burst.
+    pub(crate) fn shrink(&mut self) {
+        let room = ROOM_TIMES * (self.next - self.shrunk_at) as usize;
+        self.shrunk_at = self.next;
+        self.emptied.retain(|batch| batch.items.capacity() <= room);
+        if self.last_size.0 > room {
+            self.last_size = (0, 0);
+        }
+        self.awaiting_done.shrink_to(room);
+        self.awaiting.shrink_to(room);
+        self.held.shrink_to(room);
     }
 
     /// Returns a handled batch to the shard at the other end, which sent it, for reuse.
@@ -515,6 +533,29 @@ mod tests {
             }
             assert_eq!(expected, first + many, "none is missing");
         }
+    }
+
+    #[test]
+    fn a_spare_batch_is_kept_only_while_the_traffic_needs_its_size() {
+        let (to, inbox) = mailbox::blocking();
+        let mut stream = Stream::new(to, 1, false);
+        let mut spare_items_after = |items: usize| {
+            for _ in 0..items {
+                stream.push_publish(ShardId(0), &message(b"x"), 0, true, &[], false, None);
+            }
+            stream.flush();
+            let mut sent = Vec::new();
+            inbox.drain(&mut sent);
+            if let Some(ToShard::Batch(mut batch)) = sent.pop() {
+                batch.clear();
+                stream.handle_emptied(batch);
+            }
+            stream.shrink();
+            let spare = stream.emptied.iter().map(|batch| batch.items.capacity());
+            spare.sum::<usize>()
+        };
+        let spare = [512, 200, 2, 2, 0].map(&mut spare_items_after);
+        assert_eq!(spare, [512, 512, 0, 2, 0]);
     }
 
     #[test]

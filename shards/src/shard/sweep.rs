@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Periodic removal of expired retained and queued messages.
+//! Periodic removal of expired retained and queued messages, and of unused buffers.
 
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer};
@@ -33,6 +33,7 @@ impl Shard {
             self.forget_stored(message, stamp);
         }
         self.drop_expired();
+        self.outbound.shrink();
         self.check_memory();
         self.log_limits();
         self.timers
