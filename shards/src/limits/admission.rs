@@ -21,6 +21,7 @@ use crate::limits::limited::Limited;
 use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
+use crate::retained::holders::Holders;
 
 /// The number of locks over the table of addresses.
 const STRIPES: usize = 16;
@@ -43,6 +44,7 @@ pub struct Admission {
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
+    pub(crate) holders: Holders,
 }
 
 #[derive(Debug)]
@@ -200,6 +202,7 @@ impl Admission {
             reverse_proxies: Vec::new(),
             lines: Lines::default(),
             shares: Shares::new(config.shards),
+            holders: Holders::new(config.shards, config.hash_seed),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::limits::memory::Memory;
 use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
 use crate::limits::shares::Shares;
+use crate::retained::holders::Holders;
 
 #[derive(Debug)]
 pub(crate) struct Limiters {
@@ -38,10 +39,15 @@ impl Limiters {
         &self.admission
     }
 
-    /// The memory and retained messages of each shard.
+    /// The memory and retained messages of all shards.
     #[inline]
     pub(crate) fn shares(&self) -> &Shares {
         &self.admission.shares
+    }
+
+    /// Which shards have retained messages.
+    pub(crate) fn holders(&self) -> &Holders {
+        &self.admission.holders
     }
 
     #[inline]

@@ -35,9 +35,6 @@ pub(crate) struct Memory {
     large_bytes: Arc<AtomicUsize>,
     /// The total that this shard last reported to the others.
     reported_bytes: usize,
-
-    /// When the kernel was last asked for the process's memory (monotonic ms).
-    looked_ms: u64,
 }
 
 /// The buffer of a large payload, which uncounts itself when it is dropped.
@@ -77,8 +74,6 @@ impl Memory {
             grain_bytes: part.clamp(1, GRAIN_BYTES),
             large_bytes: Arc::default(),
             reported_bytes: 0,
-
-            looked_ms: 0,
         }
     }
 
@@ -139,18 +134,12 @@ impl Memory {
         differs
     }
 
-    /// Whether it is time to ask the kernel for the process's memory, with the node at `total` bytes. If so, restarts the
-    /// interval.
-    pub(super) const fn should_look(&mut self, total: u64, now_ms: u64) -> bool {
-        let pause_ms = if total >= self.maximum {
+    /// How long a measurement of the process's memory is good (ms), with the node at `total` bytes.
+    pub(super) const fn measuring_pause_ms(&self, total: u64) -> u64 {
+        if total >= self.maximum {
             LOOK_FULL_MS
         } else {
             LOOK_MS
-        };
-        let is_due = now_ms >= self.looked_ms + pause_ms;
-        if is_due {
-            self.looked_ms = now_ms;
         }
-        is_due
     }
 }

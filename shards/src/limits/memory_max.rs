@@ -98,15 +98,11 @@ impl Shard {
         let Some(taken_bytes) = self.config.taken_bytes else {
             return;
         };
-        let total = self.limits.shares().memory();
-        if !self
-            .limits
-            .memory_mut()
-            .should_look(total, self.now.mono_ms)
-        {
+        let shares = self.limits.shares();
+        let pause_ms = self.limits.memory().measuring_pause_ms(shares.memory());
+        if !shares.should_measure(pause_ms, self.now.mono_ms) {
             return;
         }
-        let shares = self.limits.shares();
         // the full allowance for the process, even if a small `memory-max` sets less aside
         let known = shares.counted() + PROCESS_BYTES;
         let uncounted = taken_bytes().saturating_sub(known);

@@ -1,23 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What each shard holds, for limits that are the whole node's.
+//! What the shards hold together, for limits that are the whole node's.
 //!
-//! Each shard writes its own share, and reads all shares only when it is about to hold more. A limit thus costs nothing
-//! while nothing grows, and may be exceeded by what other shards take in at the same moment.
-//!
-//! A share also says whether its shard has ever retained anything outside `$SYS`, so that subscribers skip the shards that
-//! have not. The flag is set before the message's publisher is acknowledged.
+//! Each shard adds the changes of its own share to the node's totals, so a check costs the same with any number of shards.
+//! A limit may be exceeded by what other shards take in at the same moment.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What the shards hold, a share each.
+/// The node's totals, and each shard's share of them.
 #[derive(Debug)]
 pub(crate) struct Shares {
+    /// Only a share's own shard uses it.
     shares: Box<[Share]>,
+    total: Share,
     /// The process's excess over the shards' counts. Written by whichever shard has measured last.
     uncounted_bytes: AtomicU64,
+    /// When a shard last measured the process (monotonic ms).
+    measured_ms: AtomicU64,
 }
 
-/// One shard's share, in cache lines of its own. Only that shard writes it, except for `retains`.
+/// Counts in cache lines of their own.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Share {
@@ -25,8 +26,6 @@ struct Share {
     retained_bytes: AtomicU64,
     retained_memory_bytes: AtomicU64,
     memory_bytes: AtomicU64,
-    /// Set by the first shard that gives this one a message to retain.
-    retains: AtomicBool,
 }
 
 /// Retained messages and their bytes.
@@ -42,37 +41,24 @@ impl Shares {
     pub(crate) fn new(shards: u8) -> Self {
         Self {
             shares: (0..shards).map(|_| Share::default()).collect(),
+            total: Share::default(),
             uncounted_bytes: AtomicU64::new(0),
+            measured_ms: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn set_retained(&self, shard: usize, holds: RetainedTotals) {
-        let share = &self.shares[shard];
-        share
-            .retained_messages
-            .store(holds.messages, Ordering::Relaxed);
-        share.retained_bytes.store(holds.bytes, Ordering::Relaxed);
-        share
-            .retained_memory_bytes
-            .store(holds.memory_bytes, Ordering::Relaxed);
-    }
-
-    /// Notes that a message to retain is on its way to `shard`.
-    pub(crate) fn will_retain(&self, shard: usize) {
-        if !self.retains(shard) {
-            self.shares[shard].retains.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether a shard was ever given a message outside `$SYS` to retain.
-    pub(crate) fn retains(&self, shard: usize) -> bool {
-        self.shares[shard].retains.load(Ordering::Relaxed)
+        self.set(shard, |share| &share.retained_messages, holds.messages);
+        self.set(shard, |share| &share.retained_bytes, holds.bytes);
+        self.set(
+            shard,
+            |share| &share.retained_memory_bytes,
+            holds.memory_bytes,
+        );
     }
 
     pub(crate) fn set_memory(&self, shard: usize, bytes: u64) {
-        self.shares[shard]
-            .memory_bytes
-            .store(bytes, Ordering::Relaxed);
+        self.set(shard, |share| &share.memory_bytes, bytes);
     }
 
     /// What counts against memory-max.
@@ -82,7 +68,16 @@ impl Shares {
 
     /// The sum of the shards' own counts.
     pub(crate) fn counted(&self) -> u64 {
-        self.sum(|share| &share.memory_bytes)
+        self.total.memory_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether no shard has measured the process in the last `pause_ms`. If so, the caller has to.
+    pub(crate) fn should_measure(&self, pause_ms: u64, now_ms: u64) -> bool {
+        let is_due = now_ms >= self.measured_ms.load(Ordering::Relaxed) + pause_ms;
+        if is_due {
+            self.measured_ms.store(now_ms, Ordering::Relaxed);
+        }
+        is_due
     }
 
     pub(crate) fn set_uncounted(&self, bytes: u64) {
@@ -91,17 +86,41 @@ impl Shares {
 
     pub(crate) fn retained(&self) -> RetainedTotals {
         RetainedTotals {
-            messages: self.sum(|share| &share.retained_messages),
-            bytes: self.sum(|share| &share.retained_bytes),
-            memory_bytes: self.sum(|share| &share.retained_memory_bytes),
+            messages: self.total.retained_messages.load(Ordering::Relaxed),
+            bytes: self.total.retained_bytes.load(Ordering::Relaxed),
+            memory_bytes: self.total.retained_memory_bytes.load(Ordering::Relaxed),
         }
     }
 
-    fn sum(&self, of: fn(&Share) -> &AtomicU64) -> u64 {
-        let loads = self
-            .shares
-            .iter()
-            .map(|share| of(share).load(Ordering::Relaxed));
-        loads.sum()
+    /// An unchanged count, as after most updates of a retained message, leaves the total's cache line with its readers.
+    fn set(&self, shard: usize, count: impl Fn(&Share) -> &AtomicU64, value: u64) {
+        let own = count(&self.shares[shard]);
+        let before = own.load(Ordering::Relaxed);
+        if value != before {
+            own.store(value, Ordering::Relaxed);
+            // a decrease wraps twice
+            count(&self.total).fetch_add(value.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_total_follows_shares_that_grow_and_shrink() {
+        let shares = Shares::new(2);
+        for (shard, bytes, total) in [(0, 5, 5), (1, 7, 12), (0, 2, 9), (0, 2, 9), (1, 0, 2)] {
+            shares.set_memory(shard, bytes);
+            assert_eq!(shares.counted(), total);
+        }
+    }
+
+    #[test]
+    fn the_process_is_measured_once_per_pause_whichever_shard_asks() {
+        let shares = Shares::new(2);
+        let asked = [100, 100, 99, 199, 200].map(|now_ms| shares.should_measure(100, now_ms));
+        assert_eq!(asked, [true, false, false, false, true]);
     }
 }

@@ -27,7 +27,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// Checking the syntax of this many filters costs one unit of the turn's work budget.
 const CHECKED_PER_WORK: usize = 4;
 /// If more filters than this get retained messages, SUBACK does not wait until the first ones are fetched from other shards.
-const LOOK_FIRST_MAX: usize = 16;
+pub(crate) const LOOK_FIRST_MAX: usize = 16;
 /// The bytes before and after each filter on the wire.
 const FILTER_LENGTH_BYTES: usize = 2;
 const OPTIONS_BYTES: usize = 1;

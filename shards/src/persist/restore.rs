@@ -60,9 +60,11 @@ impl Shard {
         }
         self.finish_restoring(&mut restoring);
         if !retained.is_empty() {
+            for (message, _) in &retained {
+                self.limits.holders().add(self.me, &message.topic);
+            }
             self.retained.restore(retained);
             self.share_retained();
-            self.limits.shares().will_retain(usize::from(self.me.0));
         }
         self.spread_interest();
     }

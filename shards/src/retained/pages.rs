@@ -8,7 +8,7 @@ use bytes::Bytes;
 use corqtt_codec::Version;
 use corqtt_port::routes::{RetainedAsk, RetainedPage};
 use corqtt_session::{AckKey, Counted};
-use corqtt_topics::{Cursor, ShardId, Stamp, Stamped, Subscription};
+use corqtt_topics::{Cursor, ShardId, Stamp, Stamped, StreamSet, Subscription};
 
 use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
@@ -80,8 +80,10 @@ pub(super) struct Paging {
     pub(super) is_noted: bool,
     /// The SUBACK that has to be sent first; `None` if it was sent at once.
     pub(super) after: Option<AckKey>,
-    /// The shards that are still to be asked. The last one is being asked now.
-    pub(super) shards: Vec<usize>,
+    /// The shards that are still to be asked, in ascending order. The first one is being asked now.
+    pub(super) shards: StreamSet,
+    /// The shards without a message for the filter have been removed from `shards`.
+    pub(super) is_narrowed: bool,
     /// Some shard has had more than one page.
     pub(super) goes_on: bool,
     /// Where the next page begins.
@@ -201,8 +203,10 @@ impl Pages {
 impl Paging {
     pub(super) fn add(&mut self, messages: Vec<Stamped>, next: Option<Cursor>) {
         self.messages.extend(messages);
-        if next.is_none() {
-            self.shards.pop();
+        if next.is_none()
+            && let Some(finished) = self.shards.iter().next()
+        {
+            self.shards.remove(finished);
         }
         self.goes_on |= next.is_some();
         self.cursor = next.unwrap_or_default();
@@ -214,12 +218,9 @@ impl Paging {
         if let Some((first, _)) = self.messages.front() {
             self.cursor = Cursor::before(&first.topic);
         }
-        // each shard's messages are adjacent, and the last shard may still be in `shards`
-        for (message, _) in std::mem::take(&mut self.messages).iter().rev() {
-            let shard = shard_of(&message.topic);
-            if self.shards.last() != Some(&shard) {
-                self.shards.push(shard);
-            }
+        // the cursor belongs to the first message's shard, which is the lowest
+        for (message, _) in std::mem::take(&mut self.messages) {
+            self.shards.insert(ShardId(shard_of(&message.topic) as u8));
         }
     }
 }

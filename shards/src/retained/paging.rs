@@ -11,9 +11,10 @@ use std::sync::Arc;
 use corqtt_codec::{Message, ReasonCode, TopicFilter, TopicName};
 use corqtt_port::routes::{RetainedAsk, RetainedKey};
 use corqtt_session::{AckKey, Counted, Grant, Outgoing};
-use corqtt_topics::{ClientKey, Cursor, ShardId, Stamp, Subscription};
+use corqtt_topics::{ClientKey, Cursor, ShardId, Stamp, StreamSet, Subscription};
 
 use crate::mqtt::filters::{Filters, Wanted, Wanting, filter_work, part, wanting};
+use crate::mqtt::subscribe::LOOK_FIRST_MAX;
 use crate::net::connection::Stage;
 use crate::retained::pages::{First, Pages, Paging, Rest, Seen};
 use crate::route::routed::Routed;
@@ -64,8 +65,12 @@ impl Shard {
         let version = self.connections[slot].version;
         let number = self.pages.allocate_numbers(wanted_filters.len());
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
+        // until SUBACK is sent, a message can be retained elsewhere that does not come live, so an empty result is not final
+        let may_come = self.config.nodes > 0 || after.is_some() && self.config.shards > 1;
+        // many filters stay in their wire form until then, since most turn out to need no entry in the queue
+        let stays = may_come && wanted_filters.len() > LOOK_FIRST_MAX;
         let mut done = 0;
-        if self.pages.get(slot).is_none_or(has_room) {
+        if !stays && self.pages.get(slot).is_none_or(has_room) {
             let filters = wanting(&wanted_filters, &filters, version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 self.budget.spend(filter_work(filter));
@@ -74,9 +79,6 @@ impl Shard {
                 let Ok(filter) = TopicFilter::parse(filter) else {
                     continue;
                 };
-                // until SUBACK is sent, a message can be retained elsewhere that does not come live, so an empty result is
-                // not final
-                let may_come = self.config.nodes > 0 || after.is_some() && self.config.shards > 1;
                 if may_come || !self.has_none(filter) {
                     self.queue_paging(slot, filter, wanted, number, after);
                 } else if wanted.is_noted {
@@ -143,11 +145,8 @@ impl Shard {
             sub,
             is_noted,
             after,
-            shards: if filter.has_wildcard() {
-                (0..usize::from(self.config.shards)).collect()
-            } else {
-                vec![self.retained_shard(filter.filter())]
-            },
+            shards: self.owners(filter),
+            is_narrowed: false,
             goes_on: false,
             cursor: Cursor::new(),
             is_asked: false,
@@ -243,16 +242,32 @@ impl Shard {
         }
     }
 
+    /// The shards that own the topics of a filter.
+    fn owners(&self, filter: TopicFilter<'_>) -> StreamSet {
+        if filter.has_wildcard() {
+            self.config.local_shards()
+        } else {
+            StreamSet::of(ShardId(self.retained_shard(filter.filter()) as u8))
+        }
+    }
+
+    /// The shards that may have a retained message for a filter. The answer is final once SUBACK may be sent: whatever is
+    /// retained later comes live.
+    fn holders(&self, filter: TopicFilter<'_>) -> StreamSet {
+        let owners = self.owners(filter);
+        let mut holders = self.limits.holders().of(filter, owners);
+        if owners.contains(self.me) && self.is_behind() {
+            holders.insert(self.me);
+        }
+        holders
+    }
+
     /// Whether this shard can tell at once that nothing is retained for a filter. That holds for most filters of a long
     /// SUBSCRIBE.
     fn has_none(&self, filter: TopicFilter<'_>) -> bool {
-        let is_here_alone = if filter.has_wildcard() {
-            self.config.shards == 1
-        } else {
-            self.retained_shard(filter.filter()) == usize::from(self.me.0)
-        };
-        if !is_here_alone || self.is_behind() {
-            return false;
+        let holders = self.holders(filter);
+        if holders != StreamSet::of(self.me) || self.is_behind() {
+            return holders.is_empty();
         }
         if filter.has_wildcard() {
             return self.retained.is_empty();
@@ -272,15 +287,11 @@ impl Shard {
         is_here || self.is_behind() || self.is_retained_elsewhere(filter)
     }
 
-    /// Whether another shard may have a retained message for a filter.
+    /// Whether another shard may have a retained message for a filter. It does not look at the topics' prefixes, because it
+    /// is asked before all shards know the subscription.
     pub(crate) fn is_retained_elsewhere(&self, filter: TopicFilter<'_>) -> bool {
-        let me = usize::from(self.me.0);
-        let retains = |shard: usize| shard != me && self.limits.shares().retains(shard);
-        if filter.has_wildcard() {
-            (0..usize::from(self.config.shards)).any(retains)
-        } else {
-            retains(self.retained_shard(filter.filter()))
-        }
+        let others = self.limits.holders().all() - StreamSet::of(self.me);
+        !others.is_empty() && !(others & self.owners(filter)).is_empty()
     }
 
     /// Makes a SUBACK wait for the first pages of the subscriptions in the queue.
@@ -487,20 +498,27 @@ impl Shard {
     /// Fetches the next page of the subscription at position `at`. Returns false if the page will arrive later.
     fn ask_page(&mut self, slot: ConnectionSlot, at: usize) -> bool {
         let is_behind = self.is_behind();
+        let holders = (self.pages.get(slot))
+            .and_then(|pages| pages.queue.get(at))
+            .filter(|paging| !paging.is_narrowed)
+            .map(|paging| self.holders(TopicFilter::trusted(&paging.filter)));
         let Some(pages) = self.pages.get_mut(slot) else {
             return false;
         };
         let Some(paging) = pages.queue.get_mut(at) else {
             return false;
         };
-        let Some(shard) = paging.shards.last().copied() else {
-            return false;
+        if let Some(holders) = holders {
+            (paging.shards, paging.is_narrowed) = (holders, true);
+        }
+        let Some(shard) = paging.shards.iter().next() else {
+            return true;
         };
         if std::mem::replace(&mut paging.is_asked, true) {
             return false;
         }
         let mut cursor = paging.cursor.clone();
-        if shard == usize::from(self.me.0) && !is_behind {
+        if shard == self.me && !is_behind {
             let filter = TopicFilter::trusted(&paging.filter);
             self.budget.spend(page_work(filter));
             let mut messages = Vec::new();
@@ -521,14 +539,14 @@ impl Shard {
             filter: paging.filter.clone(),
             cursor,
         };
-        if shard == usize::from(self.me.0) {
+        if shard == self.me {
             self.ask_retained(ask);
             return false;
         }
         // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] the flush puts the request behind the messages that this shard has sent there to
         // retain
         self.outbound.flush();
-        self.outbound[ShardId(shard as u8)].send(ToShard::RetainedAsk(ask));
+        self.outbound[shard].send(ToShard::RetainedAsk(ask));
         false
     }
 

@@ -52,7 +52,9 @@ impl Shard {
         let is_system = corqtt_topics::is_system(&message.topic);
         // notes that the topic's shard will have retained messages, so that SUBACKs wait for its pages; not for `$SYS`
         if !is_system {
-            self.limits.shares().will_retain(shard);
+            self.limits
+                .holders()
+                .add(ShardId(shard as u8), &message.topic);
         }
         if shard == usize::from(self.me.0) {
             if self.retain_here(message, stamp) {
@@ -102,7 +104,9 @@ impl Shard {
             message = cleared(message);
         }
         let shard = self.retained_shard(&message.topic);
-        self.limits.shares().will_retain(shard);
+        self.limits
+            .holders()
+            .add(ShardId(shard as u8), &message.topic);
         if shard == usize::from(self.me.0) {
             let is_retained = self.retain_here(message, stamp);
             routed.stored |= is_retained && self.persistence.has_store();

@@ -28,6 +28,8 @@ pub(crate) enum Pause {
 pub(crate) struct InboundStreams {
     me: ShardId,
     streams: Vec<Stream>,
+    /// The streams that have deferred batches.
+    behind: StreamSet,
     /// The streams in [`Pause::Budget`].
     interrupted: StreamSet,
     /// The streams in [`Pause::LookUp`].
@@ -80,6 +82,7 @@ impl InboundStreams {
         Self {
             me,
             streams: streams.collect(),
+            behind: StreamSet::EMPTY,
             interrupted: StreamSet::EMPTY,
             looking_up: StreamSet::EMPTY,
             next_look_up: 0,
@@ -110,11 +113,17 @@ impl InboundStreams {
             Pause::LookUp => self.looking_up.insert(from),
             Pause::FanOut => {}
         }
+        self.behind.insert(from);
         self.stream(from).deferred.push_front((batch, position));
     }
 
     pub(crate) fn pop_deferred(&mut self, from: ShardId) -> Option<(Batch, usize)> {
-        self.stream(from).deferred.pop_front()
+        let deferred = &mut self.stream(from).deferred;
+        let first = deferred.pop_front();
+        if deferred.is_empty() {
+            self.behind.remove(from);
+        }
+        first
     }
 
     /// Lets the stream's deferred batches, if there are any, continue in the next turn.
@@ -149,13 +158,10 @@ impl InboundStreams {
 
     /// The last deferred item of each stream that has some.
     pub(crate) fn last_deferred(&self) -> impl Iterator<Item = (ShardId, u64)> {
-        (0..)
-            .map(ShardId)
-            .zip(&self.streams)
-            .filter_map(|(from, stream)| {
-                let (batch, _) = stream.deferred.back()?;
-                Some((from, batch.first + batch.items.len() as u64 - 1))
-            })
+        self.behind.iter().filter_map(|from| {
+            let (batch, _) = self.streams[usize::from(from.0)].deferred.back()?;
+            Some((from, batch.first + batch.items.len() as u64 - 1))
+        })
     }
 
     pub(crate) fn has_handled(&self, from: ShardId, item: u64) -> bool {
@@ -248,7 +254,8 @@ impl InboundStreams {
     }
 
     pub(crate) fn assert_invariants(&self) {
-        for stream in &self.streams {
+        for (from, stream) in (0..).map(ShardId).zip(&self.streams) {
+            assert_eq!(self.behind.contains(from), !stream.deferred.is_empty());
             assert!(stream.durable <= stream.handled);
             assert!(stream.is_from_peer || stream.pending.is_empty());
             assert!(stream.pending.front().is_none_or(|first| first.left > 0));

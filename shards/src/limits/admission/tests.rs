@@ -20,6 +20,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         reverse_proxies: Vec::new(),
         lines: Lines::default(),
         shares: Shares::new(1),
+        holders: Holders::new(1, 0),
     }
 }
 
