@@ -8,6 +8,7 @@
 #   scripts/cluster.sh keeping     numbered messages through each fault: what is lost, doubled or out of order (needs root)
 #   scripts/cluster.sh handover    sessions with full queues that go from node to node, and one client id at all nodes in turn
 #   scripts/cluster.sh speed       what shards, a cluster and a store cost, for one binary or several, beside goals and floors
+#   scripts/cluster.sh sizing      what a client and a filter cost at a million filters, and what ten million clients need
 #   scripts/cluster.sh overload    a paused node under load, a burst of large messages, a broadcast, a stalled disk: what clients notice
 #   scripts/cluster.sh storm       reconnect storms, a node's death, restarts, slow disks and links, a rolling upgrade (needs root)
 #
@@ -17,9 +18,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case ${1:-} in
-  figures | faults | keeping | handover | speed | overload | storm) what=$1 ;;
+  figures | faults | keeping | handover | speed | sizing | overload | storm) what=$1 ;;
   *)
-    sed -n '4,14s/^# \?//p' "$0" >&2
+    sed -n '4,15s/^# \?//p' "$0" >&2
     exit 2
     ;;
 esac

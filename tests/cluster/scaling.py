@@ -53,6 +53,15 @@ def await_rest(pid: int) -> None:
             return
 
 
+def retain_states(broker: SpawnedBroker, devices: int) -> None:
+    """Retains ten topics for each device, beside those of its filters."""
+    with connected(broker, 1) as (wire,):
+        for device in range(devices):
+            wire.send(*(publish(V311, f"fleet/dev{device}-{number}/state", b"on", retain=True) for number in range(10)))
+        wire.expect_alive()
+    await_rest(broker.process.pid)
+
+
 class CrossingPair:
     """A publisher and a QoS 0 subscriber on different shards.
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from cluster.figures import await_equal_tables, running
-from cluster.scaling import CrossingPair, await_rest, connected, subscribe_devices
+from cluster.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
 from harness import V5
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.callgrind import counting, instructions_during
@@ -157,6 +157,11 @@ def per_filter(read: Callable[[int], float], *, at_once: bool = False) -> Load:
             return (read(pid) - before) / (len(devices) * FILTERS_PER_DEVICE)
 
     return load
+
+
+def subscribe_cpu_beside_retained(stage: Stage) -> float:
+    retain_states(stage.brokers[0], stage.asked.devices)
+    return per_filter(cpu_ns)(stage)
 
 
 def durable_rate(qos: int) -> Load:
@@ -357,6 +362,9 @@ SCALING_ROWS = {
 }
 ROWS = {
     **SCALING_ROWS,
+    "subscribe-retained": Row(
+        "Subscription beside retained messages, CPU: 32 shards / 2", subscribe_cpu_beside_retained, "ns", MANY_SHARDS, at_most=3
+    ),
     "across-qos2": across(2),
     "durable-across-qos1": durable_across(1, at_least=0.5),
     "durable-across-qos2": durable_across(2),
