@@ -9,11 +9,13 @@ import contextlib
 import functools
 import json
 import os
+import re
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
@@ -42,6 +44,10 @@ FILTERS_PER_DEVICE = 100
 DEVICES_AT_A_TIME = 20
 CROSSING_BATCHES = 1000
 PROFILE = "callgrind.out"
+# For `Setup.shards`: as many as --shards says.
+MANY = "many"
+# Covers one update of $SYS.
+IDLE_SECONDS = 10
 # Two counts of one binary's instructions differ by about this factor, because the batches differ.
 COUNT_TOLERANCE = 1.01
 
@@ -164,6 +170,27 @@ def subscribe_cpu_beside_retained(stage: Stage) -> float:
     return per_filter(cpu_ns)(stage)
 
 
+def wake_ups(pid: int) -> int:
+    statuses = (path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/status"))
+    return sum(int(re.search(r"^voluntary_ctxt_switches:\s+(\d+)", status, re.MULTILINE)[1]) for status in statuses)
+
+
+def per_idle_second(read: Callable[[int], float]) -> Load:
+    def load(stage: Stage) -> float:
+        pid = stage.nodes[0].pid
+        await_rest(pid)
+        before = read(pid)
+        time.sleep(IDLE_SECONDS)
+        return (read(pid) - before) / IDLE_SECONDS
+
+    return load
+
+
+def empty_kibibytes(stage: Stage) -> float:
+    await_rest(stage.nodes[0].pid)
+    return resident_bytes(stage.nodes[0].pid, "RssAnon") / 1024
+
+
 def durable_rate(qos: int) -> Load:
     return lambda stage: messages(stage, "messages_per_s", "p2p", f"--qos={qos}", "--persistent")
 
@@ -212,7 +239,7 @@ class Setup:
     def start(self, program: str, directory: Path, asked: argparse.Namespace) -> Iterator[Stage]:
         store = asked.store if self.is_durable else "memory"
         prefix = counting(directory / PROFILE) if self.is_counted else PINNED if self.is_pinned else ()
-        settings = {"program": program, "shards": self.shards, "prefix": prefix}
+        settings = {"program": program, "shards": asked.shards if self.shards == MANY else self.shards, "prefix": prefix}
         with contextlib.ExitStack() as stack:
             if self.is_cluster:
                 cluster = stack.enter_context(running(directory, asked.nodes, store=store, **settings))
@@ -306,7 +333,7 @@ DURABLE_ACROSS = (Setup(is_cluster=True, is_durable=True), Setup(is_durable=True
 DURABLE = (Setup(is_durable=True, is_pinned=False), Setup(is_pinned=False))
 # The broker's defaults: its number of shards, a store on disk, and no pinning.
 DEFAULT = Setup(is_cluster=True, is_durable=True, is_pinned=False, shards=DEFAULT_SHARDS)
-MANY_SHARDS = (Setup(is_pinned=False, shards=32), Setup(is_pinned=False, shards=2))
+MANY_SHARDS = (Setup(is_pinned=False, shards=MANY), Setup(is_pinned=False, shards=2))
 
 
 def across(qos: int, at_most: float | None = None) -> Row:
@@ -333,9 +360,13 @@ def filter_memory(where: str, setup: Setup, at_most: float, *, at_once: bool = F
 
 
 def crossing(batch: int) -> Row:
-    title = f"Crossing shards in batches of {batch}: 32 shards / 2"
+    title = f"Crossing shards in batches of {batch}: N shards / 2"
     setups = tuple(replace(setup, is_counted=True) for setup in MANY_SHARDS)
     return Row(title, crossing_instructions(batch), "instructions", setups, at_most=1.2, is_steady=True)
+
+
+def empty(what: str, load: Load, unit: str) -> Row:
+    return Row(f"No clients, {what}: N shards / 2", load, unit, MANY_SHARDS, is_steady=True)
 
 
 def one_shard(title: str, *words: str) -> Row:
@@ -344,9 +375,9 @@ def one_shard(title: str, *words: str) -> Row:
 
 
 SCALING_ROWS = {
-    "filters": filter_memory(f"32 shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
-    "filters-at-once": filter_memory("32 shards, all clients at once", MANY_SHARDS[0], 1200, at_once=True),
-    "subscribe": Row("Subscription, CPU: 32 shards / 2", per_filter(cpu_ns), "ns", MANY_SHARDS, at_most=3),
+    "filters": filter_memory(f"N shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
+    "filters-at-once": filter_memory("N shards, all clients at once", MANY_SHARDS[0], 1200, at_once=True),
+    "subscribe": Row("Subscription, CPU: N shards / 2", per_filter(cpu_ns), "ns", MANY_SHARDS, at_most=3),
     "filters-on-peer": filter_memory("on a peer with 16 shards", Setup(is_cluster=True, is_pinned=False, shards=16), 600),
     "crossing": crossing(64),
     "crossing-unbatched": crossing(1),
@@ -363,8 +394,11 @@ SCALING_ROWS = {
 ROWS = {
     **SCALING_ROWS,
     "subscribe-retained": Row(
-        "Subscription beside retained messages, CPU: 32 shards / 2", subscribe_cpu_beside_retained, "ns", MANY_SHARDS, at_most=3
+        "Subscription beside retained messages, CPU: N shards / 2", subscribe_cpu_beside_retained, "ns", MANY_SHARDS, at_most=3
     ),
+    "empty-memory": empty("memory", empty_kibibytes, "KiB"),
+    "empty-wake-ups": empty("wake-ups", per_idle_second(wake_ups), "per second"),
+    "empty-cpu": empty("CPU", per_idle_second(lambda pid: cpu_ns(pid) / 1000), "µs per second"),
     "across-qos2": across(2),
     "durable-across-qos1": durable_across(1, at_least=0.5),
     "durable-across-qos2": durable_across(2),
@@ -474,6 +508,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--payload", type=int, default=64, help="bytes of a payload (64)")
     parser.add_argument("--subscriptions", type=int, default=0, help="further ones, which get no messages (0)")
     parser.add_argument("--devices", type=int, default=3000, help=f"clients with {FILTERS_PER_DEVICE} filters each (3000)")
+    parser.add_argument("--shards", type=int, choices=range(2, 65), default=32, metavar="N", help="of the rows with many (32)")
     parser.add_argument("--nodes", type=int, choices=range(2, 33), default=3, metavar="N", help="of a cluster (3)")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the store of the durable rows (redb)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures of all runs to this file")
@@ -507,7 +542,7 @@ def main() -> None:
         brokers, floors = measure_row(name, asked)
         first = next(iter(brokers.values()))[0]
         texts, met = zip(*(broker_cell(row, setups, first) for setups in brokers.values()), strict=True)
-        print_line(f"`{name}`", row.title, row.goal, *texts, floor_cell(row, floors))
+        print_line(f"`{name}`", row.title.replace("N shards", f"{asked.shards} shards"), row.goal, *texts, floor_cell(row, floors))
         holds &= met[-1] and not any(runs.failures for each in (floors, *brokers.values()) for runs in each)
         record[name] = {"unit": row.unit, "brokers": brokers, "floors": floors}
         if asked.json:
