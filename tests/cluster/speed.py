@@ -311,7 +311,7 @@ class Row:
     at_least: float | None = None
     # The figure must not exceed that of the first binary.
     must_not_rise: bool = False
-    # Counts of bytes and instructions hardly vary, so they get one round.
+    # One round is enough: the figure hardly varies, or its load is long.
     is_steady: bool = False
 
     @property
@@ -359,6 +359,10 @@ def filter_memory(where: str, setup: Setup, at_most: float, *, at_once: bool = F
     return Row(f"Memory per filter, {where}", load, "bytes", (setup,), at_most=at_most, is_steady=True)
 
 
+def subscription_cpu(what: str, load: Load) -> Row:
+    return Row(f"{what}, CPU: N shards / 2", load, "ns", MANY_SHARDS, at_most=3, is_steady=True)
+
+
 def crossing(batch: int) -> Row:
     title = f"Crossing shards in batches of {batch}: N shards / 2"
     setups = tuple(replace(setup, is_counted=True) for setup in MANY_SHARDS)
@@ -377,7 +381,7 @@ def one_shard(title: str, *words: str) -> Row:
 SCALING_ROWS = {
     "filters": filter_memory(f"N shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
     "filters-at-once": filter_memory("N shards, all clients at once", MANY_SHARDS[0], 1200, at_once=True),
-    "subscribe": Row("Subscription, CPU: N shards / 2", per_filter(cpu_ns), "ns", MANY_SHARDS, at_most=3),
+    "subscribe": subscription_cpu("Subscription", per_filter(cpu_ns)),
     "filters-on-peer": filter_memory("on a peer with 16 shards", Setup(is_cluster=True, is_pinned=False, shards=16), 600),
     "crossing": crossing(64),
     "crossing-unbatched": crossing(1),
@@ -393,9 +397,7 @@ SCALING_ROWS = {
 }
 ROWS = {
     **SCALING_ROWS,
-    "subscribe-retained": Row(
-        "Subscription beside retained messages, CPU: N shards / 2", subscribe_cpu_beside_retained, "ns", MANY_SHARDS, at_most=3
-    ),
+    "subscribe-retained": subscription_cpu("Subscription beside retained messages", subscribe_cpu_beside_retained),
     "empty-memory": empty("memory", empty_kibibytes, "KiB"),
     "empty-wake-ups": empty("wake-ups", per_idle_second(wake_ups), "per second"),
     "empty-cpu": empty("CPU", per_idle_second(lambda pid: cpu_ns(pid) / 1000), "µs per second"),
@@ -497,7 +499,7 @@ def parse_arguments() -> argparse.Namespace:
         metavar="NAME=PATH",
         help="a binary, once for each column; the last one decides the exit status (this tree's)",
     )
-    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved; bytes and instructions: one (5)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved; one for filters and counts (5)")
     parser.add_argument(
         "--only",
         choices=GROUPS,
