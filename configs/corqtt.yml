@@ -8,7 +8,7 @@
 # takes true or false; flag --comqtt-api
 #comqtt-api: false
 
-# number of shards, the threads that serve clients; at most 64, and at most 48 in cluster mode
+# number of shards, the threads that serve clients; at most 64
 # takes a whole number from 1 to 64; flag --shards; default: one per usable CPU, less one in cluster mode
 #shards:
 

@@ -13,6 +13,7 @@ use crate::entry::{Delta, Incarnation, NodeId, Will, WillId};
 use crate::exchange::{Exchange, Merge, SourceAck};
 use crate::gossip::{Gossip, NodeMetadata};
 use crate::lease::Lease;
+use crate::level::ProtocolLevel;
 use crate::machine::{ClientRow, Machine, TableMetrics};
 use crate::member::Member;
 use crate::own::{ConnectDecision, ConnectRequest, OwnClients, OwnWills};
@@ -50,6 +51,9 @@ pub use crate::raft::RaftMetrics as RaftNumbers;
 pub use crate::raft::RaftStatus as Standing;
 #[deprecated(note = "renamed to `LinkMetrics`")]
 pub use corqtt_quic::LinkMetrics as LinkNumbers;
+
+/// The largest number of members below [`ProtocolLevel::LARGE_CLUSTERS`]. [`ProtocolLevel::members_max`] replaces it.
+pub const MEMBERS_MAX: usize = ProtocolLevel::INITIAL.members_max();
 
 impl Exchange {
     #[deprecated(note = "renamed to `handle_shard_ack`")]

@@ -30,8 +30,21 @@ impl ProtocolLevel {
     pub const ORDERED_WILLS: Self = Self(2);
     /// Adds [`crate::Entry::Bypassed`]: a hand-over does not wait for a silent member.
     pub const BYPASS: Self = Self(2);
+    /// A cluster takes more members: see [`Self::members_max`].
+    pub const LARGE_CLUSTERS: Self = Self(3);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::BATCHES;
+    pub const SUPPORTED: Self = Self::LARGE_CLUSTERS;
+
+    /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
+    /// refuse a member that the others accept.
+    #[must_use]
+    pub const fn members_max(self) -> usize {
+        if self.0 < Self::LARGE_CLUSTERS.0 {
+            12
+        } else {
+            32
+        }
+    }
 }
 
 impl Default for ProtocolLevel {

@@ -30,8 +30,8 @@ mod threads;
 
 pub use carrier::{Carrier, StreamMetrics};
 pub use compat::{
-    Boot, Card, Carried, Census, CoreNumbers, Farewell, GossipNumbers, LinkNumbers, Marked,
-    PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
+    Boot, Card, Carried, Census, CoreNumbers, Farewell, GossipNumbers, LinkNumbers, MEMBERS_MAX,
+    Marked, PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
 pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreMetrics,
@@ -54,8 +54,8 @@ pub use handover::{HandOvers, Holder};
 pub use lease::Lease;
 pub use level::ProtocolLevel;
 pub use machine::{
-    Answer, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, MemberRowCounts, NodeRow,
-    Output, Record, Refusal, TableMetrics, Verdict,
+    Answer, ClientRow, InvalidSnapshot, Kind, Machine, MemberRowCounts, NodeRow, Output, Record,
+    Refusal, TableMetrics, Verdict,
 };
 pub use member::{Mailboxes, Member, MemberSettings};
 pub use own::{ConnectDecision, ConnectRequest, OwnClients, OwnRoutes, OwnWills};

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, HandOvers, JoinPolicy, MEMBERS_MAX,
-    Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, StopMode, Timeouts,
+    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, HandOvers, JoinPolicy, Mailboxes,
+    Member, MemberSettings, Proposer, ProtocolLevel, RaftTiming, Shards, StopMode, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
@@ -44,8 +44,7 @@ use crate::tasks::polled;
 use crate::tls;
 
 /// The number of streams to peers: enough for the largest cluster, and for nodes that join before others are fully removed.
-pub(crate) const NODES_MAX: u8 = 15;
-const _: () = assert!(NODES_MAX as usize >= MEMBERS_MAX + 2);
+pub(crate) const NODES_MAX: u8 = ProtocolLevel::SUPPORTED.members_max() as u8 + 3;
 /// The secret of nodes that have no secret file. Such nodes link on loopback only.
 const NO_SECRET: &str = "corqtt: no secret, on loopback only";
 

@@ -211,7 +211,7 @@ pub(super) const ROWS: &[Row] = &[
     key("comqtt-api", Kind::Bool, Is("false"),
         "answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does").flag("comqtt-api"),
     key("shards", number(1, 64), Derived("one per usable CPU, less one in cluster mode"),
-        "number of shards, the threads that serve clients; at most 64, and at most 48 in cluster mode").flag("shards"),
+        "number of shards, the threads that serve clients; at most 64").flag("shards"),
     key("cpus", Kind::Cpus, Derived("the CPUs that the process may use; with one or two of them nothing is pinned"),
         "CPUs that shards are pinned to, one shard each").flag("cpus"),
     key("runtime", Kind::Choice(Runtime::CHOICES), Is("auto"),

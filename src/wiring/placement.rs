@@ -3,30 +3,33 @@
 
 use anyhow::Context;
 use corqtt_shards::{Runtime, glommio_available, locked_memory_kib};
+use corqtt_topics::StreamSet;
 use rustix::thread::CpuSet;
 
 use crate::cluster;
 use crate::settings::{self, Settings};
 
 /// The most shards of a single node, because a set of shards is a 64-bit mask. In a cluster, the streams to the tables and
-/// to peers take some of its bits.
+/// An intent record lists shards in 64 bits, and peers accept that many streams on a link.
 const SHARDS_MAX: usize = 64;
+// a shard has a stream to each shard, to the tables and to each peer
+const _: () = assert!(SHARDS_MAX + 1 + cluster::NODES_MAX as usize <= StreamSet::CAPACITY as usize);
 
 /// The number of shards, and the CPU of each. An empty list means that the shards are not pinned.
 pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)> {
     let available = std::thread::available_parallelism().map_or(1, usize::from);
-    let (most, other_threads) = match settings.cluster {
-        Some(_) => (SHARDS_MAX - 1 - usize::from(cluster::NODES_MAX), 1),
-        None => (SHARDS_MAX, 0),
-    };
+    let other_threads = usize::from(settings.cluster.is_some());
     let shards = match (&settings.shards, &settings.cpus) {
         (Some(shards), _) => shards.get(),
-        (None, Some(cpus)) => cpus.len().min(most),
-        (None, None) => available.saturating_sub(other_threads).max(1).min(most),
+        (None, Some(cpus)) => cpus.len().min(SHARDS_MAX),
+        (None, None) => available
+            .saturating_sub(other_threads)
+            .max(1)
+            .min(SHARDS_MAX),
     };
     anyhow::ensure!(
-        shards <= most,
-        "--shards: {shards} are more than the {most} that a node may have"
+        shards <= SHARDS_MAX,
+        "--shards: {shards} are more than the {SHARDS_MAX} that a node may have"
     );
     let shards = u8::try_from(shards).unwrap_or(u8::MAX);
     let cpus = match &settings.cpus {

@@ -62,6 +62,8 @@ class Plan:
     # in which nothing may come at the end
     patience: float = 60
     store: str = "redb"
+    # of each node, if not as many as the suite runs with
+    shards: int | None = None
     dead_node_timeout: int = 10
     holder_timeout: int = 300
     # the binary that a rolling restart begins with
@@ -333,9 +335,10 @@ def run(plan, network=None, parent=TARGET):
     """The figures of one run by column, and the details if it has failed."""
     fault = FAULTS[plan.fault]
     timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s", "holder-timeout": f"{plan.holder_timeout}s"}
+    settings = {"store": plan.store, "cluster": timeouts, "program": plan.previous, "shards": plan.shards}
     with (
         redis_for(plan, network) as redis,
-        running(parent, network=network, store=plan.store, redis=redis, cluster=timeouts, program=plan.previous) as cluster,
+        running(parent, network=network, redis=redis, **settings) as cluster,
         Crowd(cluster, random.Random()) as crowd,
     ):
         cluster.await_ready()

@@ -23,7 +23,7 @@ from cluster.figures import await_equal_tables, client, running
 from cluster.fleet import PATIENCE_SECONDS, await_rest, highest, wave
 from cluster.sessions import admitted, leave
 from harness import V5, Deadline, unique
-from harness.broker import SpawnedBroker, binary
+from harness.broker import ExitedAtStart, SpawnedBroker, binary
 from harness.cluster import Cluster
 from harness.slow_disk import slow_disk
 from harness.slow_network import SlowNetwork
@@ -34,6 +34,8 @@ MIB = 1 << 20
 FILTERS_PER_CLIENT = 1000
 # of the scenarios that do not use corqtt-bench
 SMALL_FLEET = 600
+# the highest that the binary under test speaks
+PROTOCOL_LEVEL = 3
 
 
 class Figure(NamedTuple):
@@ -221,6 +223,7 @@ def upgrade(asked: argparse.Namespace) -> Figures:
     with running(program=asked.previous) as cluster:
         names = [unique("c") for _ in range(SMALL_FLEET)]
         wave(cluster, names)
+        before = highest(cluster, "corqtt_cluster_protocol_level")
         cluster.settings["program"] = binary()
         for place in range(3):
             cluster.nodes[place].stop()
@@ -228,7 +231,7 @@ def upgrade(asked: argparse.Namespace) -> Figures:
             cluster.await_ready()
             yield from serves(cluster, f"{place + 1} of 3 upgraded", names, shift=place + 1)
             level = highest(cluster, "corqtt_cluster_protocol_level")
-            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", 2 if place == 2 else 1)
+            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", PROTOCOL_LEVEL if place == 2 else before)
         # so that it is up without its cluster
         cluster.cluster["minority-start"] = True
         cluster.nodes.append(cluster.spawn(3, program=asked.previous))
@@ -236,9 +239,53 @@ def upgrade(asked: argparse.Namespace) -> Figures:
         yield Figure("a node of the previous release is refused: ends that log the next step", told, "=", 2)
 
 
+def fan_in(cluster: Cluster, publishers: int) -> int:
+    """So many clients of the first node send one message each. Returns how many different ones arrive at the last node."""
+    topic, subscriber = unique("t/"), client(cluster.nodes[-1])
+    subscriber.subscribe(topic, 1)
+    arrived = set()
+    for number in range(publishers):
+        with contextlib.closing(client(cluster.nodes[0])) as publisher:
+            publisher.publish(topic, b"%d" % number, qos=1)
+        arrived.add(subscriber.expect_message().payload)
+    return len(arrived)
+
+
+def upgrade_and_grow(asked: argparse.Namespace) -> Figures:
+    """Twelve nodes of the previous release are upgraded, two of them to 64 shards. A 13th node can join only afterwards."""
+    with running(count=12, program=asked.previous) as cluster:
+        names = [unique("c") for _ in range(SMALL_FLEET)]
+        wave(cluster, names)
+
+        def upgrade_node(place: int) -> None:
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=binary(), shards=64 if place < 2 else None)
+            cluster.await_ready()
+
+        upgrade_node(0)
+        yield from serves(cluster, "a node of 64 shards among 11 of the previous release", names, shift=1)
+        yield Figure("messages of 300 of its clients that reach another node", fan_in(cluster, 300), "=", 300)
+        for place in range(1, 11):
+            upgrade_node(place)
+        try:
+            cluster.nodes.append(cluster.spawn(12, program=binary()))
+            is_told = False
+        except ExitedAtStart as exited:
+            is_told = "upgrade all members" in str(exited)
+        yield Figure("11 of 12 upgraded: a 13th node exits and logs the next step", is_told, "=", 1)
+        upgrade_node(11)
+        deadline = Deadline("the protocol level rises")
+        while highest(cluster, "corqtt_cluster_protocol_level") < PROTOCOL_LEVEL:
+            deadline.pause()
+        cluster.nodes.append(cluster.spawn(12, program=binary()))
+        yield from serves(cluster, "13 nodes", names, shift=2)
+
+
 SCENARIOS: dict[str, Callable[[argparse.Namespace], Figures]] = {
-    each.__name__.replace("_", "-"): each for each in (reconnect, slow_sync, death, restarts, slow_link, upgrade)
+    each.__name__.replace("_", "-"): each
+    for each in (reconnect, slow_sync, death, restarts, slow_link, upgrade, upgrade_and_grow)
 }
+UPGRADES = {"upgrade", "upgrade-and-grow"}
 
 
 def main() -> None:
@@ -248,14 +295,14 @@ def main() -> None:
     parser.add_argument("--sync-ms", type=float, default=10, help="slow-sync: added to every fsync (10)")
     parser.add_argument("--filters", type=int, default=500_000, help="restarts: of the node that restarts (500000)")
     parser.add_argument("--round-trip-ms", type=int, default=150, help="slow-link: between any two nodes (150)")
-    parser.add_argument("--previous", type=os.path.abspath, help="upgrade: a corqtt of protocol level 1; skipped without")
+    parser.add_argument("--previous", type=os.path.abspath, help="upgrades: a corqtt of an earlier release; skipped without")
     asked = parser.parse_args()
     if unknown := set(asked.scenarios) - set(SCENARIOS):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
-    if "upgrade" in asked.scenarios and not asked.previous:
-        parser.error("upgrade needs --previous")
+    if UPGRADES.intersection(asked.scenarios) and not asked.previous:
+        parser.error("an upgrade needs --previous")
     holds = True
-    for name in asked.scenarios or [name for name in SCENARIOS if name != "upgrade" or asked.previous]:
+    for name in asked.scenarios or [name for name in SCENARIOS if name not in UPGRADES or asked.previous]:
         print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
         for figure in SCENARIOS[name](asked):
             holds &= figure.holds

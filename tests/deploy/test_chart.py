@@ -74,6 +74,7 @@ def test_the_drain_fits_into_the_grace_period(grace, drain):
     "values, named",
     [
         ({"mode": "cluster", "replicaCount": 2}, "replicaCount"),
+        ({"mode": "cluster", "replicaCount": 33}, "from 1 to 31"),
         ({"mode": "cluster", "persistence": {"enabled": False}}, "persistence.enabled"),
         ({"mode": "clustered"}, "mode"),
         ({"allowAnonymous": "false"}, "allowAnonymous"),

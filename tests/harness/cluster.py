@@ -19,6 +19,7 @@ from .transport import LOOPBACK
 
 # what a node listens on beside its clients' listeners
 PORTS = ("bind-port", "raft-port", "peer-port")
+VOTERS_MAX = 5
 
 
 # below those that the kernel gives to outgoing connections (net.ipv4.ip_local_port_range): so nobody has one when a node
@@ -137,11 +138,16 @@ class Cluster:
                     deadline.pause()
 
     def await_votes(self):
-        """Returns once all nodes vote: before that the end of one may be that of the majority."""
+        """Returns once all nodes vote, or five of more: before that the end of one may be that of the majority."""
         deadline = Deadline("all nodes vote")
+
+        def has_votes(node):
+            roles = [each["raft"] for each in get(node, "/cluster/ms")[1]]
+            return len(roles) - roles.count("learner") >= min(len(roles), VOTERS_MAX)
+
         for place, node in enumerate(self.nodes):
             with self.inside(place):
-                while any(each["raft"] == "learner" for each in get(node, "/cluster/ms")[1]):
+                while not has_votes(node):
                     deadline.pause()
 
     def stop(self):

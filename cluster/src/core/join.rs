@@ -14,7 +14,8 @@ use super::settings::Bootstrap;
 use super::shared::{RETRY, TRY_MAX};
 use crate::entry::Entry;
 use crate::gossip::NodeMetadata;
-use crate::machine::{Answer, MEMBERS_MAX, Refusal};
+use crate::level::ProtocolLevel;
+use crate::machine::{Answer, Refusal};
 use crate::raft::{Agreed, RaftFailure};
 
 /// How long a would-be founder looks for an existing cluster through its seeds, at least.
@@ -84,9 +85,7 @@ impl Announcer {
                         if shared.join_policy.replaces_dead && shared.replace_namesake().await {
                             continue;
                         }
-                        return Err(format!(
-                            "the cluster has {MEMBERS_MAX} nodes, and takes no more; remove one that is dead first"
-                        ).into());
+                        return Err(cluster_is_full().into());
                     }
                     _ => {
                         // the `Joined` entry is committed; wait until Raft has replicated it to this node
@@ -170,4 +169,13 @@ impl Announcer {
         }
         answer
     }
+}
+
+/// Names both limits, because a node learns the cluster's protocol level only as a member.
+fn cluster_is_full() -> String {
+    let level = ProtocolLevel::LARGE_CLUSTERS;
+    let (most, most_before) = (level.members_max(), ProtocolLevel::INITIAL.members_max());
+    format!(
+        "the cluster is full: it takes {most} nodes, or {most_before} while corqtt_cluster_protocol_level is below {level}; upgrade all members, or remove one that is dead"
+    )
 }

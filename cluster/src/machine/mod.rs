@@ -37,7 +37,7 @@ use bypass::Bypasses;
 pub use clients::{ClientRow, Kind};
 pub(crate) use moves::Move;
 use nodes::Node;
-pub use nodes::{MEMBERS_MAX, NodeRow};
+pub use nodes::NodeRow;
 pub use output::{Answer, Output, Refusal, Verdict};
 use recent_wills::RecentWills;
 pub use records::Record;

@@ -56,9 +56,6 @@ pub struct NodeRow {
     pub is_dead: bool,
 }
 
-/// The largest number of members in a cluster.
-pub const MEMBERS_MAX: usize = 12;
-
 impl Node {
     pub(super) const fn is_live(&self) -> bool {
         self.incarnation.is_some() && self.part.is_none() && !self.is_dead
@@ -88,7 +85,8 @@ impl Machine {
     }
 
     pub(super) fn join(&mut self, node: NodeId, name: CompactString) -> Result<(), Refusal> {
-        if self.state.nodes.len() >= MEMBERS_MAX && !self.state.nodes.contains_key(&node) {
+        let is_full = self.state.nodes.len() >= self.state.protocol_level.members_max();
+        if is_full && !self.state.nodes.contains_key(&node) {
             return Err(Refusal::Full);
         }
         let mut others = self.state.nodes.iter();

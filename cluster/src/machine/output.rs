@@ -54,7 +54,7 @@ pub enum Refusal {
     },
     /// Another member has that name.
     NameTaken(NodeId),
-    /// There are [`super::MEMBERS_MAX`] members.
+    /// There are [`crate::ProtocolLevel::members_max`] members.
     Full,
     /// The cluster is founded already.
     Founded,

@@ -426,18 +426,21 @@ fn two_members_have_two_names() {
 }
 
 #[test]
-fn a_cluster_has_room_for_so_many_members() {
+fn a_cluster_takes_12_members_and_from_level_3_on_32() {
     let mut cluster = Cluster::new();
-    let join = |number: usize| Entry::Joined {
-        node: node(number as u64),
+    let join = |number: u64| Entry::Joined {
+        node: node(100 + number),
         name: compact_str::format_compact!("n{number}"),
     };
-    for number in 100..100 + MEMBERS_MAX - 3 {
-        assert_eq!(cluster.apply(join(number)), Answer::Done);
+    for (level, members, most) in [(1, 3, 12), (2, 12, 12), (3, 12, 32)] {
+        cluster.apply(Entry::ProtocolLevel(ProtocolLevel(level)));
+        for number in members..most {
+            assert_eq!(cluster.apply(join(number)), Answer::Done);
+        }
+        assert_eq!(cluster.apply(join(most)), Answer::Refused(Refusal::Full));
+        // a member may join again, even when the cluster is full
+        assert_eq!(cluster.apply(join(3)), Answer::Done);
     }
-    assert_eq!(cluster.apply(join(99)), Answer::Refused(Refusal::Full));
-    // a member may join again, even when the cluster is full
-    assert_eq!(cluster.apply(join(100)), Answer::Done);
 }
 
 #[test]

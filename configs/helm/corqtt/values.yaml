@@ -3,7 +3,7 @@
 
 # single: one broker in a Deployment. cluster: a StatefulSet.
 mode: single
-# The nodes of a cluster: an odd number up to 11. docs/install.md says how to scale.
+# The nodes of a cluster: an odd number up to 31. docs/install.md says how to scale.
 replicaCount: 3
 # Lets every client in while config.auth.way is 0. Without it, only the users in the secret's file users.yml get in.
 allowAnonymous: false

@@ -1,7 +1,7 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */}}
 {{- if eq .Values.mode "cluster" }}
-{{- if not (has (int .Values.replicaCount) (list 1 3 5 7 9 11)) }}
-  {{- fail "replicaCount must be an odd number from 1 to 11 in a cluster" }}
+{{- if not (has (int .Values.replicaCount) (untilStep 1 32 2)) }}
+  {{- fail "replicaCount must be an odd number from 1 to 31 in a cluster" }}
 {{- end }}
 {{- if not .Values.persistence.enabled }}
   {{- fail "a cluster needs persistence.enabled for its Raft logs" }}
