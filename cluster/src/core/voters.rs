@@ -37,7 +37,7 @@ pub(crate) fn next_voters(leader: NodeId, members: &[Member]) -> Option<BTreeSet
     });
     let dead = of(members, |member| member.votes && !member.is_live);
     let mut voters = present.clone();
-    for gone in dead {
+    for &gone in &dead {
         if let Some(next) = able.pop_first() {
             voters.remove(&gone);
             voters.insert(next);
@@ -49,11 +49,13 @@ pub(crate) fn next_voters(leader: NodeId, members: &[Member]) -> Option<BTreeSet
     {
         voters.insert(next);
     }
-    // a removal may have left an even number of voters
+    // a removal may have left an even number of voters; a dead one goes first, or the rest would survive one failure less
+    let is_surplus = |node: &&NodeId| **node != leader;
     while voters.len() > wanted.max(1)
-        && let Some(last) = voters.iter().rev().find(|node| **node != leader).copied()
+        && let Some(&surplus) =
+            (voters.iter().filter(is_surplus)).max_by_key(|node| dead.contains(node))
     {
-        voters.remove(&last);
+        voters.remove(&surplus);
     }
     (voters != present).then_some(voters)
 }
@@ -120,5 +122,11 @@ mod tests {
     fn an_even_number_that_a_removal_left_becomes_odd_again() {
         assert_eq!(next("VVVV"), Some(vec![1, 2, 3]));
         assert_eq!(next("VV"), None);
+    }
+
+    #[test]
+    fn of_an_even_number_a_dead_voter_goes_before_a_live_one() {
+        assert_eq!(next("VvVV"), Some(vec![1, 3, 4]));
+        assert_eq!(next("VVvV"), Some(vec![1, 2, 4]));
     }
 }
