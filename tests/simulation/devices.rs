@@ -3,7 +3,7 @@
 //! from node to node while a watcher on each node listens.
 
 use super::history::STATUS;
-use super::world::{ConnectOptions, NODES, World};
+use super::world::{ConnectOptions, World};
 
 const DEVICES: usize = 4;
 /// The mean intervals at which a connected device moves, and at which a disconnected one tries to connect.
@@ -15,11 +15,12 @@ pub(super) struct Devices {
     /// Each device's current connection, and whether the device has published its status on it.
     devices: [Option<(usize, bool)>; DEVICES],
     /// The current connection of each node's watcher, and whether the watcher has subscribed on it.
-    watchers: [Option<(usize, bool)>; NODES],
+    watchers: Vec<Option<(usize, bool)>>,
 }
 
 impl Devices {
     pub(super) fn turn(&mut self, world: &mut World) {
+        self.watchers.resize(world.nodes.len(), None);
         for (node, watcher) in self.watchers.iter_mut().enumerate() {
             match watcher {
                 Some((connection, has_subscribed @ false))
@@ -58,7 +59,7 @@ impl Devices {
                 }
                 let options = ConnectOptions {
                     client_id: format!("device{number}"),
-                    node: world.dice.roll() as usize % NODES,
+                    node: world.any_node(),
                     will: Some((topic, qos)),
                     ..ConnectOptions::default()
                 };

@@ -2,7 +2,7 @@
 //! Plans and injects the faults of nodes and of the network.
 
 use super::overload::Crowd;
-use super::world::{NODES, World, pairs};
+use super::world::World;
 
 const OVERLOAD_ONE_IN: u64 = 4;
 const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
@@ -55,12 +55,12 @@ pub(super) struct Faults {
 impl Faults {
     /// Draws the faults that happen before `end_ms`.
     pub(super) fn plan(&mut self, world: &mut World, end_ms: u64) {
-        for _ in 0..world.dice.roll() % 5 {
+        // up to 4 faults among 3 nodes, and up to 13 among 32
+        for _ in 0..world.dice.roll() as usize % (4 + world.nodes.len() / 3) {
             let at_ms = world.between((world.now_ms, end_ms));
             let until_ms = at_ms + world.between((50, 6_000));
-            let node = world.dice.roll() as usize % NODES;
-            let other = (node + 1 + world.dice.roll() as usize % (NODES - 1)) % NODES;
-            let third = NODES - node - other;
+            let node = world.any_node();
+            let other = world.other_node(node);
             match world.dice.roll() % 7 {
                 0 | 1 => {
                     self.planned.push((at_ms, Fault::Kill(node)));
@@ -75,7 +75,7 @@ impl Faults {
                     self.planned.push((until_ms, Fault::Mend(node, other)));
                 }
                 4 => {
-                    for from in [other, third] {
+                    for from in world.others(node) {
                         self.planned.push((at_ms, Fault::Cut(node, from)));
                         self.planned.push((until_ms, Fault::Mend(node, from)));
                     }
@@ -108,7 +108,7 @@ impl Faults {
         let since_ms = world.now_ms;
         world.turn();
         self.crowd.turn(world);
-        for node in 0..NODES {
+        for node in 0..world.nodes.len() {
             if world.nodes[node].is_adopted() {
                 self.planned.push((world.now_ms, Fault::Kill(node)));
                 self.planned.push((world.now_ms, Fault::Start(node)));
@@ -137,7 +137,7 @@ impl Faults {
                 Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
                 Fault::Storm => self.crowd.arrive(world),
                 Fault::Unlink => {
-                    for (one, other) in pairs() {
+                    for (one, other) in world.pairs() {
                         world.nodes[one].unlink(world.nodes[other].id);
                     }
                 }
@@ -159,7 +159,7 @@ impl Faults {
         self.planned.retain(|(at_ms, _)| *at_ms <= world.now_ms);
         world.network.mend();
         world.log.end_stalls();
-        for number in 0..NODES {
+        for number in 0..world.nodes.len() {
             world.nodes[number].stopped_until_ms = 0;
             world.start(number)?;
         }

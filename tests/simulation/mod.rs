@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Simulates a cluster of three nodes in one thread. Shards, cluster thread, frames and links are the shipped code.
+//! Simulates a cluster in one thread. Shards, cluster thread, frames and links are the shipped code.
 //! Sockets, clocks, gossip, disks and the Raft log are simulated, and one seed drives them all.
 //!
 //! ```text
@@ -42,20 +42,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use argh::FromArgs;
+use corqtt_cluster::ProtocolLevel;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use absence::Absence;
 use coverage::Coverage;
 use durability::Durability;
 use trouble::Trouble;
-use world::World;
+use world::{NODES, Size, World};
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The CPU time after which a seed counts as hung and is killed.
-const CPU_SECS_MAX: u64 = 60;
+/// The CPU time for each node after which a seed counts as hung and is killed.
+const CPU_SECS_PER_NODE_MAX: u64 = 20;
 
-/// Simulates clusters of three nodes, one per seed, and says what went wrong.
+/// Simulates clusters, one per seed, and says what went wrong.
 #[derive(Debug, FromArgs)]
 struct Options {
     /// how many seeds (default: 100)
@@ -67,6 +68,12 @@ struct Options {
     /// this seed alone, with what its nodes log
     #[argh(option)]
     seed: Option<u64>,
+    /// how many nodes, 3 to 32 (default: 3); not with --placement, --absence or --overtaking
+    #[argh(option, default = "NODES")]
+    nodes: usize,
+    /// how many shards each node has (default: the seed draws 1 or 2)
+    #[argh(option)]
+    shards: Option<u8>,
     /// nothing goes wrong, and every placement of publishers and subscribers is tried
     #[argh(switch)]
     placement: bool,
@@ -115,6 +122,20 @@ struct Options {
 }
 
 impl Options {
+    fn size(&self) -> Result<Size, String> {
+        let (nodes, shards) = (self.nodes, self.shards);
+        let most = ProtocolLevel::SUPPORTED.members_max();
+        if !(NODES..=most).contains(&nodes) {
+            Err(format!("--nodes must be from {NODES} to {most}"))
+        } else if nodes != NODES && (self.placement || self.absence || self.overtaking) {
+            Err(format!(
+                "this scenario is written for {NODES} nodes; drop --nodes"
+            ))
+        } else {
+            Ok(Size { nodes, shards })
+        }
+    }
+
     /// False if the flags ask for runs that may have no fault.
     fn expects_faults(&self) -> bool {
         self.faults != Some(false) || self.kills == Some(true) || self.outage == Some(true)
@@ -127,6 +148,12 @@ impl Options {
         words.extend(self.absence.then(|| "--absence".to_owned()));
         words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
+        if self.nodes != NODES {
+            words.extend(["--nodes".to_owned(), self.nodes.to_string()]);
+        }
+        if let Some(shards) = self.shards {
+            words.extend(["--shards".to_owned(), shards.to_string()]);
+        }
         for (flag, forced) in [
             ("--hops", self.hops),
             ("--races", self.races),
@@ -154,15 +181,19 @@ impl Options {
 #[must_use]
 pub fn main() -> ExitCode {
     let options: Options = argh::from_env();
-    match options.seed {
-        Some(seed) => one(seed, &options),
-        None => all(&options),
+    match (options.size(), options.seed) {
+        (Err(error), _) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+        (Ok(size), Some(seed)) => one(seed, size, &options),
+        (Ok(_), None) => all(&options),
     }
 }
 
-fn one(seed: u64, options: &Options) -> ExitCode {
+fn one(seed: u64, size: Size, options: &Options) -> ExitCode {
     let limit = Rlimit {
-        current: Some(CPU_SECS_MAX),
+        current: Some(CPU_SECS_PER_NODE_MAX * options.nodes as u64),
         ..getrlimit(Resource::Cpu)
     };
     // best effort: the limit only ends seeds that hang
@@ -171,7 +202,7 @@ fn one(seed: u64, options: &Options) -> ExitCode {
         log::set_logger(&Log).expect("there is no other one");
         log::set_max_level(log::LevelFilter::Debug);
     }
-    let ended = World::new(seed).and_then(|world| match options.placement {
+    let ended = World::new(seed, size).and_then(|world| match options.placement {
         true => world.place(),
         false if options.absence => Absence::new(world).run(),
         false if options.overtaking => overtaking::run(world),

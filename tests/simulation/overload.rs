@@ -6,7 +6,7 @@
 //! proposals per node waiting.
 
 use super::client::{Connect, Packet, Wire};
-use super::world::{NODES, World};
+use super::world::World;
 
 const CLIENTS: usize = 90;
 const RETRY_MS: (u64, u64) = (200, 600);
@@ -15,7 +15,7 @@ const QUIET_MS: u64 = 1_500;
 /// The time after the healing within which the crowd must be served and the log idle.
 pub(super) const SETTLE_MS: u64 = 15_000;
 /// Per node, the leader may hold a batch, the node's rows, a membership entry, and one proposal given up at a leader change.
-const WAITING_MAX: usize = 4 * NODES;
+const WAITING_PER_NODE_MAX: usize = 4;
 
 /// What a client's next connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Crowd {
     pub(super) fn arrive(&mut self, world: &World) {
         let client = |number| Client {
             id: format!("crowd{number}"),
-            node: number % NODES,
+            node: number % world.nodes.len(),
             step: Some(Step::Begin),
             wire: None,
             comes_ms: world.now_ms,
@@ -79,7 +79,7 @@ impl Crowd {
         let peak = world.log.waiting_peak();
         if self.clients.is_empty() {
             None
-        } else if peak > WAITING_MAX {
+        } else if peak > WAITING_PER_NODE_MAX * world.nodes.len() {
             Some(format!("overload: {peak} proposals waited at the leader"))
         } else if waiting > 0 {
             Some(format!("overload: {waiting} clients are not let in"))
@@ -109,7 +109,7 @@ impl Client {
         self.wire = None;
         self.step = match step {
             Step::Begin => {
-                self.node = (self.node + 1) % NODES;
+                self.node = world.next_node(self.node);
                 Some(Step::Move)
             }
             Step::Move => Some(Step::End),
@@ -120,7 +120,7 @@ impl Client {
 
     fn connect(&mut self, step: Step, world: &mut World) {
         if world.nodes[self.node].is_lost {
-            self.node = (self.node + 1) % NODES;
+            self.node = world.next_node(self.node);
         }
         let Ok(stream) = world.nodes[self.node].connect() else {
             self.comes_ms = world.now_ms + world.between(RETRY_MS);

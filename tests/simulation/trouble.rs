@@ -8,7 +8,7 @@ use super::coverage::Coverage;
 use super::devices::Devices;
 use super::faults::Faults;
 use super::history::{STATUS, matches, trace};
-use super::world::{ConnectOptions, DELIVERY_MS, NODES, World};
+use super::world::{ConnectOptions, DELIVERY_MS, World};
 use super::{invariants, overload};
 
 /// The time after the healing within which the cluster must settle.
@@ -138,7 +138,7 @@ impl Trouble {
     /// One new client on each node publishes to all topics, and subscribes to the retained ones.
     fn probe(&mut self) -> anyhow::Result<()> {
         let mut probes = Vec::new();
-        for node in 0..NODES {
+        for node in 0..self.world.nodes.len() {
             let probe = self.world.connect(ConnectOptions {
                 client_id: format!("probe{node}"),
                 node,
@@ -180,7 +180,7 @@ impl Trouble {
                 // retry, because a node without a lease may refuse the client
                 if at.is_none_or(|at: usize| self.world.history.connections[at].ended_ms.is_some())
                 {
-                    let node = self.world.dice.roll() as usize % NODES;
+                    let node = self.world.any_node();
                     *at = self.world.connect(ConnectOptions {
                         client_id: format!("c{client}"),
                         node,
@@ -218,7 +218,7 @@ impl Trouble {
     }
 
     fn connect(&mut self, client: usize) {
-        let node = self.world.dice.roll() as usize % NODES;
+        let node = self.world.any_node();
         let has_will = self.world.chance(2);
         let will = format!("w/{}", self.world.history.connections.len());
         let options = ConnectOptions {

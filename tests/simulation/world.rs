@@ -17,6 +17,7 @@ use super::node::{Node, Shared};
 use super::presence::Gossip;
 use crate::settings::Settings;
 
+/// The default number of nodes, which the scripted scenarios are written for.
 pub(super) const NODES: usize = 3;
 /// The time within which all nodes must have formed a cluster.
 pub(super) const FOUNDED_MS: u64 = 30_000;
@@ -71,8 +72,8 @@ impl Open {
 /// Which nodes can reach each other in one step.
 struct Reachability {
     ids: Vec<NodeId>,
-    direct: [[bool; NODES]; NODES],
-    over_others: [[bool; NODES]; NODES],
+    direct: Vec<Vec<bool>>,
+    over_others: Vec<Vec<bool>>,
 }
 
 impl Reachability {
@@ -85,10 +86,12 @@ impl Reachability {
     }
 }
 
-/// All ordered pairs of different nodes.
-pub(super) fn pairs() -> impl Iterator<Item = (usize, usize)> {
-    let all = (0..NODES).flat_map(|one| (0..NODES).map(move |other| (one, other)));
-    all.filter(|(one, other)| one != other)
+/// How many nodes a world has, and how many shards each node has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Size {
+    pub(super) nodes: usize,
+    /// `None`: the seed draws one or two.
+    pub(super) shards: Option<u8>,
 }
 
 pub(super) struct World {
@@ -123,8 +126,8 @@ fn directory(seed: u64) -> PathBuf {
 }
 
 /// The settings that all nodes share.
-fn settings(dice: &mut Dice) -> anyhow::Result<Settings> {
-    let shards = 1 + dice.roll() % 2;
+fn settings(dice: &mut Dice, size: Size) -> anyhow::Result<Settings> {
+    let shards = size.shards.map_or_else(|| 1 + dice.roll() % 2, u64::from);
     let flags = [
         "--members=10.0.0.0:7946".to_owned(),
         "--runtime=epoll".to_owned(),
@@ -144,7 +147,7 @@ fn settings(dice: &mut Dice) -> anyhow::Result<Settings> {
 
 impl World {
     /// Creates the nodes without starting them, and switches this thread to simulated clocks and random numbers.
-    pub(super) fn new(seed: u64) -> anyhow::Result<Self> {
+    pub(super) fn new(seed: u64, size: Size) -> anyhow::Result<Self> {
         simulated::begin(seed);
         simulated::set(simulated::Clocks {
             boottime_ns: 1,
@@ -159,13 +162,14 @@ impl World {
             gossip: gossip.clone(),
             log: log.clone(),
             identity: Identity::simulated([7; 32])?,
-            settings: settings(&mut roll())?,
-            peers: NODES - 1,
+            settings: settings(&mut roll(), size)?,
+            peers: size.nodes - 1,
             clocks_agree: roll().roll().is_multiple_of(2),
         };
         let mut history = History::default();
         history.clocks_agree = shared.clocks_agree;
-        let nodes = (0..NODES).map(|number| Node::new(number, &directory, shared.clone(), roll()));
+        let nodes =
+            (0..size.nodes).map(|number| Node::new(number, &directory, shared.clone(), roll()));
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Self {
             step_ms: STEPS_MS[dice.roll() as usize % STEPS_MS.len()],
@@ -183,7 +187,7 @@ impl World {
 
     /// Starts all nodes, and runs until they accept clients.
     pub(super) fn found(&mut self) -> anyhow::Result<()> {
-        for number in 0..NODES {
+        for number in 0..self.nodes.len() {
             self.start(number)?;
             for _ in 0..self.dice.roll() % 50 {
                 self.turn();
@@ -201,6 +205,33 @@ impl World {
         from + self.dice.roll() % (to - from)
     }
 
+    /// Draws a node.
+    pub(super) fn any_node(&mut self) -> usize {
+        self.dice.roll() as usize % self.nodes.len()
+    }
+
+    /// Draws a node that is not `node`.
+    pub(super) fn other_node(&mut self, node: usize) -> usize {
+        let steps = self.dice.roll() as usize % (self.nodes.len() - 1);
+        self.next_node(node + steps)
+    }
+
+    pub(super) const fn next_node(&self, node: usize) -> usize {
+        (node + 1) % self.nodes.len()
+    }
+
+    /// All nodes except `node`.
+    pub(super) fn others(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.nodes.len()).filter(move |other| *other != node)
+    }
+
+    /// All ordered pairs of different nodes.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
+        let nodes = self.nodes.len();
+        let all = (0..nodes).flat_map(move |one| (0..nodes).map(move |other| (one, other)));
+        all.filter(|(one, other)| one != other)
+    }
+
     pub(super) fn chance(&mut self, one_in: u64) -> bool {
         self.dice.roll().is_multiple_of(one_in)
     }
@@ -214,16 +245,17 @@ impl World {
 
     fn reachability(&self) -> Reachability {
         let runs = |node: usize| self.nodes[node].runs(self.now_ms);
-        let mut direct = [[false; NODES]; NODES];
+        let nodes = self.nodes.len();
+        let mut direct = vec![vec![false; nodes]; nodes];
         for (one, row) in direct.iter_mut().enumerate() {
             for (other, is_there) in row.iter_mut().enumerate() {
                 *is_there = runs(one) && runs(other) && self.network.reaches(one, other);
             }
         }
-        let mut over_others = direct;
-        for (one, other) in pairs() {
+        let mut over_others = direct.clone();
+        for (one, other) in self.pairs() {
             let is_path = |middle: usize| direct[one][middle] && direct[middle][other];
-            over_others[one][other] = (0..NODES).any(is_path);
+            over_others[one][other] = (0..nodes).any(is_path);
         }
         let ids = self.nodes.iter().map(|node| node.id).collect();
         Reachability {
@@ -246,9 +278,8 @@ impl World {
         self.log.turn(self.now_ms, &reaches);
         let is_seen = |one: usize, other: usize| reachability.over_others[one][other];
         self.gossip.report(self.now_ms, is_seen);
-        let first = self.dice.roll() as usize % NODES;
-        for position in 0..NODES {
-            let number = (first + position) % NODES;
+        let first = self.any_node();
+        for number in (first..self.nodes.len()).chain(0..first) {
             let node = &mut self.nodes[number];
             let before_ms = node.cut_off_ms;
             node.turn(self.now_ms, &reaches);

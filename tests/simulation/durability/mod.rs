@@ -20,7 +20,7 @@ use super::coverage::Coverage;
 use super::faults::{Fault, Faults};
 use super::history::trace;
 use super::overload;
-use super::world::{NODES, World, pairs};
+use super::world::World;
 use crate::store::simulated::{Disk, Disks};
 use client::{Client, Departure};
 use record::{Component, Record};
@@ -120,10 +120,6 @@ fn pick<T: Copy>(world: &mut World, of: &[T]) -> T {
     of[world.dice.roll() as usize % of.len()]
 }
 
-fn any_node(world: &mut World) -> usize {
-    world.dice.roll() as usize % NODES
-}
-
 impl Durability {
     pub(super) fn new(mut world: World, options: &Options) -> Self {
         let kind = Kind::draw(&mut world, options);
@@ -133,7 +129,7 @@ impl Durability {
         } else {
             LONG_TIMEOUT_MS
         };
-        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
+        let disks = Arc::new(Disks(world.nodes.iter().map(|_| Disk::default()).collect()));
         for node in &mut world.nodes {
             node.give_disk(
                 &disks,
@@ -141,7 +137,7 @@ impl Durability {
                 Duration::from_millis(holder_timeout_ms),
             );
         }
-        let client = |number| Client::new(number, any_node(&mut world), world.chance(2));
+        let client = |number| Client::new(number, world.any_node(), world.chance(2));
         Self {
             clients: (0..ROLES.len()).map(client).collect(),
             publishes_every_ms: pick(&mut world, &PUBLISHES_EVERY_MS),
@@ -236,7 +232,7 @@ impl Durability {
         self.faults.plan(&mut self.world, end_ms);
         if self.world.chance(4) {
             let at_ms = self.world.between(during);
-            for node in 0..NODES {
+            for node in 0..self.world.nodes.len() {
                 self.plan_kill(node, at_ms);
             }
         }
@@ -259,8 +255,8 @@ impl Durability {
     /// overtake the old ones, or restarts, so that the wills in its outboxes are published a second time.
     fn plan_bypass(&mut self) {
         let world = &mut self.world;
-        let node = any_node(world);
-        let first = (node + 1 + world.dice.roll() as usize % (NODES - 1)) % NODES;
+        let node = world.any_node();
+        let first = world.other_node(node);
         let cut_ms = world.now_ms + world.between((1, TROUBLE_MS.0 / 2));
         let back_ms = cut_ms + world.between(BYPASS_MS);
         let restarts = world.chance(2) && self.kind.kills;
@@ -270,7 +266,8 @@ impl Durability {
             world.between(SECOND_LINK_MS)
         };
         let planned = &mut self.faults.planned;
-        for (other, mend_ms) in [(first, back_ms), (NODES - node - first, back_ms + lag_ms)] {
+        for other in world.others(node) {
+            let mend_ms = back_ms + if other == first { 0 } else { lag_ms };
             planned.push((cut_ms, Fault::Cut(node, other)));
             planned.push((mend_ms, Fault::Mend(node, other)));
         }
@@ -282,12 +279,12 @@ impl Durability {
     /// Kills, pauses or cuts off a node for a long time. If stores can be adopted, the node may never return.
     fn plan_outage(&mut self) {
         let (world, planned) = (&mut self.world, &mut self.faults.planned);
-        let (node, for_ms) = (any_node(world), world.between(OUTAGE_MS));
+        let (node, for_ms) = (world.any_node(), world.between(OUTAGE_MS));
         let at_ms = world.now_ms + world.between((1, TROUBLE_MS.0));
         match world.dice.roll() % 4 {
             0 => planned.push((at_ms, Fault::Stop(node, for_ms))),
             1 => {
-                for other in (0..NODES).filter(|other| *other != node) {
+                for other in world.others(node) {
                     planned.push((at_ms, Fault::Cut(node, other)));
                     planned.push((at_ms + for_ms, Fault::Mend(node, other)));
                 }
@@ -319,7 +316,7 @@ impl Durability {
                     .note_outage(Component::Node(node.number), since_ms..now_ms);
             }
         }
-        for (one, other) in pairs() {
+        for (one, other) in self.world.pairs() {
             if one < other && !self.world.network.reaches(one, other) {
                 self.record
                     .note_outage(Component::Link(one, other), since_ms..now_ms);
@@ -386,7 +383,7 @@ impl Durability {
         if self.tries(number) {
             let client = &mut self.clients[number];
             if self.world.nodes[client.node].is_lost {
-                client.node = (client.node + 1) % NODES;
+                client.node = self.world.next_node(client.node);
             }
             client.connect(&self.world, client.node, false, &mut self.record);
         }
@@ -429,7 +426,7 @@ impl Durability {
         let from = client.node;
         let is_race = self.world.chance(4) && self.kind.races;
         for _ in 0..=u8::from(is_race) {
-            let node = any_node(&mut self.world);
+            let node = self.world.any_node();
             if self.kind.hops {
                 client.node = node;
             }
