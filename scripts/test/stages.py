@@ -200,6 +200,11 @@ def simulation(full: bool) -> Iterator[Job]:
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
+    # with 62 shards, the streams to the two peers are numbered 63 and 64
+    yield simulate("simulation-62-shards", 20 if full else 4, "--keeping", "--shards", "62")
+    if full:
+        yield simulate("simulation-32-nodes", 4, "--nodes", "32")
+        yield simulate("simulation-32-nodes-keeping", 4, "--keeping", "--nodes", "32")
 
 
 @stage
