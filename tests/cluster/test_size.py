@@ -18,6 +18,8 @@ from harness.cluster import get
 SHARDS_MAX = 64
 NODES = 16
 
+pytestmark = pytest.mark.full
+
 
 def test_qos_2_between_nodes_of_64_shards_outlives_a_crash_of_both(own_cluster):
     cluster, topic = own_cluster(shards=SHARDS_MAX, cluster={"link-stall": "1s"}), unique("t/")
@@ -43,7 +45,6 @@ def test_qos_2_between_nodes_of_64_shards_outlives_a_crash_of_both(own_cluster):
         assert (got, marker[:3]) == (payloads, b"end")
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("fault", ["kill-follower", "kill-old-holder"])
 def test_nodes_of_64_shards_lose_nothing_that_is_under_way(tmp_path, fault):
     figures, details = run(Plan(fault, seconds=4, margin=1.5, rate=20, shards=SHARDS_MAX), parent=tmp_path)
@@ -52,7 +53,6 @@ def test_nodes_of_64_shards_lose_nothing_that_is_under_way(tmp_path, fault):
     assert figures["acked"] > 0
 
 
-@pytest.mark.full
 def test_16_nodes_form_a_cluster_and_deliver_each_message_once(own_cluster):
     cluster = own_cluster(count=NODES)
     await_equal_tables(cluster)
