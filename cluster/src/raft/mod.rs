@@ -10,6 +10,7 @@ pub(crate) mod network;
 mod node;
 mod outcome;
 mod replay;
+mod rounds;
 mod state;
 mod timing;
 

@@ -16,6 +16,7 @@ use super::Proposal;
 use super::consensus::{Consensus, Openraft};
 use super::network::{self, CONFIRM, InvalidQuestion, PROPOSE, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
+use super::rounds::Rounds;
 use super::state::Applied;
 use super::timing::RaftTiming;
 use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
@@ -36,6 +37,7 @@ pub struct RaftNode {
     timing: RaftTiming,
     /// When `check_quorum` first found that this node leads but has lost its quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
+    rounds: Arc<Rounds>,
 }
 
 impl fmt::Debug for RaftNode {
@@ -105,6 +107,7 @@ impl RaftNode {
             peers,
             timing: RaftTiming::default(),
             alone_since: Arc::default(),
+            rounds: Arc::default(),
         }
     }
 
@@ -329,7 +332,10 @@ impl RaftNode {
                 let Proposal(entry) = network::read(rest)?;
                 Some(network::written(&self.write(entry).await))
             }
-            CONFIRM => Some(network::written(&self.consensus.confirm().await)),
+            CONFIRM => {
+                let index = self.rounds.confirm(&*self.consensus).await;
+                Some(network::written(&index))
+            }
             _ => self.consensus.answer(kind, rest).await?,
         })
     }
