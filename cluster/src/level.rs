@@ -32,6 +32,8 @@ impl ProtocolLevel {
     pub const BYPASS: Self = Self(2);
     /// A cluster takes more members: see [`Self::members_max`].
     pub const LARGE_CLUSTERS: Self = Self(3);
+    /// Nodes compare a hash of their retained messages' digests before the digests themselves.
+    pub const DIGEST_HASHES: Self = Self(3);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::LARGE_CLUSTERS;
 

@@ -10,12 +10,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::comparison;
 use super::dial::Heard;
 use super::hello::{Greeting, Hello, TOO_OLD};
 use super::metrics::Statistics;
 use super::requests::{
-    ADMIN, APPLIED, COMPARE, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER, REFERENCE,
-    RELEASE, REPLACE, STATISTICS,
+    ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER,
+    REFERENCE, RELEASE, REPLACE, STATISTICS,
 };
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
@@ -195,6 +196,10 @@ impl Answering {
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
                 Some(network::written(&self.carrier.compare(&sums)?))
+            }
+            COMPARE_HASH => {
+                let answer = comparison::answer_hash(&*self.carrier, network::read(rest).ok()?);
+                Some(network::written(&answer))
             }
             ADMIN => {
                 let response = self.shared.admin.respond(network::read(rest).ok()?).await?;

@@ -11,9 +11,9 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
+use super::comparison;
 use super::hello::{Greeting, Hello};
 use super::metrics::LinkTotals;
-use super::requests::{COMPARE, JOIN_MAX};
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
@@ -242,8 +242,10 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
     let mut soon = COMPARED_SOON;
     loop {
         let (at, sums) = dialler.carrier.sums();
-        let answer = dialler.peers.ask::<Vec<u8>>(peer, COMPARE, &sums, JOIN_MAX);
-        match answer.await {
+        let answer = comparison::ask(&dialler.peers, peer, &sums).await;
+        // the pause below is long, and there is a task like this one for each peer
+        drop(sums);
+        match answer {
             Ok(answer) => {
                 let members = dialler.raft.look(|tables| {
                     let others = tables.nodes().filter(|row| row.node != me);

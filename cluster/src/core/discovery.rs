@@ -165,8 +165,9 @@ impl Shared {
             let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
             let seeds = self.settings.seeds.iter().cloned();
             let known = self.known(&cache, is_back);
-            let wanted = seeds.chain(known).collect();
-            let not_joined = gossip.join(wanted, is_back).await;
+            // a join is a TLS handshake and an exchange of all members, and most seeds are known too
+            let wanted: BTreeSet<String> = seeds.chain(known).collect();
+            let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
             for (target, cause) in failures.news(not_joined) {
                 log::warn!(address = target.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
             }

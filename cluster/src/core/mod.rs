@@ -12,6 +12,7 @@
 mod accept;
 mod admin;
 mod announce;
+mod comparison;
 mod deaths;
 mod dial;
 mod discovery;

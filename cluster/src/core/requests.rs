@@ -26,6 +26,8 @@ pub(crate) const HAND_OVER: u8 = 21;
 pub(super) const MEMBER: u8 = 18;
 /// Sends digests of retained messages, and asks in which buckets the peer differs.
 pub(super) const COMPARE: u8 = 19;
+/// As [`COMPARE`], with only a hash of the digests. It needs [`crate::ProtocolLevel::DIGEST_HASHES`].
+pub(super) const COMPARE_HASH: u8 = 22;
 /// Asks for a node's statistics.
 pub(super) const STATISTICS: u8 = 20;
 /// Asks for a node's `server-reference`, which it gives only while it accepts clients.

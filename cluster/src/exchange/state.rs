@@ -86,6 +86,8 @@ pub(super) struct State {
     pub(super) slots_assigned: u64,
     pub(super) nodes: Vec<Option<Node>>,
     pub(super) sources: Vec<Arc<Source>>,
+    /// For each shard of each peer, the source that belongs to the peer's current process.
+    pub(super) newest_sources: BTreeMap<(NodeId, u8), Arc<Source>>,
     pub(super) own: OwnRoutes,
     pub(super) groups: GroupRoutes,
     /// For each shard, its batches of interest that are not settled yet: (last item, ticket of the last delta), ascending.

@@ -96,9 +96,7 @@ impl Exchange {
     pub(super) async fn has_received(self: Arc<Self>, peer: NodeId, sent: Vec<u64>) {
         let is_durable = |(of_shard, last): (u8, &u64)| {
             let state = self.state();
-            let is_it = |source: &&Arc<Source>| source.peer == peer && source.of_shard == of_shard;
-            // the newest source belongs to the peer's current process
-            let source = state.sources.iter().rfind(is_it);
+            let source = state.newest_sources.get(&(peer, of_shard));
             *last == 0 || source.is_some_and(|source| source.state().durable >= *last)
         };
         loop {
@@ -128,6 +126,9 @@ impl Exchange {
             state: Mutex::default(),
         });
         state.sources.push(source.clone());
+        state
+            .newest_sources
+            .insert((peer, header.shard), source.clone());
         Some((state.sources.len() - 1, source))
     }
 

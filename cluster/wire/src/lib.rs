@@ -132,8 +132,11 @@ fn as_bytes<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error
 /// Encodes the bucket digests, or the bitmap of differing buckets, by which two nodes compare retained messages.
 #[must_use]
 pub fn encode_words(words: &[u64]) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
-    bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    let mut bytes = Vec::with_capacity(1 + size_of_val(words));
+    bytes.push(VERSION);
+    for word in words {
+        bytes.extend_from_slice(&word.to_le_bytes());
+    }
     bytes
 }
 
