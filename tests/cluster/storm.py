@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the consensus of three nodes does under bulk events, on slow disks and links, and in a rolling upgrade.
+"""What the consensus of a cluster does under bulk events, on slow disks and links, when idle, and in a rolling upgrade.
 
 `scripts/cluster.sh storm` runs it. Each scenario has a cluster of its own, and yields figures with their limits.
 """
@@ -10,6 +10,7 @@ import json
 import operator
 import os
 import re
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -23,7 +24,7 @@ from cluster.figures import await_equal_tables, client, running
 from cluster.fleet import PATIENCE_SECONDS, await_rest, highest, wave
 from cluster.sessions import admitted, leave
 from harness import V5, Deadline, unique
-from harness.broker import ExitedAtStart, SpawnedBroker, binary
+from harness.broker import ExitedAtStart, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.cluster import Cluster
 from harness.slow_disk import slow_disk
 from harness.slow_network import SlowNetwork
@@ -36,6 +37,9 @@ FILTERS_PER_CLIENT = 1000
 SMALL_FLEET = 600
 # the highest that the binary under test speaks
 PROTOCOL_LEVEL = 3
+# a node that has just started keeps joining all others through gossip
+STARTING_SECONDS = 32
+IDLE_SECONDS = 15
 
 
 class Figure(NamedTuple):
@@ -218,6 +222,21 @@ def slow_link(asked: argparse.Namespace) -> Figures:
         yield Figure("packets too small for QUIC: the log says so", logs(cluster.nodes[3], "its link does not come up"), "=", 1)
 
 
+def idle(asked: argparse.Namespace) -> Figures:
+    """What the nodes of a cluster without clients cost, by the size of the cluster."""
+    for count in asked.nodes:
+        with running(count=count) as cluster:
+            pids = [node.process.pid for node in cluster.nodes]
+            time.sleep(STARTING_SECONDS)
+            before = [cpu_ns(pid) for pid in pids]
+            time.sleep(IDLE_SECONDS)
+            used = [(cpu_ns(pid) - began) / IDLE_SECONDS / 1e6 for pid, began in zip(pids, before, strict=True)]
+            memory = [resident_bytes(pid, "RssAnon") / MIB for pid in pids]
+            yield Figure(f"{count} nodes: CPU of the busiest, ms per second", max(used))
+            yield Figure(f"{count} nodes: CPU of the median node, ms per second", statistics.median(used))
+            yield Figure(f"{count} nodes: anonymous memory of the median node, MiB", statistics.median(memory))
+
+
 def upgrade(asked: argparse.Namespace) -> Figures:
     """A cluster of the previous release is upgraded a node at a time, and then refuses that release."""
     with running(program=asked.previous) as cluster:
@@ -283,7 +302,7 @@ def upgrade_and_grow(asked: argparse.Namespace) -> Figures:
 
 SCENARIOS: dict[str, Callable[[argparse.Namespace], Figures]] = {
     each.__name__.replace("_", "-"): each
-    for each in (reconnect, slow_sync, death, restarts, slow_link, upgrade, upgrade_and_grow)
+    for each in (reconnect, slow_sync, death, restarts, slow_link, idle, upgrade, upgrade_and_grow)
 }
 UPGRADES = {"upgrade", "upgrade-and-grow"}
 
@@ -295,6 +314,7 @@ def main() -> None:
     parser.add_argument("--sync-ms", type=float, default=10, help="slow-sync: added to every fsync (10)")
     parser.add_argument("--filters", type=int, default=500_000, help="restarts: of the node that restarts (500000)")
     parser.add_argument("--round-trip-ms", type=int, default=150, help="slow-link: between any two nodes (150)")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[3, 8, 16], help="idle: the sizes of the clusters (3 8 16)")
     parser.add_argument("--previous", type=os.path.abspath, help="upgrades: a corqtt of an earlier release; skipped without")
     asked = parser.parse_args()
     if unknown := set(asked.scenarios) - set(SCENARIOS):
