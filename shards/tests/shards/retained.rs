@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use crate::client::{Client, connect_bytes, packet, publish_bytes, subscribe_bytes, text};
 use crate::{ALL, Broker, Runtime, each, on_shard, setup};
 
-/// The topics are spread over all shards, and so are the clients.
+/// The topics are spread over the shards by hash, and so are the clients.
 #[test]
 fn what_is_published_after_suback_comes_behind_what_was_retained() {
     each(&ALL, |setup| {
@@ -87,7 +87,7 @@ fn who_reads_slowly_gets_all_that_is_retained() {
     broker.drain((publisher, subscriber));
 }
 
-/// The packet has filters with several pages, repeated filters, and filters with nothing retained.
+/// The packets have filters with several pages, repeated filters, and filters with nothing retained.
 #[test]
 fn a_packet_of_several_filters_gets_what_each_retains() {
     each(&ALL, |setup| {
@@ -216,7 +216,7 @@ fn subscribes_again_and_again(first: &[u8], again: &[u8], times: usize) {
     });
 }
 
-/// The client leaves while its SUBACK waits for other shards' pages. Its session can subscribe again.
+/// A connection is taken over while its SUBACK may still wait for other shards' pages. The session can subscribe again.
 #[test]
 fn a_connection_that_ends_during_the_first_look_leaves_nothing_behind() {
     each(&ALL, |setup| {

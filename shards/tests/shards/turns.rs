@@ -75,7 +75,8 @@ impl ManualShard {
         })
     }
 
-    /// Runs turns until `amount` of the metrics is `end`, and checks that no turn changes it by more than [`STEP_MAX`].
+    /// Runs turns until `amount` of the metrics is `end`, alternating between a turn that may change it by at most
+    /// [`STEP_MAX`] and a call of `between`.
     fn steps(
         &mut self,
         end: u64,
@@ -429,7 +430,7 @@ fn large_packets_on_their_way_delay_nobody_else() {
         assert!(count < PACKET);
         senders.push(sender);
     }
-    // waits until every sender is in the middle of its packet
+    // waits for as many bytes as one read from each sender, so that the packets are under way
     let begun = manual.turn().bytes_received;
     while manual.turn().bytes_received < begun + (SENDERS * READ) as u64 {}
     for _ in 0..5 {

@@ -9,7 +9,7 @@ use corqtt_port::store::{Op, Terms, Will};
 
 use super::*;
 
-/// Lets everybody do everything, until publishing is forbidden.
+/// Allows everything, except publishing to the topic `will` while `forbids` is set.
 struct Fickle {
     forbids: Arc<AtomicBool>,
     /// The shard's mailbox, if answers are to come late.
@@ -81,7 +81,7 @@ fn a_will_that_its_client_may_not_publish_any_more_is_not_sent() {
                 with_will_client.send(&[0xF0, 0]);
                 with_will_client.expect_end();
                 if is_forbidden {
-                    // the will has been judged by now; had it been published, it would arrive before the last answer
+                    // the will has been judged by now; if published, it would arrive before the PINGRESP or the next will
                     watcher.send(&[0xC0, 0]);
                     assert_eq!(watcher.packet().0, 0xD0);
                 } else {

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Time per match and bytes of memory per filter, each case in a process of its own.
 //!
-//! `cargo bench -p corqtt-topics --bench matching [-- CASE...]`; times are the best of several rounds, memory is growth of the resident set.
+//! `cargo bench -p corqtt-topics --bench matching [-- CASE...]`. Times of matches are the best of several rounds. Memory is
+//! growth of the resident set.
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use std::hint::black_box;
@@ -286,7 +287,7 @@ fn remote(shards: u8) {
     });
 }
 
-/// What one shard of four holds when the clients of all have a million distinct filters together.
+/// What one shard of four holds without a route index, when the four have a million distinct filters together.
 fn quarters() {
     let mut partition = partition();
     let mut changes = Vec::new();

@@ -37,7 +37,7 @@ pub struct Acl {
 pub struct Decision<'a> {
     /// Whether the action is allowed.
     pub allowed: bool,
-    /// The rule that decided; `None`: no rule matches.
+    /// The rule that decided; `None`: no matching rule applies to the action.
     pub rule: Option<&'a Rule>,
     /// The deciding rule is from the black and white list, not from the auth source.
     pub by_list: bool,

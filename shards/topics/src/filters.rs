@@ -18,7 +18,8 @@ pub(crate) struct Entry {
     pub(crate) filter: CompactString,
     /// The non-shared subscribers on this shard.
     subscribers: Subscribers,
-    /// The other shards and nodes that subscribe to the filter, as an index into the table of shard sets.
+    /// The other shards and nodes that subscribe to the filter, as an index into the table of shard sets. Omits interest that
+    /// only the route index holds.
     pub(crate) remotes: u32,
     /// The head of the linked list of the filter's shared groups, or `NONE`.
     pub(crate) groups: u32,

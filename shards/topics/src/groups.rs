@@ -2,8 +2,8 @@
 //! Shared groups: their members on this shard, the member counts of other shards and nodes, and the choice of a member.
 //!
 //! The publishing shard chooses a shard or node, weighted by members, and the chosen shard chooses the member. On another
-//! node, the shard that receives the message first chooses among that node's shards in the same way. Disconnected members
-//! count only when no member is connected anywhere.
+//! node, the shard that receives the message first chooses among that node's shards in the same way. In these choices of a
+//! shard, disconnected members count only when no member is connected anywhere. A re-dispatch may also fall back to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ use crate::subscription::ClientKey;
 /// How a shared group chooses the member for a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Strategy {
-    /// Each member in turn. The rotation is exact for the messages of one publishing shard.
+    /// Each member in turn. The rotation is exact while only one shard publishes to the group.
     #[default]
     RoundRobin,
     /// A random member, drawn by [`Publisher::rng`].
     Random,
     /// The same member until it leaves or disconnects, for the messages of one publishing shard.
     Sticky,
-    /// The same member for the same publisher.
+    /// The same member for the same publisher, while the members do not change.
     HashClient,
-    /// The same member for the same topic.
+    /// The same member for the same topic, while the members do not change.
     HashTopic,
     /// Members on the publisher's shard are preferred, and are chosen in turn.
     LocalFirst,
@@ -79,8 +79,8 @@ pub(crate) struct Group {
     /// Sorted by shard. Shards without members are left out.
     remotes: Vec<Remote>,
     strategy: Strategy,
-    /// One state for messages published on this shard, and one for messages that were received or are re-dispatched. The
-    /// latter choose among fewer shards, so with a common counter some members would never be chosen.
+    /// One state for the first choice for a message published on this shard, and one for all later choices. Those are often
+    /// among fewer shards, so with a common counter some members would never be chosen.
     turns: [Turns; 2],
     /// The round-robin counter among this shard's members.
     member_turn: u32,
@@ -240,8 +240,8 @@ impl Groups {
         self.groups[at].member(online, publisher, topic, &[])
     }
 
-    /// Chooses a shard from `among` for a message that was not published here. `None` if the choice is this
-    /// shard, or no shard in `among` has a member to choose. Disconnected members count only if none is connected anywhere.
+    /// Chooses a shard from `among` after a message's first choice. `None` if the choice is this shard, or no shard in
+    /// `among` has a member to choose. Disconnected members count only if none is connected anywhere.
     pub(crate) fn choose_shard(
         &mut self,
         at: u32,
@@ -254,7 +254,7 @@ impl Groups {
         self.groups[at].remote(shard, online)
     }
 
-    /// Chooses for a message that another shard or node sent here, or that a member did not take. In order of preference: a
+    /// Chooses after a message's first choice, such as when a member did not take the message. In order of preference: a
     /// connected local member, a connected remote member, a disconnected local member, a disconnected remote member.
     pub(crate) fn choose_again(
         &mut self,
@@ -274,8 +274,8 @@ impl Groups {
         })
     }
 
-    /// Chooses a shard from `among` by the group's strategy, weighted by members. `is_again`: the message was
-    /// received from elsewhere or is re-dispatched, and uses the second of the group's `turns`.
+    /// Chooses a shard from `among` by the group's strategy, weighted by members. `is_again`: this is not the message's first
+    /// choice, and uses the second of the group's `turns`.
     fn shard(
         &mut self,
         at: u32,
@@ -338,7 +338,7 @@ impl Group {
         remotes.map(|remote| remote.shard).chain(own).collect()
     }
 
-    /// Adds every shard and node that a message for this group may go to.
+    /// Adds the other shards and nodes with members to `to`. The local members count as one subscription.
     pub(crate) fn add_destinations(&self, me: ShardId, to: &mut Destinations) {
         to.subscriptions += usize::from(self.members.len() > 0);
         if self.persistent > 0 {
@@ -472,8 +472,8 @@ impl Group {
         }
     }
 
-    /// The shards in `among`, this one included, in ascending order. Each comes with its number of connected
-    /// members, or with `online` false of disconnected ones.
+    /// This shard and the others with members, if they are in `among`, in ascending order. Each comes with its number of
+    /// connected members, or with `online` false of disconnected ones.
     fn weights(
         &self,
         own: ShardId,
@@ -570,9 +570,9 @@ impl Group {
     }
 }
 
-/// Chooses the node for a message with this key, and returns that node's streams. Every node makes the same
-/// choice (weighted rendezvous hashing): each node draws a time from the key and its id, divided by its number of members,
-/// and the shortest time wins.
+/// Chooses the node for a message with this key, and returns that node's streams. Nodes that know the same members make the
+/// same choice (weighted rendezvous hashing): each node draws a time from the key and its id, divided by its number of
+/// members, and the shortest time wins.
 fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Nodes) -> StreamSet {
     let (mut shortest, mut first) = (f64::INFINITY, StreamSet::EMPTY);
     let mut wait = |node: u64, streams: StreamSet, members: u32| {

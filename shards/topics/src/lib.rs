@@ -14,11 +14,12 @@
 //! wildcards are found by one hash table look-up. Filters with wildcards are found by a walk through a trie, whose depth is
 //! bounded by the deepest filter, whatever the topic looks like.
 //!
-//! A node's shards share one [`RouteIndex`], which finds the other shards and nodes with plain subscriptions. It is the only
-//! type here with a lock, and only its writers take that lock. A partition then gets only the interest that the index leaves.
+//! If a node has several shards, they share one [`RouteIndex`], which finds the other shards and nodes with plain
+//! subscriptions. It is the only type here with a lock, and only its writers take that lock. A partition then gets only the
+//! interest that the index leaves.
 //!
-//! A *plain* subscription is one that is not shared. A [`ShardId`] names a stream, which leads to a shard or to another
-//! node.
+//! A *plain* subscription is one that is not shared. A [`ShardId`] names a stream, which leads to a shard, to the cluster's
+//! tables or to another node.
 #![forbid(unsafe_code)]
 
 pub mod acl;

@@ -16,7 +16,8 @@ use crate::subscription::{ClientKey, Subscription};
 pub struct Publisher {
     /// The publisher, if it is a client of this shard.
     pub client: Option<ClientKey>,
-    /// [`Self::hash`] of the publisher's client id; for [`crate::Strategy::HashClient`].
+    /// [`Self::hash`] of the publisher's client id, as [`crate::Strategy::HashClient`] needs it. 0 without a known publisher,
+    /// such as for a will.
     pub client_id_hash: u64,
     /// A random number, new for each message; for [`crate::Strategy::Random`].
     pub rng: u64,
@@ -74,7 +75,7 @@ pub enum Choice {
     },
 }
 
-/// The receivers of a message, filled by [`crate::Partition::matches`]. Reuse the value to save allocations.
+/// The receivers of a message, filled by calls such as [`crate::Partition::matches`]. Reuse the value to save allocations.
 #[derive(Debug, Default)]
 pub struct Matches {
     /// Local clients, each once.
@@ -88,14 +89,15 @@ pub struct Matches {
     high_persistent: u64,
     /// Shared groups, one choice each; groups with nobody to choose are left out.
     pub groups: Vec<GroupHit>,
-    /// An input, not reset by [`Self::clear`]: how many groups choose in one step. 0 means the maximum,
+    /// An input, not reset by [`Self::clear`]: the most groups that choose in one step. 0 means the maximum,
     /// [`crate::GROUPS_AT_ONCE`].
     pub groups_max: usize,
     /// Set if more groups have yet to choose, see [`crate::Partition::choose_more`].
     pub groups_left: Option<GroupsLeft>,
     /// The total length of the filters in `groups`, which may have to be sent to other shards.
     pub(crate) group_bytes: usize,
-    /// The cost of the match: matching filters, groups, and visited trie nodes. A cached look-up visits no nodes.
+    /// The cost of the match: matching filters, groups, visited trie nodes, and probes of the route index. A cached look-up
+    /// visits no nodes.
     pub looked_at: usize,
     pub(crate) ids: Vec<u32>,
     /// (number of the hit, identifier) while hits are being gathered from several filters.
@@ -129,7 +131,7 @@ impl Matches {
         StreamSet::from_words(self.shards_persistent, self.high_persistent)
     }
 
-    /// Removes the streams that are not in `among` from [`Self::streams`].
+    /// Removes the streams that are not in `among` from [`Self::streams`], but not from `persistent_streams`.
     pub const fn keep_streams(&mut self, among: StreamSet) {
         self.shards &= among.low_bits();
         self.high &= among.high_bits();
@@ -150,7 +152,7 @@ impl Matches {
         self.hits.is_empty() && self.streams().is_empty() && self.groups.is_empty()
     }
 
-    /// How many groups choose in one step.
+    /// The most groups that choose in one step.
     pub(crate) fn groups_at_once(&self) -> usize {
         match self.groups_max {
             0 => GROUPS_AT_ONCE,

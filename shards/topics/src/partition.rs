@@ -156,11 +156,11 @@ fn moved(clients: &mut [Client]) -> impl FnMut(Subscriber, u32) {
 }
 
 impl Partition {
-    /// An empty partition for shard `own` of `shards`. `hash_seed` must be secret from clients. `strategy` is the default
-    /// for shared groups.
+    /// An empty partition for shard `own`. `shards` counts all streams, those to other nodes too. `hash_seed` must be secret
+    /// from clients. `strategy` is the default for shared groups.
     ///
     /// # Panics
-    /// If there are more than [`StreamSet::CAPACITY`] shards or `own` is not one of them.
+    /// If `shards` is above [`StreamSet::CAPACITY`], or `own` is not below `shards`.
     #[must_use]
     pub fn new(own: ShardId, shards: u8, hash_seed: u64, strategy: Strategy) -> Self {
         assert!(shards <= StreamSet::CAPACITY, "a set holds every stream");
@@ -257,7 +257,7 @@ impl Partition {
     /// subscription is new.
     ///
     /// # Panics
-    /// If the client was not declared.
+    /// May panic if the client was not declared.
     pub fn subscribe(
         &mut self,
         client: ClientKey,
@@ -495,7 +495,7 @@ impl Partition {
     /// Records the interest of another shard or node. An invalid filter is ignored.
     ///
     /// # Panics
-    /// If `from` is this shard or none of the shards.
+    /// If `from` is this shard or none of the partition's streams.
     pub fn apply_interest(&mut self, from: ShardId, interest: &Interest) {
         assert!(from != self.own, "a shard is told what the others want");
         assert!(from.0 < self.shards, "a shard is one of the shards");
@@ -544,9 +544,9 @@ impl Partition {
         }
     }
 
-    /// Finds all receivers of a message published to `topic` on this shard: those with a matching filter `[MQTT-3.3.2-3]
-    /// [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. Shared groups beyond the limits of one step are left for
-    /// [`Self::choose_more`].
+    /// Finds the receivers of a message published to `topic` on this shard: those with a matching filter
+    /// `[MQTT-3.3.2-3] [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. Interest that only the route index holds is not
+    /// found. Shared groups beyond the limits of one step are left for [`Self::choose_more`].
     pub fn matches(&mut self, topic: TopicName<'_>, publisher: Publisher, out: &mut Matches) {
         out.clear();
         out.looked_at = self.find(topic);
@@ -594,9 +594,10 @@ impl Partition {
         self.hit_local(publisher, out);
     }
 
-    /// Chooses a member of a shared group for a message that another shard or node sent here, or that a member did not take.
-    /// Prefers connected members, and among those local ones. `except` lists local members that were already tried, and
-    /// `among` has the other shards and nodes that may get the message. `None` if no member is left.
+    /// Chooses a member of a shared group after a message's first choice, such as when another shard or node sent the message
+    /// here, or a member did not take it. Prefers connected members, and among those local ones. `except` lists local members
+    /// that were already tried, and `among` has the other shards and nodes that may get the message. `None` if no member is
+    /// left.
     pub fn choose_member_among(
         &mut self,
         full_filter: &str,
@@ -610,8 +611,8 @@ impl Partition {
             .choose_again(group, publisher, topic.as_str(), except, among)
     }
 
-    /// Chooses a shard from `among`, weighted by members, for a group's message that was not published here.
-    /// `None` if the choice is this shard, or no shard in `among` has a member to choose; call
+    /// Chooses a shard from `among`, weighted by members, for a group's message that came from another node or whose first
+    /// choice is unreachable. `None` if the choice is this shard, or no shard in `among` has a member to choose; call
     /// [`Self::choose_member_among`] then. Disconnected members count only if none is connected anywhere.
     pub fn choose_shard_among(
         &mut self,

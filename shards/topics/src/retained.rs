@@ -314,7 +314,7 @@ impl Retained {
     }
 
     /// Appends the unexpired messages that match `filter` to `found`, from the cursor on. Looks at no more than `work_max`
-    /// topics. Returns whether the scan is complete.
+    /// topics. A filter without wildcards ignores the cursor and `work_max`. Returns whether the scan is complete.
     ///
     /// A shared filter is looked up without its `$share/GROUP/`. The caller decides whether it gets retained messages at
     /// all.

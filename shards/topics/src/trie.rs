@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A trie of the filters with wildcards, with one node per level.
 //!
-//! The children of all nodes are in one index, keyed by (parent, level). A walk has an explicit stack, splits the topic only
-//! as deep as there are filters, and visits each node at most once.
+//! The children of all nodes are in one index, keyed by (parent, level). A walk has an explicit stack, splits the topic at
+//! most one level deeper than the filters go, and visits each node at most once.
 
 use compact_str::CompactString;
 
@@ -209,7 +209,7 @@ impl Trie {
         }
     }
 
-    /// Begins a walk along a topic name.
+    /// Begins a walk along a topic name. Appends the entry of the filter `#` to `found`, if that filter matches.
     pub(crate) fn start(&self, topic: &str, walk: &mut Walk, found: &mut Vec<u32>) {
         walk.levels.clear();
         walk.rest = Some(0);
@@ -280,7 +280,7 @@ impl Trie {
         visited
     }
 
-    /// Enters `node`, and returns its entry for the walk's stack. A filter with `#` directly below the node matches at once,
+    /// Enters `node`, and returns its item for the walk's stack. A filter with `#` directly below the node matches at once,
     /// because `a/#` matches `a` too.
     #[inline]
     fn reach(&self, node: u32, depth: usize, found: &mut Vec<u32>) -> (u32, usize) {

@@ -74,7 +74,7 @@ pub struct Rule {
     permission: Permission,
     /// The filter has `%u` or `%c`, which stand for the client's names.
     has_names: bool,
-    /// The rule is a `pattern` line of mosquitto, which counts only where no other rule decides.
+    /// The rule is a `pattern` line of mosquitto, which ranks below the other rules in mosquitto's matching.
     is_pattern: bool,
     /// The index of the first level that is invalid in a topic filter.
     malformed_level: Option<u16>,
@@ -105,7 +105,8 @@ impl Rule {
         Self::build(filter, permission, false)
     }
 
-    /// A `pattern` line of mosquitto: as [`Rule::new`], but any other rule of the source goes before it.
+    /// A `pattern` line of mosquitto: as [`Rule::new`], but with `Matching::Mosquitto` it ranks below the rules that are not
+    /// patterns.
     #[must_use]
     pub fn pattern(filter: &str, permission: Permission) -> Self {
         Self {

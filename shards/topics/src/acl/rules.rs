@@ -7,7 +7,7 @@ use super::rule::{Names, Permission, Relation, Rule, fits_a_level};
 /// Up to this many rules, a linear scan is faster than a binary search.
 const SCAN_MAX: usize = 16;
 
-/// Which of the matching rules decides.
+/// Which of the matching rules decides. A malformed `Deny` rule always outranks the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Matching {
     /// The longest filter in bytes; on a tie, the one that refuses. Wildcards match `$` topics too.
@@ -62,8 +62,9 @@ impl Rules {
         self.matching
     }
 
-    /// The rules for a client whose names mosquitto's patterns treat differently than `%u` and `%c` are treated elsewhere: `/`
-    /// adds levels, and `+` or `#` switches all patterns off. `None`: these rules serve the client as they are.
+    /// The rules with mosquitto's patterns filled in, for a client with a name that is empty, begins with `$`, or has `/`,
+    /// `+` or `#`. A `/` adds levels, and `+` or `#` switches all patterns off. `None`: these rules serve the client as they
+    /// are.
     #[must_use]
     pub fn for_names(&self, names: Names<'_>) -> Option<Self> {
         let both = [names.client_id, names.username];

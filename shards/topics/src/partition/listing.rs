@@ -12,7 +12,8 @@ pub struct Listed<'a> {
     pub filter: &'a str,
     /// Subscribers on this shard.
     pub subscribers: u64,
-    /// One bit for each other shard or node with subscribers, up to stream 63.
+    /// One bit for each other shard or node with subscribers, up to stream 63. Omits interest that only the route index
+    /// holds.
     pub elsewhere: u64,
 }
 

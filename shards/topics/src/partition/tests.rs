@@ -983,7 +983,7 @@ fn run(seed: u64, steps: u32) {
         if draw(4) == 0 {
             text = format!("$share/{}/{text}", ["g", "h"][draw(2) as usize]);
         }
-        // Few clients and filters some of the time, so that lists get long and short.
+        // Few clients some of the time, so that lists get long and short.
         let clients = if draw(3) == 0 { 2 } else { CLIENTS as u64 };
         let client = draw(clients) as u32;
         let Ok(parsed) = TopicFilter::parse(&text) else {

@@ -20,8 +20,8 @@ const SHARED_BYTES_MAX: usize = 8 << 20;
 /// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
 const ON_ITS_WAY_MAX: u64 = 60 * 1_000_000_000;
 
-/// The recent tombstones, bounded in number and in age by the stamps' own clock. They are keyed by topic hash: at worst, a
-/// collision rejects a message that is older than the other topic's deletion.
+/// The recent tombstones, bounded in number and in age by the stamps' own clock. They are keyed by a 64-bit topic hash, so
+/// colliding topics would share one tombstone.
 #[derive(Debug, Default)]
 pub(super) struct Removed {
     stamps: HashMap<u64, Stamp, foldhash::fast::RandomState>,
