@@ -7,9 +7,10 @@
 //!    ├───────── interval ──────────┤──► a message from before the first poll is still there: it is late, so flush
 //! ```
 //!
-//! A message is held for up to two intervals, or longer if so many are late that the broker itself must be behind. A client
-//! with a late message counts as slow for a while, and its messages are not held. The acknowledgement of a message that is
-//! stored already has no waiter. It is held longer, and then flushed without the messages in flight.
+//! A message is held for up to two intervals, or longer if so many are late that the broker itself must be behind. Unless
+//! the broker is behind, a client with a late message counts as slow for a while, and its messages are not held. The
+//! acknowledgement of a message that is stored already has no waiter. It is held longer, and then flushed without the
+//! messages in flight.
 
 use std::time::Duration;
 
@@ -21,11 +22,11 @@ use crate::slot::SessionSlot;
 /// The shortest interval between two checks for late messages (ms). Nearby clients acknowledge sooner, and a commit on an
 /// ordinary disk takes up to as long.
 const INTERVAL_MS: u64 = 16;
-/// The interval is 1 ms for this many messages in flight. Writing them takes about half of that time, so a busy shard that
-/// shares its core with the store still catches up.
+/// Within its bounds, the interval is 1 ms per this many messages in flight. Writing them takes about half of that time, so
+/// a busy shard that shares its core with the store still catches up.
 const IN_FLIGHT_PER_MS: usize = 100;
 const INTERVAL_MAX_MS: u64 = 250;
-/// How long a client counts as slow after a late message (ms).
+/// How long a client counts as slow after a late message, at most (ms).
 const SLOW_MS: u64 = 1000;
 /// With more late messages than this, and at least `LATE_PER_CLIENT` per client on average, the broker is behind and not its
 /// clients. Writing all those messages would keep the broker from catching up, so the batch is held longer.
@@ -33,7 +34,7 @@ const LATE_MAX: usize = 64;
 const LATE_PER_CLIENT: usize = 4;
 /// Late messages that are sampled for the average per client.
 const LATE_SAMPLE: usize = 1024;
-/// How long the acknowledgements of stored messages are held (ms).
+/// How long after a batch's first poll its acknowledgements of stored messages are due (ms).
 const ACKS_HOLD_MS: u64 = 200;
 /// How much longer than `ACKS_HOLD_MS` late messages are held while the broker is behind (ms).
 const CATCH_UP_MS: u64 = 200;
@@ -102,7 +103,7 @@ impl CommitDelay {
         }
     }
 
-    /// Whether the session's client has recently had a late message.
+    /// Whether the session's client has recently had a late message, and has acknowledged none in time since.
     pub(super) fn is_slow(&self, session: SessionSlot, now_ms: u64) -> bool {
         !self.slow.is_empty() && self.slow.get(&session).is_some_and(|until| *until > now_ms)
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Messages for other shards that wait until their intent records are durable.
+//! Messages for other shards that wait for a commit, usually the one with their intent records.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::route::waiter::Waiter;
 #[derive(Debug)]
 pub(crate) struct Forward {
     pub(crate) intent: IntentRecord,
-    /// The PUBREC or peer's item that waits for each receiving shard's ack. The broker's own messages have none.
+    /// The PUBREC or peer's item that waits for each receiving shard's ack. `None` for a message that this shard sends on
+    /// its own account, such as a will or one that moves to another group member.
     pub(crate) waiter: Option<Waiter>,
     /// `intent` is written to the store, so each receiving shard has to take itself off the record.
     pub(crate) recorded: bool,

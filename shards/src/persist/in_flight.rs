@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the unacknowledged QoS 1 messages in the open batch, so that an acknowledgement can take its message out.
+//! Finds the open batch's QoS 1 messages in flight (sent and unacknowledged), so that an acknowledgement can take its
+//! message out.
 //!
 //! A session's consecutive messages share an entry of the table. They come and go together, and one cache line serves them
 //! all.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Stops the sessions that already wait for a commit from adding to a long batch.
+//! Stops the sessions whose QoS 2 steps already wait for a commit from adding to a long batch.
 //!
 //! A few clients that return to long queues would otherwise fill a commit of seconds, which every client waits for.
 

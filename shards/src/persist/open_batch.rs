@@ -3,7 +3,7 @@
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
 //! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message or an acknowledgement ends the
-//! hold. So does any wait for the commit, except that of a receipt.
+//! hold. So does a message for a slow client, and any wait for the commit except that of a receipt.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::slot::SessionSlot;
 const OPERATIONS_MAX: usize = 1 << 18;
 /// With this many bytes of retained messages and wills in the batch, the store counts as far behind.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// The most retained messages in one batch. No publisher waits for those of QoS 0, so nothing else bounds them.
+/// With this many retained messages in the batch, further ones are refused, except for removals. The limit is needed because
+/// no publisher waits for those of QoS 0.
 const RETAINED_MAX: usize = 100_000;
 
 /// The token of a commit that something waits for.
@@ -135,7 +136,7 @@ impl OpenBatch {
         self.incomplete > 0 && !self.is_unused()
     }
 
-    /// Whether [`Self::poll`] would say [`Decision::Flush`] without any time passing.
+    /// Whether [`Self::poll`] would say [`Decision::Flush`] whatever the time is.
     pub(super) fn wants_flush(&self) -> bool {
         self.delay.is_over() || self.ops.is_empty()
     }

@@ -183,7 +183,8 @@ impl Persistence {
         self.note_watermark(serial, at_ms);
     }
 
-    /// Notes a watermark that the store has, and removes the oldest will's watermark if there are too many.
+    /// Notes a watermark that the store has or is about to get, and removes the oldest will's watermark if there are too
+    /// many.
     pub(super) fn note_watermark(&mut self, serial: Serial, at_ms: u64) {
         if let Some(oldest) = self.will_watermarks.insert(serial, at_ms) {
             self.push(Op::Unmarked(oldest));
@@ -196,7 +197,7 @@ impl Persistence {
         self.push(Op::SessionEnded { client_id });
     }
 
-    /// Whether a crash now would bring back an ended session of the client id with this hash.
+    /// Whether a crash now could bring back an ended session of the client id with this hash.
     pub(crate) fn is_ending(&self, hash: u64) -> bool {
         self.ending.contains(hash)
     }
@@ -259,8 +260,8 @@ impl Persistence {
         }
     }
 
-    /// Resolves `waiter` once a peer's batch is durable, apart from its copies in the backlog. Returns false, and drops
-    /// `waiter`, if the batch and the peer's earlier ones need no wait.
+    /// Resolves `waiter` once a peer's batch is durable or its sessions have acknowledged it, apart from its copies in the
+    /// backlog. Returns false, and drops `waiter`, if the batch and the peer's earlier ones need no wait.
     pub(crate) fn wait_for_peer_batch(
         &mut self,
         from: ShardId,
@@ -320,7 +321,8 @@ impl Persistence {
 
 /// Committing.
 impl Persistence {
-    /// The next batch, if the commit delay releases one and the store has answered the last.
+    /// The next batch, if the commit delay releases one, no atomic change is incomplete, and the store has answered the
+    /// last.
     pub(super) fn poll_batch(&mut self, now_ms: u64) -> Option<NextBatch> {
         if self.batch.is_unused() {
             return None;
@@ -365,7 +367,7 @@ impl Persistence {
         !self.store.is_committing() && self.batch.is_complete()
     }
 
-    /// Whether only an incomplete atomic change keeps the open batch from the store.
+    /// Whether the store is free for the open batch, but an atomic change in that batch is incomplete.
     pub(crate) fn awaits_atomic_change(&self) -> bool {
         !self.store.is_committing() && self.batch.is_incomplete()
     }

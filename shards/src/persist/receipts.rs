@@ -15,7 +15,7 @@ pub(crate) struct Receipts {
 #[derive(Debug)]
 struct Expected {
     generation: u32,
-    /// Sessions that have yet to acknowledge.
+    /// Sessions that have yet to acknowledge. A session counts once for each of its copies.
     sessions: u32,
     waiter: Option<Waiter>,
 }
@@ -39,8 +39,8 @@ impl Receipts {
         Receipt(u64::from(generation) << 32 | u64::from(slot + 1))
     }
 
-    /// A new receipt for a message that moves to another group member. The caller counts as its first session, so
-    /// `waiter` is not released before the caller is done too. No commit releases this waiter.
+    /// A new receipt for a message that moves to another group member. The caller counts as its first session, so `waiter`
+    /// is not released before the caller is done too. The receipt is not queued for a commit of this shard.
     pub(crate) fn open_for_move(&mut self, waiter: Waiter) -> Receipt {
         let receipt = self.open();
         self.set_waiter(receipt, waiter);

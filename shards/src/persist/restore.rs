@@ -124,7 +124,7 @@ impl Shard {
                 self.persistence.note_watermark(serial, at_ms);
                 self.cluster.send(ToCluster::Marked(serial));
             }
-            // a store never sends these at start
+            // `restore` handles `Retained`, and a store never sends the others at start
             Op::Retained { .. }
             | Op::SessionEnded { .. }
             | Op::Unsubscribed { .. }
@@ -147,7 +147,7 @@ impl Shard {
         session
     }
 
-    /// Counts a large payload of a restored message against `memory-max`.
+    /// Counts a large payload of a restored or handed-over message against `memory-max`.
     pub(crate) fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
         if message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
             let payload = self.limits.memory().uncounted(message.payload.clone());

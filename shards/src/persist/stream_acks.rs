@@ -26,7 +26,7 @@ struct PendingAck {
 pub(super) struct StreamAcks {
     /// For a shard: the acks that wait, oldest first.
     pending: Vec<VecDeque<PendingAck>>,
-    /// For a peer: the last commit that one of its batches waits for.
+    /// For a peer: the last commit that one of its batches waits for without a receipt.
     peer_tokens: Vec<Token>,
 }
 
