@@ -50,7 +50,7 @@ impl Socket {
         })
     }
 
-    /// Delivers a datagram to this socket.
+    /// Delivers a datagram to this socket, or drops it if too many wait to be read.
     pub fn bring(&self, from: SocketAddr, bytes: Vec<u8>) {
         let mut waiting = self.waiting();
         if waiting.datagrams.len() < WAITING_MAX {

@@ -20,7 +20,8 @@ use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots}
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
 
-/// A link ends when nothing is received for this long. Each end sends three keep-alives within this time.
+/// A link ends when nothing is received for this long, or for three of QUIC's probe timeouts if that is longer. An idle link
+/// carries a keep-alive every second.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The minimum time between two stateless resets, which answer packets of links that no longer exist.
@@ -113,8 +114,8 @@ impl Endpoint {
     /// Dials a peer and sends it `hello` (at most 4 KiB), which says who this node is.
     ///
     /// # Errors
-    /// When the address cannot be dialled, the peer is silent or slow, one end does not accept the other's identity, or the
-    /// peer refuses.
+    /// When no link comes about, for example because the peer is silent or slow, one end does not accept the other's
+    /// identity, or the peer refuses.
     pub async fn dial(&self, address: SocketAddr, hello: &[u8]) -> Result<Link, LinkError> {
         tokio::time::timeout(GREETING_MAX, self.greet(address, hello))
             .await
@@ -152,7 +153,8 @@ impl Endpoint {
     /// The next caller that dials this node; `None` once the endpoint is closed. Run [`Caller::handshake`] concurrently with
     /// the next call, because a caller may be arbitrarily slow.
     ///
-    /// A caller gets no state before it has validated its address with a Retry packet (RFC 9000, section 8.1.2).
+    /// A caller gets no handshake slot before it has validated its address, if necessary with a Retry packet (RFC 9000,
+    /// section 8.1.2).
     pub async fn accept(&self) -> Option<Caller> {
         loop {
             let incoming = self.quinn.accept().await?;
@@ -166,7 +168,7 @@ impl Endpoint {
         }
     }
 
-    /// Ends all links, and waits until the peers were told.
+    /// Ends all links, and waits until the peers have had time to learn of that.
     pub async fn close(&self) {
         self.quinn.close(LEAVING, LEAVING_REASON);
         self.quinn.wait_idle().await;
@@ -190,8 +192,8 @@ impl Caller {
     /// Completes the TLS handshake and reads the caller's hello.
     ///
     /// # Errors
-    /// When the caller does not prove its identity and send a hello within 5 s, or loses its handshake slot to other
-    /// callers.
+    /// When the caller does not prove its identity and send a hello (at most 4 KiB) within 5 s, or loses its handshake slot
+    /// to other callers.
     pub async fn handshake(self) -> Result<PendingLink, LinkError> {
         let Self { incoming, slot } = self;
         let greeting = async {
@@ -234,7 +236,7 @@ impl PendingLink {
     /// Admits the peer, and sends it `answer` (at most 4 KiB), which says who this node is.
     ///
     /// # Errors
-    /// When the link has ended.
+    /// When the link or the hello's stream has ended, or `answer` exceeds 65,535 bytes.
     pub async fn admit(mut self, answer: &[u8]) -> Result<Arrivals, LinkError> {
         write_short(&mut self.send, answer).await?;
         self.send.finish()?;

@@ -25,7 +25,7 @@ pub enum LinkError {
     Address(quinn::ConnectError),
     /// The link timed out or was closed, or one end does not accept the other's identity.
     Connection(quinn::ConnectionError),
-    /// The peer refused this node, with this reason.
+    /// One end refused the other, with this reason.
     Refused(String),
     /// A stream ended early, or a handshake timed out or lost its slot to other callers.
     Ended,
@@ -40,9 +40,9 @@ pub enum LinkError {
     },
     /// The peer opened a QUIC stream with a kind byte that this version does not know.
     Unknown(u8),
-    /// The peer sent an impossible cumulative ack.
+    /// The peer sent an impossible cumulative ack, or an impossible position to resume a stream from.
     Mark(InvalidAck),
-    /// The peer's frames are out of order.
+    /// The peer's frames are out of order, or its stream begins with an impossible entry number.
     Order(OutOfOrder),
 }
 

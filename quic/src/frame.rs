@@ -33,7 +33,8 @@ pub struct Frame {
     pub first: u64,
     /// How many entries the body has.
     pub count: u32,
-    /// The Raft log index that the sender had applied when it wrote the frame.
+    /// The Raft log index that the sender had applied when it pushed the entries. In a frame without entries, the highest
+    /// index that the stream was given.
     pub applied: u64,
     /// The last entry that the receiver has reported durable, as far as the sender knows.
     pub kept: u64,
@@ -48,7 +49,8 @@ pub struct CumulativeAck {
     pub done: u64,
     /// The last entry whose effects are durable; at most `done`.
     pub kept: u64,
-    /// The entries refused since the previous ack, ascending, each with the caller's reason code.
+    /// The entries refused since the previous ack, ascending, each with the caller's reason code. A link's first ack repeats
+    /// those that the sender may have missed.
     pub verdicts: Vec<(u64, u8)>,
 }
 

@@ -49,8 +49,8 @@ pub struct Identity {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     name: ServerName<'static>,
-    /// The key for stateless resets (RFC 9000, section 10.3). It is the same after a restart, so that the new process can
-    /// end the previous process's links.
+    /// The key for stateless resets (RFC 9000, section 10.3). It is the same after a restart with the same credentials, so
+    /// that the new process can end the previous process's links.
     reset: hmac::Key,
 }
 
@@ -62,7 +62,7 @@ pub enum InvalidIdentity {
     NoSecret,
     /// A secret is shorter than [`SECRET_BYTES_MIN`]. Holds the secret's position in the list, from 1.
     ShortSecret(usize),
-    /// TLS rejects the certificates or the key.
+    /// TLS rejects the certificates, the key or the server name.
     Tls(String),
 }
 

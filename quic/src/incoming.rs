@@ -59,7 +59,7 @@ impl Incoming {
     /// `durable` are durable. Returns how many entries this end will never receive.
     ///
     /// # Errors
-    /// When `floor` is not a valid entry number.
+    /// When `floor` is above the highest valid entry number.
     pub fn handle_opening(&mut self, floor: u64, durable: u64) -> Result<u64, OutOfOrder> {
         if floor > ENTRY_MAX {
             let (first, received) = (floor, self.received);
@@ -76,7 +76,7 @@ impl Incoming {
     /// How many of the frame's first entries were already received over an earlier link.
     ///
     /// # Errors
-    /// When entries are missing before the frame. The link must then be closed.
+    /// When entries are missing before the frame, or its first entry number is too large. The link must then be closed.
     pub fn known(&self, frame: &Frame) -> Result<u32, OutOfOrder> {
         let next = self.received + 1;
         if frame.first > next || frame.first > ENTRY_MAX {

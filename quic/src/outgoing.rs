@@ -31,7 +31,7 @@ pub struct Outgoing {
     /// The applied Raft log index to report. `applied_sent` is the highest index reported on the current link.
     applied: u64,
     applied_sent: u64,
-    /// The total of bytes that links accepted from a frame while it was the oldest one. See [`Self::progress`].
+    /// The total of bytes that links accepted while the oldest frame was the only one in `written`. See [`Self::progress`].
     oldest_written_bytes: u64,
 }
 
@@ -93,7 +93,7 @@ impl std::error::Error for PushError {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidAck {
-    /// The receiver acknowledges entries that were never sent, or more as durable than as handled.
+    /// The receiver acknowledges entries that were never pushed, or more as durable than as handled.
     Ahead {
         /// The entry number that the receiver reported.
         upto: u64,
@@ -104,7 +104,7 @@ pub enum InvalidAck {
     Behind {
         /// The entry number that the receiver reported.
         upto: u64,
-        /// The entry number that the receiver had reported earlier.
+        /// A higher entry number, which the receiver's earlier acks had covered.
         before: u64,
     },
 }
@@ -189,7 +189,8 @@ impl Outgoing {
         })
     }
 
-    /// Gives the frame that begins at entry `first` another body with as many entries. A later link sends that body.
+    /// Gives the frame that begins at entry `first` another body with as many entries. A frame that was polled already goes
+    /// out with that body only if a later link resends it.
     pub fn replace(&mut self, first: u64, body: Bytes) {
         if let Ok(at) = self.frames.binary_search_by_key(&first, |sent| sent.first) {
             let sent = &mut self.frames[at];
@@ -218,8 +219,8 @@ impl Outgoing {
             .map_or(self.durable, |sent| sent.first - 1)
     }
 
-    /// A number that changes whenever the oldest frame makes progress: when the link accepts more of its bytes, which may go
-    /// on for many seconds, and when the frame becomes durable on the peer.
+    /// A number that changes when the oldest frame makes progress: when the frame becomes durable on the peer, and, until a
+    /// later frame is polled, when the link accepts more of its bytes, which may go on for many seconds.
     #[must_use]
     pub fn progress(&self) -> u64 {
         self.floor() + self.oldest_written_bytes

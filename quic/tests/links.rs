@@ -78,7 +78,7 @@ fn both_ends_need_the_secret() {
             let address = acceptor.address().expect("it is bound");
             let admitted = async {
                 match admit(acceptor).await {
-                    // the dialer has not heard the refusal yet
+                    // the acceptor has not heard the dialer's refusal yet
                     Ok((_, arrivals)) => arrivals.next().await.err(),
                     Err(error) => Some(error),
                 }

@@ -203,7 +203,7 @@ impl Announcer {
         }
     }
 
-    /// Adds newly pushed deltas to `waiting` until the next entry is due or full.
+    /// Adds newly pushed deltas to `waiting` until the next entry is due, or `DELTAS_MAX` deltas wait.
     async fn gather(&mut self, waiting: &mut Vec<Delta>, pace: &mut Pace) {
         pace.add(waiting);
         while waiting.len() < DELTAS_MAX {
@@ -376,7 +376,7 @@ pub(super) fn held_bytes(deltas: &[Delta]) -> usize {
     size_of_val(deltas) + deltas.iter().map(size).sum::<usize>()
 }
 
-/// Splits all rows into parts that each fit into one entry. There is always at least one part.
+/// Splits all rows into parts of at most `PART_BYTES_MAX`, or of one larger row. There is always at least one part.
 fn series(own: OwnRows) -> Vec<Rows> {
     let OwnRows { sessions, deltas } = own;
     let mut parts: Vec<(Vec<_>, Vec<_>)> = vec![Default::default()];

@@ -44,7 +44,7 @@ pub(crate) struct Dialler {
     pub(super) totals: LinkTotals,
     pub(crate) raft: RaftNode,
     pub(crate) carrier: Arc<dyn Carrier>,
-    /// Retained messages are compared only once this is true.
+    /// This node begins its own comparisons of retained messages only once this is true.
     pub(super) may_repair: watch::Receiver<bool>,
 }
 

@@ -29,14 +29,13 @@ use crate::threads::{lock, run_blocking};
 
 /// How often gossip rejoins the seeds and the members that are not seen alive, and silent non-members are forgotten.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
-/// For this long after its start, a node also rejoins nodes that are seen alive. They may know it only by its previous
-/// address.
+/// For this long after its start, and whenever it knows no leader, a node also rejoins nodes that are seen alive. They may
+/// know it only by its previous address.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 impl Shared {
     /// Dials every node that gossip shows, and every node that dials this one. The latter is needed because gossip accepts a
-    /// new address only some time after the old one's death, and until then the leader could be unreachable. A silent node
-    /// is dialled for as long as it is a member.
+    /// new address only some time after the old one's death, and until then the leader could be unreachable.
     pub(super) async fn hear(
         self: Arc<Self>,
         mut events: mpsc::Receiver<Event>,
@@ -142,8 +141,8 @@ impl Shared {
         }
     }
 
-    /// Marks other Raft ids with this name as not alive, and returns them. A node gets a new id when its Raft directory is
-    /// lost.
+    /// Marks other live Raft ids with this name as not alive, and returns them. A node gets a new id when its Raft directory
+    /// is lost.
     fn replaced(&self, name: &CompactString, node: NodeId) -> Vec<NodeId> {
         let mut seen = lock(&self.seen);
         let former = seen.iter_mut();
@@ -165,7 +164,7 @@ impl Shared {
             let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
             let seeds = self.settings.seeds.iter().cloned();
             let known = self.known(&cache, is_back);
-            // a join is a TLS handshake and an exchange of all members, and most seeds are known too
+            // a set, because most seeds are in `known` too, and a join costs a TLS handshake and an exchange of all members
             let wanted: BTreeSet<String> = seeds.chain(known).collect();
             let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
             for (target, cause) in failures.news(not_joined) {
@@ -205,7 +204,7 @@ impl Shared {
     }
 
     /// The last known gossip addresses of the members that are not seen alive and have not left on purpose. With `all`, also
-    /// those of the nodes that are seen alive.
+    /// those of the nodes that are seen alive. While the tables lack this node, every node counts as a member.
     fn known(&self, cache: &PeerCache, all: bool) -> Vec<String> {
         let members = self.members();
         let is_member = |node: &NodeId| members.as_ref().is_none_or(|of| of.contains(node));

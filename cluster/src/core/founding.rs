@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides whether a node with `bootstrap-majority` founds a cluster.
 //!
-//! Silence proves nothing: the seeds of a node that lost its disk may be down or slow. A seed counts only while this node has
-//! a link on which that seed said that it has no cluster. The seeds that do not count are then too few to be the majority of
-//! another cluster of the same nodes. One sign of a cluster, from any node, outweighs all answers.
+//! Silence proves nothing: the seeds of a node that lost its disk may be down or slow. A seed other than this node counts
+//! only while this node has a link on which that seed said that it has no cluster. The seeds that do not count are then too
+//! few to be the majority of another cluster of the same nodes. One sign of a cluster, from any node, outweighs all answers.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,8 +21,8 @@ use crate::threads::lock;
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 impl Shared {
-    /// True once a majority of the seeds has had no cluster for `steady`, which lets slower seeds object. False: there is a
-    /// cluster to join.
+    /// True once a majority of the seeds has had no cluster for `steady`, with no earlier founder seen meanwhile. The wait
+    /// lets slower seeds object. False: there is a cluster to join.
     pub(super) async fn await_majority_without_cluster(&self, steady: Duration) -> bool {
         let seeds: BTreeSet<&str> = self.settings.seeds.iter().map(String::as_str).collect();
         let needed = seeds.len() / 2 + 1;
@@ -48,7 +48,7 @@ impl Shared {
         }
     }
 
-    /// Whether a live node with a lower id is also ready to found a cluster. That node goes first.
+    /// Whether a live node with a lower id would also found a cluster if it finds none. That node goes first.
     pub(super) fn sees_earlier_founder(&self) -> bool {
         let is_earlier =
             |seen: &Seen| seen.is_alive && seen.metadata.founds && seen.metadata.node < self.me;
@@ -65,7 +65,7 @@ impl Shared {
         self.greeting.hello().cluster.is_some() || seen.iter().any(names_one)
     }
 
-    /// The node at one of a seed's addresses, if it has answered that it has no cluster.
+    /// The node at one of a seed's addresses, if that is this node, or is alive and has answered that it has no cluster.
     fn answered_none(&self, addresses: &[SocketAddr]) -> Option<NodeId> {
         let settings = &self.settings;
         let own = settings.gossip_advertise.unwrap_or(settings.gossip);

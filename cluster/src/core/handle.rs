@@ -57,8 +57,8 @@ impl Proposer {
         *tickets
     }
 
-    /// Whether so many deltas wait to be announced that new clients must be refused. That happens when nothing has been
-    /// committed for a long time.
+    /// Whether so many deltas wait to be announced that new clients must be refused. That happens, for example, when nothing
+    /// has been committed for a long time.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
@@ -76,7 +76,8 @@ impl Proposer {
     /// Proposes an entry, on the caller's runtime.
     ///
     /// # Errors
-    /// The entry is not committed within `limit`. It may still be committed later.
+    /// The leader cannot decode the entry, this node's Raft has stopped, or `limit` has passed. In the last two cases the
+    /// entry may still be committed.
     pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
         self.shared.raft.propose(entry, limit).await
     }
@@ -85,7 +86,7 @@ impl Proposer {
     /// then on for its answer.
     ///
     /// # Errors
-    /// When either time is over. The error says whether the entry may still be applied.
+    /// When either time is over, or the proposal fails for good. The error says whether the entry may still be applied.
     pub async fn propose_batched(
         &self,
         entry: ClientEntry,
@@ -154,11 +155,11 @@ impl Proposer {
         self.shared.sessions_held_by(node)
     }
 
-    /// Removes a member with its routes and sessions, without asking that node. Returns false if `incarnation` is not the
-    /// node's last one.
+    /// Removes a member with its routes and sessions, without asking that node. Returns false if the node is a member whose
+    /// last incarnation is not `incarnation`.
     ///
     /// # Errors
-    /// The removal is not committed in time. It may still be committed later.
+    /// The proposal fails, for example by a timeout. The removal may still be committed later.
     pub async fn remove_node(
         &self,
         node: NodeId,
@@ -218,7 +219,7 @@ impl Proposer {
     /// Sends a request to a peer's admin API. `None`: the peer runs a release without one.
     ///
     /// # Errors
-    /// When there is no link to the peer, or it does not respond within `limit`.
+    /// When there is no link to the peer, or no usable response arrives within `limit`.
     pub async fn ask_admin(
         &self,
         peer: NodeId,
@@ -257,7 +258,7 @@ impl Proposer {
     /// Fetches a peer's encoded statistics.
     ///
     /// # Errors
-    /// There is no link to the peer, or the peer does not answer within `limit`.
+    /// There is no link to the peer, or no usable answer arrives within `limit`.
     pub async fn statistics_of(&self, peer: NodeId, limit: Duration) -> Result<Vec<u8>, AskError> {
         requests::ask_statistics(&self.shared.peers, peer, limit).await
     }
