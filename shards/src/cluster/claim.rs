@@ -158,8 +158,8 @@ impl Shard {
         }
     }
 
-    /// Closes the session's connection, because its client id has connected to another node `[MQTT-3.1.4-2]
-    /// [MQTT5-3.1.4-3]`.
+    /// Closes the session's connection as taken over, usually because its client id has connected to another node
+    /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]`.
     pub(crate) fn close_taken(&mut self, session: SessionSlot) {
         let why = "its client id is connected to another node";
         self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
@@ -243,8 +243,8 @@ impl Shard {
         }
     }
 
-    /// Whether another claim fits before the CONNECT's deadline, and the client is still there. A claim for a client that
-    /// has given up would end that client's next connection.
+    /// Whether another claim fits before the CONNECT's deadline, and the client is still there or has sent more than
+    /// CONNECT. A claim for a client that has given up would end that client's next connection.
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;
@@ -267,8 +267,8 @@ impl Shard {
         lives
     }
 
-    /// Releases a client id that was granted to a connection which has ended. The cluster counts that connection as the
-    /// client's latest, so any earlier one is closed too.
+    /// Releases a granted client id that is not used, for example because the claiming connection has ended or is refused.
+    /// The cluster counts that connection as the client's latest, so any earlier one is closed too.
     fn give_back(&mut self, client_id: Arc<str>, number: u64, clean_start: bool) {
         let before = self.sessions.find(&client_id);
         let before = before.filter(|at| self.sessions[*at].number < number);

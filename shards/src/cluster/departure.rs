@@ -56,8 +56,8 @@ impl Redirects {
         !self.directions.references.is_empty()
     }
 
-    /// The next Server Reference, round-robin. Each shard starts at a different node, so that the shards' first clients
-    /// spread out.
+    /// The next Server Reference, round-robin. Each shard starts at its own offset, so that the shards' first clients spread
+    /// out.
     pub(super) fn next_reference(&mut self, me: ShardId) -> Option<Arc<str>> {
         let references = &self.directions.references;
         let turn = (self.referred + usize::from(me.0)).checked_rem(references.len())?;

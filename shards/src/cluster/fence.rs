@@ -12,7 +12,7 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Answer;
 use corqtt_port::claims::LeaseGrant;
 
-/// Within this time after the lease returns, a shard has heard which of its sessions were replaced elsewhere (ms).
+/// Within this time after the lease returns, a shard is assumed to hear which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
 /// The most connection slots that one lease check searches for persistent sessions to close, after `fence-timeout`.
 const SWEPT_MAX: usize = 4096;
@@ -22,7 +22,7 @@ pub(crate) struct Fence {
     lease: Option<Arc<LeaseGrant>>,
     /// Since when the node has had no lease, as of this turn (monotonic ms).
     cut_off_since_ms: Option<u64>,
-    /// No session expires before this (monotonic ms).
+    /// No timer expires a session before this (monotonic ms).
     expires_from_ms: u64,
     /// Connections whose next PUBLISH waits for the lease.
     held: Vec<ConnectionKey>,

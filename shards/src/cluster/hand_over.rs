@@ -149,7 +149,7 @@ impl Shard {
         if let Some(session) = self.sessions.find(client_id) {
             self.hand_overs.begin(session, began, Vec::new());
             match self.sessions[session].connection {
-                // this node is shutting down, and has asked for the hand-over itself
+                // this node is shutting down, and may have asked for the hand-over itself
                 slot if slot != ConnectionSlot::NONE && self.lifecycle.is_draining() => {
                     let close = self.departure_close(slot);
                     self.close_now(slot, close);
@@ -174,7 +174,8 @@ impl Shard {
         Reply::Filters(filters.collect())
     }
 
-    /// Whether this shard accepts sessions from other nodes. A drained node does, because it may adopt a dead node's store.
+    /// Whether this shard accepts sessions from other nodes. A node that an operator has drained does, because it may adopt
+    /// a dead node's store.
     fn takes_sessions(&self) -> bool {
         let is_full = self.persistence.is_full()
             || self.persistence.batch().is_overfull()
@@ -250,7 +251,8 @@ impl Shard {
             messages,
             received,
         } = copy;
-        // a will without an id comes from a dead node's store; if the cluster state had that will, the cluster publishes it
+        // a will without an id, such as one from a dead node's store, is left to the cluster if it is small enough to be
+        // replicated
         let will = will.map(|will| Box::new(will_of(&will)));
         let will = will.filter(|will| will.name != 0 || !self.is_will_replicated(will));
         let slot = &mut self.sessions[session];

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Holds back publishes and persistent sessions while the node has no lease.
 //!
-//! No client's QoS 1 or 2 message is matched, unless `publishes_without_lease` is set. A clean session's SUBACK does not
-//! wait for the cluster. Persistent sessions are *fenced*, neither read nor written, because their clients may have begun
-//! new sessions elsewhere.
+//! No client's QoS 1 or 2 message begins to be matched, unless `publishes_without_lease` is set. A clean session's SUBACK
+//! does not wait for the cluster. Persistent sessions are *fenced*, neither read nor written, because their clients may have
+//! begun new sessions elsewhere.
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;

@@ -11,7 +11,7 @@ use crate::slot::SessionSlot;
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
     moving: BTreeMap<SessionSlot, Moving>,
-    /// By ticket: a reply, and how many confirmations of the store, other shards and the cluster state it still waits for.
+    /// By ticket: a reply, and how many confirmations, such as the store's or another shard's, it still waits for.
     replies: BTreeMap<u64, (usize, Reply)>,
 }
 
@@ -19,8 +19,8 @@ pub(crate) struct HandOvers {
 #[derive(Debug, Default)]
 struct Moving {
     began: u64,
-    /// (sequence number, Raft index) of each message that the session's non-shared subscriptions have queued since `began`,
-    /// ascending.
+    /// (sequence number, Raft index) of each message that the session's non-shared subscriptions have queued since it joined
+    /// the hand-over, ascending.
     taken: Vec<(u64, u64)>,
     /// For a shadow: all subscriptions of the session.
     filters: Vec<Filter>,
@@ -37,7 +37,7 @@ impl Moving {
 }
 
 impl HandOvers {
-    /// Whether the session is in a hand-over. It then neither expires nor gives messages to other group members.
+    /// Whether the session is in a hand-over. It then neither expires nor starts to give messages to other group members.
     pub(crate) fn is_moving(&self, session: SessionSlot) -> bool {
         self.moving.contains_key(&session)
     }

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In a cluster with a store, a message for a peer stays in this shard's outbox until the peer has made it durable.
+//! In a cluster with a store, a message that a peer must make durable stays in this shard's outbox until the peer has done
+//! so.
 //!
 //! ```text
 //!  post ─► in memory ─► stream ─► the peer's durable ack ────► removed; its publisher is acknowledged
@@ -7,8 +8,8 @@
 //! ```
 //!
 //! * A peer's entries are sent in the order in which they were posted, so their serials ascend.
-//! * A message that nobody would send again after a crash is stored at once. With QoS 2 it is sent only after that commit,
-//!   or the peer could get it under two serials.
+//! * A message that nobody would send again after a crash is stored at once, if the store has room. With QoS 2 it is sent
+//!   only after that commit, or the peer could get it under two serials.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,11 +27,11 @@ use crate::route::outbound_streams::OutboundStreams;
 use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
-/// The most entries, and bytes, of one outbox that may be sent and unacknowledged. A backlog thus leaves most of the stream
-/// to other messages.
+/// An outbox sends no more while this many entries, or bytes, are sent and unacknowledged. A backlog thus leaves most of the
+/// stream to other messages.
 const WINDOW_ENTRIES: usize = 16 * 1024;
 const WINDOW_BYTES: u64 = 8 << 20;
-/// The limit per outbox and turn on each of: entries sent, entries written to the store, and entries dropped.
+/// The limit per outbox and call of `advance` on each of: entries sent, entries written to the store, and entries dropped.
 const STEP_ENTRIES: usize = 1024;
 /// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
@@ -70,7 +71,7 @@ struct Outbox {
     unsent: Tally,
     /// The Raft indexes at which the entries were matched.
     indexes: Tally,
-    /// The backlog that was last reported to the other shards, and the bytes of their outboxes for this peer at that time.
+    /// The backlog that was last reported to the other shards, and the bytes of their outboxes for this peer as last seen.
     reported: Backlog,
     others_bytes: u64,
     /// How many levels of [`WARNED_AT`] have been logged.
@@ -246,7 +247,7 @@ impl Outboxes {
         Ok(())
     }
 
-    /// Adds an entry, and sends the next one if there is a `stream` to the peer.
+    /// Adds an entry. With a `stream` to the peer, also sends the next entry if that may go.
     pub(super) fn push(
         &mut self,
         entry: Entry,
@@ -335,7 +336,8 @@ impl Outboxes {
     }
 
     /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall`, or whose
-    /// peer is down or full, to the store. Also drops expired entries of such a peer, and the entries for removed peers.
+    /// peer is down or full, to the store. Also drops the oldest entries for a down or full peer if they have expired, and
+    /// the entries for removed peers.
     pub(super) fn advance(
         &mut self,
         me: ShardId,

@@ -43,7 +43,7 @@ impl ClusterPort {
         }
     }
 
-    /// The state of links and retained messages that all shards share with the cluster thread.
+    /// The state that all shards share with the cluster thread, such as that of links and retained messages.
     #[inline]
     pub(crate) fn replica(&self) -> &ReplicaState {
         &self.replica

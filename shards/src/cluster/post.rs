@@ -21,7 +21,7 @@ pub(crate) struct PeerMessage<'a> {
     pub(crate) publisher: Publisher,
     pub(crate) plain: bool,
     pub(crate) groups: &'a [&'a str],
-    /// The publisher waits until the message is durable at the peer.
+    /// The publisher waits until the message is durable, at the peer or in this node's store.
     pub(crate) waits: bool,
     pub(crate) retained: Option<Stamp>,
 }
@@ -112,8 +112,8 @@ impl Shard {
         true
     }
 
-    /// Whether the outboxes of these streams have room for a client's message. Asked before any subscriber gets the message,
-    /// because before 5.0 a refused publisher sends it again and again.
+    /// Makes room in the outboxes of these streams for a message that can be refused, or counts a drop and returns false.
+    /// Asked before any subscriber gets the message, because before 5.0 a refused publisher sends it again and again.
     pub(crate) fn outboxes_have_room(&mut self, streams: StreamSet) -> bool {
         let room = streams.iter().try_for_each(|stream| {
             let is_linked = self.cluster.replica().is_linked(stream);
@@ -129,7 +129,7 @@ impl Shard {
         for stream in streams {
             let peer = self.cluster.replica().nodes().behind(stream);
             if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
-                // the peer was just removed, and its stream belongs to another node now
+                // the peer was just removed, and its stream is free or belongs to another node now
                 self.persistence.wait(waiter);
             }
         }

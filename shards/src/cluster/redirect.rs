@@ -15,7 +15,7 @@ use crate::slot::ConnectionSlot;
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
 const LEAVING: &str = "this node leaves its cluster";
 const DRAINED: &str = "this node is drained";
-/// Clients per second that a drained node disconnects, over all shards. The other nodes have to admit them.
+/// About how many clients a drained node disconnects per second, over all shards. The other nodes have to admit them.
 const SENT_AWAY_PER_SEC: u64 = 1000;
 /// The most connection slots that one timer tick searches for clients to disconnect.
 const LOOKED_AT_MAX: usize = 4096;
@@ -75,7 +75,7 @@ impl Shard {
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
     /// A delayed will stays with its persistent session. Any other will that the cluster state has is left to the cluster to
-    /// publish.
+    /// publish, if the connection is live and not closing already.
     pub(crate) fn departure_close(&mut self, slot: ConnectionSlot) -> Close {
         let connection = &self.connections[slot];
         let session = self.sessions.get(connection.session);

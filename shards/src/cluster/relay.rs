@@ -20,8 +20,8 @@ use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
 impl Shard {
-    /// Adds a forwarding record. From now on, no session of this client here takes a message that was matched below the Raft
-    /// index `until`. Such messages are relayed if they match the subscriptions of `session`.
+    /// Adds a forwarding record. From now on, no non-shared subscription of this client here takes a QoS 1 or 2 message that
+    /// was matched below the Raft index `until`. Such messages are relayed if they match the subscriptions of `session`.
     pub(crate) fn begin_forwarding(
         &mut self,
         client_id: Arc<str>,

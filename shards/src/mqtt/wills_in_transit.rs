@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Published wills until every shard and peer has handled them. Their clients' next connections wait for that.
+//! Replicated wills, until every reachable shard and peer has handled them or the wait times out. Their clients' next
+//! connections wait for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub(crate) type Unconfirmed = SmallVec<[(u8, u64); 4]>;
 /// One shard's wills in transit; each stays for [`TRANSIT_MAX_MS`] at most.
 #[derive(Debug, Default)]
 pub(crate) struct WillsInTransit {
-    /// The wills, in the order of their publication.
+    /// The wills, in the order in which they were added.
     wills: VecDeque<InTransit>,
     /// How many of `wills` each client has.
     counts: BTreeMap<Arc<str>, usize>,
@@ -69,7 +70,8 @@ impl WillsInTransit {
         }
     }
 
-    /// Forgets the wills that have arrived or are overdue; returns the waiters whose clients have no other will on its way.
+    /// Forgets the oldest wills as long as they have arrived or are overdue; returns the waiters whose clients have no other
+    /// will on its way.
     pub(crate) fn poll_arrived(
         &mut self,
         now_ms: u64,

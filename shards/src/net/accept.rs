@@ -18,7 +18,7 @@ use crate::shard::wheel::Timer;
 use crate::slot::ConnectionSlot;
 
 impl Shard {
-    /// Opens all listeners.
+    /// Opens this shard's listening sockets.
     pub(crate) fn listen(&mut self) -> rustix::io::Result<()> {
         self.lifecycle.open();
         for (number, listener) in (0..).zip(&self.config.listeners) {
@@ -29,7 +29,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Accepts pending connections. What the turn has no time for stays in the kernel, which reports the listener again.
+    /// Accepts pending connections, except during shutdown. What the turn has no time for stays in the kernel, which reports
+    /// the listener again.
     pub(crate) fn accept(&mut self, index: usize) {
         if self.lifecycle.is_draining() {
             return;
@@ -110,7 +111,7 @@ impl Shard {
         admitted.is_ok()
     }
 
-    /// Registers a socket; it belongs to this shard from now on.
+    /// Makes a socket this shard's. `None`: epoll has refused the socket, which is closed.
     pub(crate) fn adopt(
         &mut self,
         fd: OwnedFd,

@@ -13,7 +13,7 @@ use crate::shard::Shard;
 use crate::shard::budget::CLOSE_WORK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Each call of `close_connections` closes this many connections even if its time is used up.
+/// Each call of `close_connections` closes this many connections even if its time is used up, unless its work budget is too.
 const CLOSES_MIN: usize = 2;
 /// The most time for one call of `close_connections` (ns). While thousands end at once, each close(2) is slow.
 const CLOSES_NS: u64 = 200_000;
@@ -71,7 +71,7 @@ impl Shard {
         self.close(slot, &close);
     }
 
-    /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes.
+    /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes or lingers.
     pub(crate) fn close(&mut self, slot: ConnectionSlot, close: &Close) {
         let connection = &mut self.connections[slot];
         connection.closing = false;
@@ -95,8 +95,8 @@ impl Shard {
             // a limit has been logged already
             self.connection_refused(self.client_of(slot), peer, &close.why);
         }
-        // linger unless the client has ended the connection: it may still be writing, and closing now would cause a reset
-        // that discards what it has not read yet
+        // an admitted client's connection lingers, unless the client has ended it or the socket has failed: the client may
+        // still be writing, and closing now would cause a reset that discards what it has not read yet
         let mut goodbye = was_live
             && !matches!(
                 close.why,
@@ -142,7 +142,7 @@ impl Shard {
             layers.end(close.reason.is_some_and(is_going_away));
             goodbye = true;
         }
-        // a client that was closed for not reading does not linger, so that its output is freed at once
+        // a client whose unread output has to make room in memory does not linger, so that the output is freed at once
         goodbye &= !matches!(close.why, Why::Limit(Limited::MemoryWrites));
         self.linger_or_forget(slot, goodbye);
         if session != SessionSlot::NONE {
@@ -153,7 +153,7 @@ impl Shard {
         self.budget.spend((freed / FREED_BYTES_PER_WORK) as i64);
     }
 
-    /// The connection's client id, once its CONNECT has been read.
+    /// The connection's client id, if its session or its pending CONNECT has one.
     pub(crate) fn client_of(&self, slot: ConnectionSlot) -> Option<&str> {
         let connection = &self.connections[slot];
         match self.sessions.get(connection.session) {

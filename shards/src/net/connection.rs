@@ -20,13 +20,14 @@ const _: () = assert!(size_of::<Connection>() <= 144);
 pub(crate) enum Stage {
     /// The slot is free.
     Free,
-    /// CONNECT has not come.
+    /// CONNECT has not come, or was refused at once.
     Opening,
     /// CONNECT has come; CONNACK waits, for example for the auth provider, the cluster or the store.
     Connecting,
-    /// CONNACK was sent.
+    /// A CONNACK has accepted the client.
     Live,
-    /// The broker has closed its side. Further input is discarded until the client closes or the linger time ends.
+    /// The broker closes its side after the last output. Further input is discarded until the client closes or the linger
+    /// time ends.
     Lingering,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Connection {
     pub(crate) dirty: bool,
     /// On a list of connections to read.
     pub(crate) ready: bool,
-    /// The socket may have bytes (edge-triggered: true until a read came back short).
+    /// The socket or the layers may have bytes (edge-triggered: true until a read came back short).
     pub(crate) readable: bool,
     /// The peer has closed or reset. The socket is read until it reports the end.
     pub(crate) hangup: bool,
@@ -52,7 +53,7 @@ pub(crate) struct Connection {
     pub(crate) write_blocked: bool,
     /// Decoding waits until the packet in `pending` can continue.
     pub(crate) asking: bool,
-    /// Decoding waits for a large fan-out of its last message.
+    /// Decoding waits for a large fan-out of the client's last message.
     pub(crate) fanning_out: bool,
     /// Decoding waits for `publish-rate`, or for the node's lease.
     pub(crate) throttled: bool,
@@ -75,14 +76,14 @@ pub(crate) struct Connection {
     pub(crate) has_bytes_after_connect: bool,
     /// 0: no keep-alive.
     pub(crate) keep_alive_secs: u16,
-    /// Monotonic ms. For `Live`, the time of the last input; for the other stages, their deadline.
+    /// Monotonic ms. For `Live`, when the keep-alive last restarted; for the other stages, their deadline.
     pub(crate) clock_ms: u64,
     /// The slot's earliest entry in the timer wheel. It outlives the connection.
     pub(crate) timer: Earliest,
     pub(crate) carry: Carry,
     pub(crate) out: Option<Box<Output>>,
     pub(crate) pending: Option<Box<Pending>>,
-    /// The PROXY, TLS and WebSocket layers; `None` for plain TCP.
+    /// The PROXY, TLS and WebSocket layers, or a QUIC client's certificate; `None` if there is none, or none is left.
     pub(crate) layers: Option<Box<Layered>>,
     pub(crate) peer: Peer,
 }

@@ -13,10 +13,11 @@ use crate::slot::ConnectionSlot;
 /// Extra time for a connection whose CONNECT is overdue while its bytes wait to be read (ms). It is bounded, so that a
 /// client cannot stay by sending without end.
 const OPENING_GRACE_MS: u64 = 20_000;
-/// The least time that a connection has left after the broker handles its TLS flight or its CONNECT (ms). A step that the
-/// broker took late would otherwise be wasted.
+/// The least time that a connection has left after the broker answers its TLS flight or first handles its CONNECT (ms). A
+/// step that the broker took late would otherwise be wasted.
 pub(crate) const ANSWER_MS: u64 = 2000;
-/// A connection whose keep-alive has expired while its input is not decoded yet is checked again after this long (ms).
+/// A connection whose keep-alive or CONNECT deadline has passed while its input is not decoded yet is checked again after
+/// this long (ms).
 const UNREAD_LOOK_MS: u64 = 100;
 
 /// The connection's deadline (monotonic ms), if it has one.

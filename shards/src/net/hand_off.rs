@@ -8,7 +8,7 @@ use crate::shard::message::{HandOff, ToShard};
 use crate::slot::ConnectionSlot;
 
 impl Shard {
-    /// Sends a connection to the shard that owns its client id: it leaves this shard's epoll set first.
+    /// Sends a connection to the shard that owns its client id. The socket leaves this shard's epoll set first.
     pub(crate) fn hand_over_socket(&mut self, slot: ConnectionSlot, owner: u64, bytes: &[u8]) {
         let connection = &self.connections[slot];
         let (peer, listener, deadline_ms) =

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The layers of a connection that is not plain TCP: what moves between its socket and its MQTT bytes.
+//! A connection's PROXY, TLS and WebSocket layers, which lie between its socket and its MQTT bytes.
 //!
 //! The buffers are bounded. `ready` holds at most the result of one read, and `sending` one wrapped part of a flush plus the
 //! layers' own replies. An idle connection has neither.
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use corqtt_transport::{Transport, TransportError, Workspace};
 
-/// Bytes of one read from the socket. Together with a partial TLS record from an earlier read, the result fits one MQTT
-/// read.
+/// The most bytes of one read from the socket. Together with a partial TLS record from an earlier read, the result fits one
+/// MQTT read.
 pub(crate) const RAW_BYTES: usize = 46 * 1024;
 /// The size of the first read, and of a read after one that gave few MQTT bytes. Empty records cost over a hundred times as
 /// much as others, so a full read of them would take milliseconds.
 const THIN_RAW_BYTES: usize = 4 * 1024;
-/// A connection with more unsent bytes in its layers is closed. There is room for one wrapped part of its output, and for
-/// the pongs to a WebSocket client that reads slowly.
+/// A connection with more unsent bytes in its layers after a read is closed. There is room for one wrapped part of its
+/// output, and for the pongs to a WebSocket client that reads slowly.
 pub(crate) const ANSWERS_BYTES_MAX: usize = 4 * WRAP_BYTES_MAX;
 /// The most MQTT bytes that are wrapped in TLS records or WebSocket frames at once: four full TLS records.
 const WRAP_BYTES_MAX: usize = 64 * 1024;
@@ -35,7 +35,7 @@ enum Goodbye {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LayerBytes {
     pub(crate) all: usize,
-    /// The part of `all` that is an incomplete record or header.
+    /// The part of `all` that is an incomplete record, frame or header.
     pub(crate) partial: usize,
 }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Listening sockets. Main binds each address once, to notice one that is in use; then every shard binds it again. A Unix
-//! socket has only one queue, so the first shard accepts for all.
+//! Listening sockets. Main binds each address once, to notice one that is in use; then every shard binds a TCP address
+//! again. A Unix socket has only one queue, so the first shard accepts for all.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -160,7 +160,7 @@ fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<
     Ok(fd)
 }
 
-/// An address reserved for this process. No other process can bind it while this value lives.
+/// An address that stays bound for this process while this value lives.
 #[derive(Debug)]
 pub struct Bound {
     /// The bound address.
@@ -239,7 +239,7 @@ impl Drop for Bound {
 /// set afterwards, so that the shards can bind it beside the holder.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// When the socket cannot be created, set up or bound.
 pub fn bind(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
     let error = |errno| BindError {
         id: id.to_owned(),
@@ -264,7 +264,7 @@ pub fn bind(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
 /// Takes a UDP address for this process.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// When the socket cannot be created, set up or bound.
 pub fn bind_udp(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
     let open = || {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -292,7 +292,7 @@ pub fn bind_udp(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
 /// Takes a path for this process. A socket that a process left behind is replaced, one that somebody listens on is not.
 ///
 /// # Errors
-/// When the path cannot be bound.
+/// When the path is taken, or the socket cannot be created, bound or set up.
 pub fn bind_unix(id: &str, path: &Path) -> Result<Bound, BindError> {
     let error = |errno| BindError {
         id: id.to_owned(),
@@ -366,10 +366,11 @@ pub fn open_each<T>(
     }
 }
 
-/// Listens on an address for a thread that is no shard; with the port that the kernel chose where it was 0.
+/// Listens on an address for a thread other than a shard. Returns the socket and its address, in which the kernel has
+/// replaced a port of 0.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// When the socket cannot be created, set up or bound.
 pub fn listen_alone(id: &str, address: SocketAddr) -> Result<(OwnedFd, SocketAddr), BindError> {
     let error = |errno| BindError {
         id: id.to_owned(),

@@ -12,8 +12,8 @@ use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// The most bytes that are buffered behind a PUBLISH that backpressure holds. The rest stays in the socket, where TCP slows
-/// the client down.
+/// Reading stops once this many bytes are buffered behind a PUBLISH that backpressure holds. The rest stays in the socket,
+/// where TCP slows the client down.
 const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
 /// Skipping this many packets costs one unit of the turn's work budget.
 const SKIPPED_PER_WORK: i64 = 8;

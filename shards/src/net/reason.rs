@@ -16,7 +16,7 @@ pub(crate) struct Close {
     pub(crate) reason: Option<ReasonCode>,
     /// The cause, for the log and the Reason String.
     pub(crate) why: Why,
-    /// Whether the will is still to be published. False after a normal DISCONNECT.
+    /// Whether the will is still to be published. False, for example, after a normal DISCONNECT.
     pub(crate) keep_will: bool,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Close {
 pub(crate) enum Why {
     /// The client sent DISCONNECT.
     Disconnected(ReasonCode),
-    /// The client closed without DISCONNECT, or did not speak MQTT.
+    /// The client closed without DISCONNECT, sent DISCONNECT before CONNACK, or did not begin with CONNECT.
     Client(&'static str),
     /// The broker ended it.
     Broker(&'static str),

@@ -25,7 +25,7 @@ impl Shard {
         }
     }
 
-    /// Serves TLS handshakes. They do not delay connected clients, but get a small share of every turn.
+    /// Serves TLS handshakes. They come after connected clients, but get a small share of every turn.
     pub(crate) fn serve_handshakes(&mut self) {
         for _ in 0..self.connections.ready_count(Queue::Handshakes) {
             let had_part = self.connections.handshake_time() >= HANDSHAKES_PART;

@@ -37,7 +37,7 @@ impl Shard {
         self.connections.put_back_dirty(list, flushed);
     }
 
-    /// Offers a connection's output to the kernel, and refills it from the session's queue.
+    /// Offers a connection's output to the kernel, and refills it from the session's queue. Skips a fenced connection.
     pub(crate) fn flush(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         // a refused client's CONNACK is flushed when its connection closes
@@ -101,7 +101,8 @@ impl Shard {
         }
     }
 
-    /// Sends a session's queued messages as far as its client can take them, unless a long batch pauses the session.
+    /// Sends the next queued messages that a session's client can take. Sends none while a long batch pauses the session,
+    /// the session is fenced, or its rules have lapsed.
     pub(crate) fn pump(&mut self, session: SessionSlot) {
         if !self.is_paused_by_long_batch(session) {
             self.send_queued(session);

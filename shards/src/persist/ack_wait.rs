@@ -56,7 +56,7 @@ impl Writes {
     }
 }
 
-/// What the acknowledgement of `writes` waits for. `lags`: some batch of this shard is not durable yet.
+/// What the acknowledgement of `writes` waits for. `lags`: some batch of this shard may not be durable yet.
 #[inline]
 pub(crate) const fn ack_wait(writes: Writes, lags: bool) -> AckWait {
     if writes.is_deferred {

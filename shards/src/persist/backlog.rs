@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copies of broadcasts that wait to be written, so that no commit holds more than a slice of them.
+//! Copies of broadcasts that wait to be written, so that they are spread over several commits.
 //!
 //! A QoS 1 message for 100,000 offline sessions is 100,000 rows, and every CONNACK would wait for the commit that holds
 //! them. Instead the copies enter the sessions' queues at once, and the changes stay in the sessions' journals. Each batch
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// A message for at least this many subscribers of one shard is a broadcast.
+/// A message needs at least this many subscribers on one shard to be a broadcast.
 pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
 /// Operations that all shards together take from their backlogs for one commit. Each may touch a different page of the
 /// store.

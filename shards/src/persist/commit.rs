@@ -166,8 +166,8 @@ impl Shard {
         }
     }
 
-    /// Whether the session waits for a commit while the open batch is long. Its connection is then not read, and its queue
-    /// is not sent.
+    /// Whether the session's QoS 2 steps wait for a commit during a long batch's pause. Its connection is then not read, and
+    /// its queue is not sent.
     #[inline]
     pub(crate) fn is_paused_by_long_batch(&self, session: SessionSlot) -> bool {
         self.persistence.long().is_pausing() && self.sessions[session].effects > 0
