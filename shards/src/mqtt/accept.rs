@@ -24,8 +24,8 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The numbers wrap, and
 /// connections live for years.
 const LATE_MAX: u32 = 1 << 20;
-/// How long a new connection waits until the rest of its client's old connection is read (ms). A large CONNECT does not
-/// wait.
+/// A new connection waits for the rest of its client's old connection only if it is younger than this (ms). A large CONNECT
+/// does not wait.
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 
@@ -75,7 +75,8 @@ impl Shard {
         has_more.then_some(UnreadInput::Soon)
     }
 
-    /// Continues with a CONNECT that has passed its login. Waits first for the unread input of the client's old connection.
+    /// Continues with a CONNECT that has passed its login. May first wait for the unread input of the client's old
+    /// connection.
     pub(crate) fn open_session(
         &mut self,
         slot: ConnectionSlot,
@@ -83,7 +84,7 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        // the connection's start is not stored, but its deadline is `connect-timeout` later
+        // the connection's start is not stored, but its deadline is `connect-timeout` later, or more for a late CONNECT
         let timeout = self.config.limits.connect_timeout;
         let deadline_ms = self.connections[slot].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
@@ -106,7 +107,8 @@ impl Shard {
         self.take_client_id(slot, connect, packet, admitted);
     }
 
-    /// Admits the client, or in a cluster claims its client id, unless it is refused.
+    /// Admits the client, or in a cluster claims its client id, unless it is refused. A Clean Start on another user's
+    /// session first asks whether that user was deleted.
     pub(crate) fn take_client_id(
         &mut self,
         slot: ConnectionSlot,
@@ -151,8 +153,9 @@ impl Shard {
         None
     }
 
-    /// Whether this CONNECT must not take over the client's other, open connection. That holds if nothing follows the
-    /// CONNECT, and either the other connection's CONNECT was read later, or this connection is closed already.
+    /// Whether this CONNECT must not take over the client's other, open connection. That holds if this connection has no
+    /// layers, nothing follows its CONNECT, and either the other connection's CONNECT was read later, or this connection is
+    /// closed already.
     fn is_outdated(&mut self, slot: ConnectionSlot, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
@@ -281,7 +284,7 @@ impl Shard {
         true
     }
 
-    /// Stores the session's settings and will from its CONNECT. `fresh`: the session is new.
+    /// Stores the session's settings and will from its CONNECT, if it is a stored session. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
         // a client that never gets its CONNACK must find the session unchanged, so the longer expiry stays until CONNACK is
         // sent
@@ -322,7 +325,8 @@ impl Shard {
         true
     }
 
-    /// Stores the session's former settings and will again, after a CONNECT that got no CONNACK.
+    /// Stores a stored session's settings, will and time of leaving as they are in memory, such as after a CONNECT that got
+    /// no CONNACK.
     pub(crate) fn store_as_before(&mut self, session: SessionSlot) {
         let state = &self.sessions[session].session;
         let (version, expiry_secs) = (state.version(), state.session_expiry_secs());
@@ -339,7 +343,7 @@ impl Shard {
     pub(crate) fn expiry_secs(&self, connect: &Connect<'_>) -> (u32, u32) {
         let wanted = match connect.version {
             Version::V5 => connect.session_expiry_secs.unwrap_or(0),
-            // before 5.0 a session that is not clean never ends
+            // before 5.0 a client without Clean Session asks for a session that never ends
             _ if connect.clean_start => 0,
             _ => u32::MAX,
         };

@@ -96,7 +96,7 @@ impl Shard {
         if connection.connect_number == 0 {
             connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
-            // counted once, on the accepting shard, and before any other check can refuse the CONNECT
+            // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
             if let Err(limit) = self.limits.admission().connect(self.now.mono_ms) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
                 return self.refuse_limited(slot, &connect, limit, reason);
@@ -289,7 +289,8 @@ impl Shard {
         }
     }
 
-    /// CONNACK with an error, then the connection closes `[MQTT-3.2.2-5] [MQTT5-3.2.2-7]`.
+    /// Sends CONNACK with an error, if the client's version has a code for it, and closes the connection
+    /// `[MQTT-3.2.2-5] [MQTT5-3.2.2-7]`.
     pub(crate) fn refuse(
         &mut self,
         slot: ConnectionSlot,
@@ -342,7 +343,8 @@ impl Shard {
         } else {
             reason
         });
-        // [MQTT-3.2.2-6] before 5.0 no return code fits a refused will, so there is no CONNACK
+        // [MQTT-3.2.2-6] before 5.0 no return code fits a will's refused QoS, RETAIN flag or level count, so there is no
+        // CONNACK
         let has_no_return_code = !version.is_v5()
             && matches!(
                 reason,
@@ -387,7 +389,7 @@ impl Shard {
         self.connections.close_soon(
             slot,
             Close {
-                // sent in CONNACK; no DISCONNECT follows
+                // no DISCONNECT carries this reason, because the connection is not live
                 reason: Some(reason),
                 why,
                 keep_will: true,

@@ -10,8 +10,8 @@ use smallvec::SmallVec;
 
 use crate::limits::memory::Memory;
 
-/// The most filters in one part of a packet. Each step handles one part, and the auth provider is asked about one part at a
-/// time.
+/// The most filters in one part of a packet. Each step applies at most one part, and the auth provider is asked about one
+/// part at a time.
 const PART_FILTERS: usize = 256;
 /// A part ends with the filter that brings it to so many bytes.
 const PART_BYTES: usize = 16 << 10;
@@ -71,7 +71,7 @@ impl Subscribing {
         }
     }
 
-    /// Checks the next part of the filters. Returns their number.
+    /// Checks the syntax of the next filters, about `PART_BYTES` of them. Returns their number.
     pub(super) fn check(&mut self, filters: &[u8], version: Version) -> Result<usize, DecodeError> {
         let rest = &filters[self.checked.bytes..];
         let now = if self.unsubscribe {

@@ -14,7 +14,7 @@ use crate::mqtt::filters::Subscribing;
 /// The packet that a connection is stopped at, and what that packet waits for.
 #[derive(Debug)]
 pub(crate) enum Pending {
-    /// CONNECT waits for auth.
+    /// CONNECT waits for auth, or for the client's next AUTH packet.
     Connect {
         packet: Box<[u8]>,
         assigned: Option<Box<str>>,
@@ -85,7 +85,7 @@ pub(crate) struct Admitted {
     pub(crate) authentication: Option<(Box<str>, Box<[u8]>)>,
     /// `None` if authentication is off.
     pub(crate) granted: Option<Box<Granted>>,
-    /// The connection's number on this node, which the claim assigns; 0 without a cluster.
+    /// The connection's number on this node, which the claim assigns; 0 before that, and without a cluster.
     pub(crate) number: u64,
     /// Ids of the client's earlier wills, which must not follow its CONNACK.
     pub(crate) earlier_wills: Vec<u64>,
@@ -141,7 +141,7 @@ impl Claiming {
     }
 }
 
-/// A PUBLISH that waits for room. It has passed all checks, and its topic alias is resolved.
+/// A PUBLISH that waits for room. It is authorized, and its topic alias is resolved.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) packet: Bytes,

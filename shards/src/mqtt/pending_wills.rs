@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Wills between the end of their connections and their subscribers.
 //!
-//! A will that has a row in the cluster state keeps that row until the will is refused, or published and durable. Until
-//! then, whatever would replace the row is withheld from the cluster.
+//! A will that has a row in the cluster state keeps that row until the will is refused, superseded or published. If
+//! publishing adds to a store that is not full, the row stays until the commit. Meanwhile, whatever would replace the row is
+//! withheld from the cluster.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -128,7 +129,8 @@ impl Wills {
     }
 
     /// Withholds a message for the cluster while the client has a pending will, whose row in the cluster state the message
-    /// would replace. Otherwise returns the message.
+    /// would replace. Otherwise returns the message. A `Will` replaces the messages withheld here before it, except
+    /// `WillSent`.
     pub(super) fn withhold(&mut self, client_id: &str, message: ToCluster) -> Option<ToCluster> {
         let Some(Withheld { messages, .. }) = self.withheld.get_mut(client_id) else {
             return Some(message);
@@ -140,7 +142,8 @@ impl Wills {
         None
     }
 
-    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is resolved when it has.
+    /// Whether a replicated will of that client has yet to reach a shard or peer. If so, `waiter` is resolved when the will
+    /// has arrived or is overdue.
     pub(crate) fn await_arrival(&mut self, client_id: &str, waiter: Waiter) -> bool {
         let waits = self.is_pending(client_id) || self.in_transit.has(client_id);
         if waits {

@@ -11,7 +11,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Removing this many bytes of filters costs one unit of the turn's work budget.
 const FILTER_BYTES_PER_WORK: usize = 256;
-/// Shared groups that an ending session leaves at once. It leaves any further groups in later turns.
+/// Shared groups that an ending session leaves at once. It leaves any further groups as its subscriptions are removed.
 const MEMBERSHIPS_MAX: usize = 512;
 /// The most subscriptions of an ended session that one step removes.
 const SUBSCRIPTIONS_ENDED_MAX: usize = 512;
@@ -105,7 +105,7 @@ impl Shard {
         }
     }
 
-    /// Removes a session's will from the store, after the will was published or dropped.
+    /// Removes a session's will from the store, once the session no longer has the will.
     pub(crate) fn remove_stored_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.session.is_durable() {
@@ -165,7 +165,7 @@ impl Shard {
             self.persistence.batch_mut().begin_atomic();
         }
         self.budget.spend(END_WORK);
-        // at once, so that no shared group chooses the session any more
+        // at once, so that the shared groups (up to `MEMBERSHIPS_MAX`) no longer choose the session
         self.router.leave_groups(session, MEMBERSHIPS_MAX);
         self.pages.remove_parked(session);
         self.hand_overs.forget(session);
@@ -238,8 +238,8 @@ impl Shard {
         }
     }
 
-    /// Applies a session's overdue will delay and expiry before its client resumes it. The timers may be behind, especially
-    /// after a start.
+    /// Applies a session's overdue will delay and expiry before it is resumed or handed over. The timers may be behind,
+    /// especially after a start.
     pub(crate) fn catch_up(&mut self, session: SessionSlot) {
         for _ in 0..2 {
             let slot = &self.sessions[session];

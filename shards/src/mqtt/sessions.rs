@@ -27,7 +27,8 @@ pub(crate) struct SessionEntry {
     pub(crate) number: u64,
     /// The cluster knows this node as the session's holder.
     pub(crate) is_held: bool,
-    /// The session's will has been sent to the cluster, which replicates it.
+    /// The session's will has been sent to the cluster, which replicates it, or is withheld until earlier wills are
+    /// finished.
     pub(crate) will_is_announced: bool,
     /// The slot's earliest entry in the timer wheel. It outlives the session.
     pub(crate) timer: Earliest,
@@ -100,7 +101,7 @@ impl Sessions {
         }
     }
 
-    /// [`NameHasher::hash`] of a client id.
+    /// [`NameHasher::hash`] of a client id or topic.
     #[inline]
     pub(crate) fn hash(&self, client_id: &str) -> u64 {
         self.hasher.hash(client_id)
@@ -242,7 +243,7 @@ impl Sessions {
         self.slots.get_mut(slot.index())
     }
 
-    /// All slots from `first` on, whether in use or free.
+    /// All slots from `first` on, whether in use, retired or free.
     pub(crate) fn iter_from(
         &self,
         first: usize,

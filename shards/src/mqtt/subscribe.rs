@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! SUBSCRIBE and UNSUBSCRIBE (sections 3.8 to 3.11).
 //!
-//! A packet may name a hundred thousand filters, so it is handled in parts: one in the turn that decodes it, one in
-//! each turn after it. Its connection is not decoded meanwhile, and its acknowledgement follows the last part, so what
-//! the client sees is as if it had all been done at once.
+//! A packet may name a hundred thousand filters, so it is handled in parts, over several turns. Its connection is not
+//! decoded meanwhile, and its acknowledgement follows the last part.
 
 use std::num::NonZeroU32;
 
@@ -38,8 +37,8 @@ const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
 enum Progress {
     /// The connection is closing.
     Ended,
-    /// The acknowledgement is sent, or queued under `key`. `awaits_first_pages`: it waits for other shards' first retained
-    /// pages.
+    /// The acknowledgement is sent or queued. It has a `key` if it waits for answers. `awaits_first_pages`: it waits for
+    /// other shards' first retained pages.
     Acknowledged {
         key: Option<AckKey>,
         awaits_first_pages: bool,
@@ -103,8 +102,8 @@ impl Shard {
         self.after_subscribing(slot, under_way, Filters::Owned(filters), &progress);
     }
 
-    /// Starts the retained messages of an acknowledged packet. Otherwise stops decoding the connection until the packet is
-    /// complete.
+    /// Starts the retained messages of an acknowledged packet. If the packet has to wait instead, stops decoding the
+    /// connection.
     fn after_subscribing(
         &mut self,
         slot: ConnectionSlot,

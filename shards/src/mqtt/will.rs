@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A will's *row* is its replicated copy in the cluster state. Until the commit, the row is all that a crash would leave of
-//! the will. The connection is gone by then, so an asynchronous verdict finds the will by a number.
+//! the will. The connection may be gone, so an asynchronous verdict finds the will by a number.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::slot::SessionSlot;
 #[derive(Debug)]
 pub(crate) struct WillOwner {
     identity: Identity,
-    /// The rules of the will's connection, if that has only just ended.
+    /// The rules of the will's connection, if that is still open or has only just ended.
     rules: Rules,
 }
 
@@ -127,7 +127,7 @@ impl Shard {
         }
     }
 
-    /// Publishes a will that is allowed.
+    /// Publishes a will that is allowed, unless it is superseded.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_replicated, index) = (will.name != 0, self.fence.applied());
         let is_dropped = is_replicated && self.is_superseded(will.name);
@@ -156,8 +156,8 @@ impl Shard {
         }
     }
 
-    /// Releases the waiters of wills that have arrived everywhere. Called once per turn, after durable forwards have been
-    /// sent.
+    /// Releases the waiters of wills that have arrived at every shard and linked peer, or are overdue. Called once per turn,
+    /// after durable forwards have been sent.
     pub(crate) fn poll_wills_in_transit(&mut self) {
         if !self.wills.are_in_transit() {
             return;
@@ -175,7 +175,8 @@ impl Shard {
     }
 
     /// Makes every shard and peer drop these earlier wills of a client that is getting its CONNACK. The notice to a peer
-    /// travels ahead of the client's messages, on the same stream.
+    /// travels ahead of the client's messages, on the same stream. A peer that is not linked gets none if its stream is half
+    /// full.
     pub(crate) fn supersede_wills(&mut self, session: SessionSlot, names: Vec<u64>) {
         let replica = self.cluster.replica();
         replica.superseded_wills().extend(names.iter().copied());
@@ -220,8 +221,9 @@ impl Shard {
         }
     }
 
-    /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of
-    /// that time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
+    /// Without a lease, a will's client may be connected elsewhere since the lease ended. A replicated will is then retained
+    /// as of that time, or of its CONNACK if that is later, so that it loses to what the new connection has retained.
+    /// `None`: it is retained as of now.
     pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
         let until_ns = self
             .fence
@@ -247,7 +249,7 @@ impl Shard {
         }
     }
 
-    /// Tells the cluster the session's current will, or that its announced will is gone.
+    /// Tells the cluster the session's current will if it fits `will-row-max`, or that its announced will is gone.
     pub(crate) fn announce_will(&mut self, session: SessionSlot) {
         if !self.cluster.is_on() {
             return;
@@ -315,8 +317,8 @@ impl Shard {
         }
     }
 
-    /// Drops a session's will because another node publishes it. Does nothing if the cluster's copy is that of an earlier
-    /// will, which is still pending here.
+    /// Drops a session's announced will because another node publishes it. Does nothing if the cluster's copy is that of an
+    /// earlier will, which is still pending here.
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
             && self.sessions[session].will_is_announced

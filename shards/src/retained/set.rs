@@ -67,7 +67,7 @@ impl Shard {
         } else {
             let qos = message.qos;
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
-            // the publisher waits for that shard's ack, which says that the message is retained or refused
+            // a QoS 1 or 2 publisher waits for that shard's ack, which says that the message is retained or refused
             if qos > QoS::AtMostOnce {
                 routed.awaited.push((shard as u8, item));
             }
@@ -88,8 +88,8 @@ impl Shard {
         Some(stamp)
     }
 
-    /// Retains a peer's message on this node. A limit here does not refuse the publisher. The peer's durable ack means that
-    /// every later subscriber here gets the message.
+    /// Retains a peer's message on this node. A limit here does not refuse the publisher. The durable ack to the peer means
+    /// that every later subscriber here gets the message, unless there was no room for it.
     pub(crate) fn retain_copy(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -144,7 +144,7 @@ impl Shard {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
-        // the store does not compare timestamps, so it gets only a message that is newer than the one here
+        // the store does not compare timestamps, so it gets only what the table here has accepted as the latest
         if self.retained.set(message.clone(), stamp) && is_stored {
             self.persistence.push_retained(message, stamp);
         }

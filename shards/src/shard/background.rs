@@ -66,7 +66,7 @@ impl Shard {
             }
             Some(Pending::Behind { packet, admitted }) => {
                 connection.asking = false;
-                // the CONNECT is decoded again in each turn until the client's old connection has been read
+                // the CONNECT is decoded again in each turn while it waits for the client's old connection to be read
                 self.budget.spend(connect_work(packet.len()));
                 if let Some(connect) = connect_of(&packet) {
                     self.open_session(slot, &connect, &packet, admitted);

@@ -11,7 +11,7 @@ pub(crate) const WORK_MAX: i64 = 8_000;
 pub(crate) const BULK_WORK: i64 = 2_000;
 /// The time in a turn for connections in the middle of a large packet. The step that exceeds it is still finished.
 pub(crate) const BULK_NS: u64 = 100_000;
-/// The longest time for each half of a turn, reading and writing. A unit of work takes several times as long on a slow
+/// The time budget of each half of a turn, reading and writing. A unit of work takes several times as long on a slow
 /// machine, or when the kernel has to wake the receiver.
 const HALF_TURN_NS: u64 = 500_000;
 /// Socket calls or timers between two reads of the clock.
@@ -88,7 +88,8 @@ impl Budget {
         boottime_ns() >= self.half_ends_ns
     }
 
-    /// Whether three quarters of the time for reading have passed. Batches from other shards and peers stop there.
+    /// Whether three quarters of the time for reading have passed. Batches from other shards and peers stop there, and so
+    /// does the release of held publishers.
     #[inline]
     pub(crate) fn is_late_for_shards(&self) -> bool {
         boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns

@@ -36,8 +36,8 @@ impl Shard {
                 ToShard::Difference(difference) => self.begin_repair(difference),
                 ToShard::Unlinked(stream) => self.handle_unlinked(stream),
                 ToShard::Restored(reply) => self.lifecycle.await_restored(reply),
-                // main has bound the addresses already, so this fails only without descriptors, or if another process has
-                // begun to listen there since
+                // main has bound the addresses already, so this fails only for lack of descriptors or memory, or if another
+                // process has begun to listen there since
                 ToShard::Listen(reply) => {
                     if !self.lifecycle.is_draining() {
                         self.listen().unwrap_or_else(|errno| {

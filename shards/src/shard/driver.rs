@@ -56,6 +56,7 @@ pub struct Starting {
 impl Starting {
     /// Waits until the shard listens, or has restored its state from the store.
     ///
+    /// # Errors
     /// When the shard cannot start, for example because its executor or its file descriptors cannot be created.
     pub fn wait(self) -> Result<Driven, StartError> {
         let cause = match self.started.recv() {

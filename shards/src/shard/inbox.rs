@@ -55,7 +55,7 @@ impl Inbox {
         self.messages.push_front(rest);
     }
 
-    /// Queues messages that had to wait behind those that are here.
+    /// Puts messages that were held back at the end of the queue.
     pub(crate) fn requeue(&mut self, messages: impl Iterator<Item = ToShard>) {
         self.messages.extend(messages);
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Asserts the invariants of every part, and those between parts, in builds with debug assertions.
+//! Asserts the invariants of the shard's parts, and those between parts, in builds with debug assertions.
 
 use crate::net::connection::Stage;
 use crate::shard::Shard;

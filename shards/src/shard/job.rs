@@ -36,7 +36,7 @@ impl FormerOwner {
 /// Work that takes several turns. Each step is sized to take 100 to 200 microseconds.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH that thousands of filters match, or a CONNECT that waits until its
+    /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH with a long look-up of matching filters, or a CONNECT that waits until its
     /// client's old connection is read. The connection is not decoded meanwhile.
     Packet(ConnectionKey),
     /// Removes the subscriptions of an ended session. Its slot is not reused before that.

@@ -5,7 +5,7 @@
 //!  restoring ─► open ─► draining: wills ─► draining: close ─► finished
 //! ```
 //!
-//! Main waits for an answer to each step. A drain may begin before the shard is open.
+//! The thread that orders a step waits for its answer. A drain may begin before the shard is open.
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::mailbox::Sender;
@@ -15,13 +15,13 @@ use crate::shard::message::DrainStep;
 
 /// Publishes are accepted for this long after a drain has begun (ms). Later ones are not acknowledged.
 const LAST_PUBLISHES_MS: u64 = 1000;
-/// When no client has read a byte for this long, a drain stops waiting for clients with queued messages (ms).
+/// When no client of the shard has read a byte for this long, a drain stops waiting for clients with queued messages (ms).
 const STALL_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
-    /// The main thread's reply address. It is answered once the other shards know which filters this shard has subscribers
-    /// for.
+    /// The reply address of `ToShard::Restored`. It is answered once the other shards and the cluster's routes know which
+    /// filters this shard has subscribers for.
     restored_reply: Option<Sender<ShardId>>,
     /// The shards know each other's interest: clients may connect, and timers fire.
     is_open: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Lifecycle {
     /// When the first step of the drain began (monotonic ms).
     drain_began_ms: u64,
     drain_reply: Option<Sender<ShardId>>,
-    /// Connections that are closed once they have their queued messages; `None` until the first are closed.
+    /// Connections that are closed once they have their queued messages; `None` until the drain begins to close connections.
     flushing: Option<Vec<ConnectionKey>>,
     /// The shard's total of sent bytes when it last grew during the drain, and the time of that (monotonic ms).
     bytes_sent: u64,

@@ -51,11 +51,13 @@ pub enum ToShard {
     Difference(Difference),
     /// From the cluster: the link of this stream is down or stalled, so no publisher waits for its retained copies any more.
     Unlinked(ShardId),
-    /// From main, once at start. The shard answers when the other shards know its interest.
+    /// Once at start, with a store or a cluster. The shard answers when the other shards and the cluster's routes know its
+    /// interest.
     Restored(Sender<ShardId>),
-    /// From main, after all shards have answered `Restored`. The shard opens its listeners, and then answers.
+    /// Follows when all shards have answered `Restored`. The shard opens its listeners unless it is draining, and then
+    /// answers.
     Listen(Sender<ShardId>),
-    /// From an operator; see [`Query`].
+    /// For an operator, or for statistics such as `$SYS`; see [`Query`].
     Admin(Query),
     /// From the cluster; see [`Directions`].
     Directions(Directions),
@@ -68,8 +70,8 @@ pub enum ToShard {
 /// The two steps of a shutdown. Every shard finishes one step before any shard begins the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainStep {
-    /// Stop listening, and publish the wills that neither the store nor the cluster keeps, while subscribers are still
-    /// connected.
+    /// Stop listening, and publish the wills while subscribers are still connected. Wills that are left to the cluster are
+    /// skipped, and so are delayed wills that the store keeps.
     Wills,
     /// Deliver the messages on their way, send DISCONNECT, and close.
     Close,

@@ -76,7 +76,7 @@ pub struct Ports {
     pub lease: Option<Arc<LeaseGrant>>,
     /// The replica state: the state of links and retained messages, shared by all shards.
     pub copies: Arc<ReplicaState>,
-    /// Receives an event for each connect, publish and subscription, in a program that embeds the shards.
+    /// Receives events such as connects, publishes and subscriptions, in a program that embeds the shards.
     pub events: Option<Sender<Event>>,
     /// This shard's mailbox.
     pub inbox: Receiver<ToShard>,
@@ -153,7 +153,7 @@ impl Shard {
     /// Builds a shard and its descriptors on the thread that will run it.
     ///
     /// # Errors
-    /// When the process has no file descriptor left, or a listener cannot be opened.
+    /// When a system call fails, for example because no file descriptor is left or a listener cannot be opened.
     pub fn new(me: ShardId, config: Arc<Config>, ports: Ports) -> rustix::io::Result<Self> {
         let poller = Poller::new(ports.inbox.fd())?;
         let (now, _) = clocks(config.calendar);

@@ -24,7 +24,7 @@ use crate::shard::wheel::TICK_MS;
 const EVENTS_MAX: usize = 512;
 /// The most sockets that one turn accepts; at some ten microseconds each this is below a millisecond.
 const ACCEPTS_MAX: usize = 64;
-/// How long a listener pauses when accept(2) fails, usually for lack of file descriptors (ms).
+/// How long a listener pauses after an error of its own, usually a lack of file descriptors (ms).
 const ACCEPT_PAUSE_MS: u64 = 100;
 const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
@@ -52,7 +52,7 @@ pub(crate) enum Accepted {
     },
     /// The connection failed before it was accepted; others may be waiting.
     Aborted,
-    /// No connection is pending, or this turn has accepted enough.
+    /// No connection is pending, the call was interrupted, or this turn has accepted enough.
     Nothing,
     /// The listener is paused, usually because descriptors or memory have run out. [`Poller::resume_listeners`] is due at
     /// `until_ms` (monotonic).
@@ -67,7 +67,7 @@ struct Listening {
     fd: OwnedFd,
     /// When its pause ends (monotonic ms); 0 if it is not paused.
     paused_until_ms: u64,
-    /// The last accept failed.
+    /// The listener has been paused, and has accepted nothing since.
     is_failing: bool,
 }
 
@@ -249,7 +249,7 @@ impl Poller {
                 | Errno::PERM,
             ) => Accepted::Aborted,
             Err(errno) => {
-                // out of descriptors or memory: pause, or the level-triggered event would fire again at once
+                // usually out of descriptors or memory: pause, or the level-triggered event would fire again at once
                 if !std::mem::replace(&mut listener.is_failing, true) {
                     log::warn!(listener:% = listener.id, error:% = errno; "listener pauses: accept failed");
                 }

@@ -39,8 +39,8 @@ impl Shard {
             || self.inbound.last_deferred().next().is_some()
     }
 
-    /// Whether a client still has messages to get that would be lost with this process. A stored session gets its messages
-    /// after the next start.
+    /// Whether a connected client whose session is not stored still has queued messages or unsent output. A stored session
+    /// gets its messages after the next start.
     pub(crate) fn awaits_more(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         if connection.stage != Stage::Live || connection.closing {
@@ -113,7 +113,8 @@ impl Shard {
     }
 
     /// Publishes the wills of the sessions from the slot `from` on. Skips a will that the cluster will publish, and a
-    /// delayed will that the store keeps. Other delayed wills are published now.
+    /// delayed will that the store keeps or that moves to another node with its session. Other delayed wills are published
+    /// now.
     pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
             self.fence.is_current() && !self.cluster.replica().linked_streams().is_empty(),

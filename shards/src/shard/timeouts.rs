@@ -8,11 +8,11 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// This many due timers fire in a turn even if the turn has no work budget or time left.
 const TIMERS_MIN: usize = 64;
-/// A session's timer that a busy turn postpones fires again after this long (ms).
+/// A session's timer that a busy turn postpones fires again at the first tick after this long (ms).
 const SESSION_PAUSE_MS: u64 = 50;
 
 impl Shard {
-    /// Fires the due timers. Returns whether any fired.
+    /// Fires the due timers, as far as the turn's budget allows. Returns whether any fired.
     pub(super) fn fire_timers(&mut self) -> bool {
         // after a start, a due will has to wait until the shards know each other's subscribers
         if !self.lifecycle.is_open() {
@@ -64,14 +64,14 @@ impl Shard {
         fired > 0
     }
 
-    /// Makes sure that the connection's timer fires by `at_ms`.
+    /// Makes sure that the connection's timer fires by `at_ms`, rounded up to a tick.
     pub(crate) fn connection_deadline(&mut self, slot: ConnectionSlot, at_ms: u64) {
         let owner = &mut self.connections[slot].timer;
         self.timers
             .schedule_by(owner, at_ms, self.now.mono_ms, Timer::Connection(slot));
     }
 
-    /// Makes sure that the session's timer fires by `at_ms`.
+    /// Makes sure that the session's timer fires by `at_ms`, rounded up to a tick.
     pub(crate) fn session_deadline(&mut self, session: SessionSlot, at_ms: u64) {
         let owner = &mut self.sessions[session].timer;
         self.timers

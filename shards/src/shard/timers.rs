@@ -33,7 +33,7 @@ impl Timers {
         self.wheel.insert(Wheel::tick_of(at_ms), timer);
     }
 
-    /// `timer` fires at `at_ms` or earlier, unless its owner has such an entry already.
+    /// Makes `timer` fire by `at_ms`, rounded up to a tick. Adds no entry if its owner has one that is early enough.
     pub(crate) fn schedule_by(
         &mut self,
         owner: &mut Earliest,
@@ -65,7 +65,7 @@ impl Timers {
         !self.due.is_empty()
     }
 
-    /// When the next entry that is not due yet fires (monotonic ms).
+    /// When to advance the wheel next (monotonic ms): not later than its first entry fires.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         self.wheel.next_ms()
     }

@@ -21,7 +21,7 @@ pub(crate) enum Timer {
     Connection(ConnectionSlot),
     /// Session slot: expiry, will delay.
     Session(SessionSlot),
-    /// Session slot: renewal of its rules, expiry of its credentials.
+    /// Session slot: renewal or lapse of its rules, expiry of its credentials.
     Access(SessionSlot),
     /// Resumes paused listeners.
     Accept,
@@ -87,7 +87,8 @@ impl Wheel {
         now_ms / TICK_MS
     }
 
-    /// Puts an entry in; it fires in the first [`Wheel::advance`] to its tick or later.
+    /// Puts an entry in; it fires in the first [`Wheel::advance`] to its tick or later. A tick that has fired already counts
+    /// as the next one.
     pub(crate) fn insert(&mut self, tick: u64, timer: Timer) {
         let tick = tick.max(self.now + 1);
         let (level, slot) = self.position(tick);
