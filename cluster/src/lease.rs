@@ -24,7 +24,7 @@ fn nanos(duration: Duration) -> u64 {
 #[derive(Clone, Debug)]
 pub struct Lease {
     lease_ns: u64,
-    /// The unanswered requests of the last lease period as (number, time), oldest first.
+    /// The latest unanswered requests as (number, time), oldest first.
     asked: VecDeque<(u64, u64)>,
     next_question: u64,
     next_ask_ns: u64,
@@ -95,7 +95,7 @@ impl Lease {
         let position = self.asked.iter().position(|(asked, _)| *asked == number);
         if let Some((_, asked_ns)) = position.and_then(|position| self.asked.remove(position)) {
             self.granted.push((index, asked_ns));
-            // the oldest answer would grant a lease that has already expired
+            // the first answer is usually too old to grant a lease, and dropping an answer is always safe
             if self.granted.len() as u64 > QUESTIONS_PER_LEASE {
                 self.granted.remove(0);
             }

@@ -724,7 +724,7 @@ fn a_name_that_is_taken_and_another_secret_are_refused() {
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     two.start();
     two.wait_for_members(2, 2);
-    // the refused node has tried to join by now, because "two" started later and is already a member
+    // "stranger" has tried to join by now, because "two" started later and is already a member
     let seen = one.proposer().status();
     let names: Vec<_> = seen
         .members
@@ -805,7 +805,7 @@ fn the_log_tells_once_of_a_node_of_another_cluster_however_often_it_joins() {
         }
         gossip.end().await;
     });
-    // "one" has heard from the refused nodes once "two", which starts later, is a member
+    // "one" has heard from the refused node "elsewhere" once "two", which starts later, is a member
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     two.start();
     two.wait_for_members(2, 2);

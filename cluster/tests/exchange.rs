@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// The `link-stall` of the test nodes.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The errors logged by all tests. None is expected.
+/// The errors that any test logs with the exchange's target. None is expected.
 static ERRORS: Errors = Errors(Mutex::new(Vec::new()));
 
 struct Errors(Mutex<Vec<String>>);
@@ -366,7 +366,7 @@ fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
     for shard in [0, 1] {
         two.durable(shard, &two.batch(shard), &[]);
     }
-    // a stall takes longer to detect than an answer would take to arrive
+    // wait for the stall, so that a premature ack of the interest would have arrived
     two.wait_until(|_| two.replica.linked_streams().is_empty());
     let is_of_tables = |(_, ack): &(ShardId, CumulativeAck)| ack.from == ShardId(1);
     assert!(!one.take(|(_, acks, _)| Some(acks.iter().any(is_of_tables))));

@@ -120,7 +120,7 @@ impl Network {
 /// What the broker offers; where 5.0 has a property for it, CONNACK says so.
 #[derive(Clone, Debug)]
 pub struct Capabilities {
-    /// The longest Message Expiry Interval; 0: no limit.
+    /// The longest Message Expiry Interval, which a message without one gets too; 0: no limit.
     pub message_expiry_max_secs: u32,
     /// A longer Session Expiry Interval is cut to this.
     pub session_expiry_max_secs: u32,
@@ -134,11 +134,11 @@ pub struct Capabilities {
     pub wildcards: bool,
     /// SUBSCRIBE may have an identifier.
     pub subscription_ids: bool,
-    /// `$share/` is understood.
+    /// Shared subscriptions are allowed.
     pub shared: bool,
     /// Lowest version that may connect.
     pub minimum_version: Version,
-    /// A longer keep-alive of a 5.0 client is cut to this; 0: no limit.
+    /// A 5.0 client that asks for a longer keep-alive, or for none, gets this one; 0: no limit.
     pub keep_alive_max_secs: u16,
 }
 
@@ -183,7 +183,7 @@ pub struct Compatibilities {
 pub struct Limits {
     /// Connections at once over all shards.
     pub connections_max: usize,
-    /// Connections at once from one address.
+    /// Connections at once from one IPv4 address or IPv6 /64.
     pub connections_per_ip_max: u32,
     /// CONNECT packets per second over all shards, with a burst of one second's worth.
     pub connects_per_sec: u64,
@@ -207,12 +207,12 @@ pub struct Limits {
     pub fence_timeout: Duration,
     /// A node that is cut off from its cluster still matches QoS 1 and 2 messages, against its last known routes.
     pub publishes_without_lease: bool,
-    /// A message that a peer has not made durable after this time is stored in its outbox, and acknowledged. Should exceed
-    /// [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
+    /// A message that has waited this long for a peer's durable ack is stored in that peer's outbox, and acknowledged. Should
+    /// exceed [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
     pub link_stall: Duration,
-    /// The size of each peer's outbox, over all shards.
+    /// The size of each peer's outbox, over all shards. `memory_bytes_max` may lower it.
     pub outbox_bytes_max: u64,
-    /// A full outbox drops its oldest message instead of refusing the new one.
+    /// A full outbox drops old stored messages, where it can, instead of refusing the new one.
     pub outbox_drops_oldest: bool,
 }
 
@@ -240,8 +240,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The effective outbox limit. An outbox is in memory too, so a peer that is down may take only a quarter of
-    /// `memory-max`.
+    /// The effective outbox limit. An outbox is in memory too, so the limit is at most a quarter of `memory-max`.
     pub(crate) fn outbox_bytes(&self) -> u64 {
         match self.memory_bytes_max {
             0 => self.outbox_bytes_max,

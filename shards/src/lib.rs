@@ -8,7 +8,7 @@
 //!  timer  ──►└──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! * A connection is a slot in a table, not a task: no channel, timer or allocation of its own while it is idle.
+//! * A connection is a slot in a table, not a task. An idle plain TCP connection has no channel or buffer of its own.
 //! * [`Shard::turn`] is plain synchronous code; a driver only waits for the shard's one epoll descriptor.
 //! * Shards share no connections or sessions. What another shard must know of them travels as batches through its inbox.
 //! * Work is counted, so that a turn ends soon however much there is to do. The rest continues in the next turn.
@@ -63,7 +63,7 @@ pub use shard::{Ports, Shard};
 /// | pubcomp | PUBCOMP came |
 /// | freed | a PUBCOMP is durable, before its packet id is free |
 /// | connack | a session is durable, before CONNACK |
-/// | suback | a subscription is durable, before SUBACK or UNSUBACK |
+/// | suback | before a SUBACK or UNSUBACK that waited is written |
 /// | forward | a message's intent record is durable, before other shards get the message |
 /// | settled | another shard's items are durable, before their cumulative ack |
 #[cfg(feature = "doubles")]

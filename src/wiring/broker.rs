@@ -21,7 +21,8 @@ pub struct Broker {
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
     pub(super) edge: Edge,
-    /// The QUIC listeners. They are dropped after the shards have ended, so that their last packets reach the clients.
+    /// The QUIC listeners. A complete drain drops them after the shards have ended, so that the last packets reach the
+    /// clients.
     pub(super) _quic: Option<QuicListeners>,
     /// `None`: authentication is off.
     pub(super) authority: Option<Authority>,

@@ -23,7 +23,7 @@ use crate::tls::ListenerCertificates;
 const RESERVED_DESCRIPTORS_MIN: u64 = 512;
 /// File descriptors for the store, HTTP, the cluster and the other threads beside the shards.
 const NODE_DESCRIPTORS: u64 = 256;
-/// File descriptors of a shard beside its listeners: epoll set, timer and mailbox, and those of a glommio executor.
+/// File descriptors of a shard beside its listeners: epoll set, timer and mailbox. A glommio executor adds its own.
 const SHARD_DESCRIPTORS: u64 = 3;
 const EXECUTOR_DESCRIPTORS: u64 = 4;
 /// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
@@ -150,7 +150,7 @@ fn size(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// Each shard has its own socket for each listener.
+/// The file descriptors that clients may not use. Counts a socket per shard and listener, as a TCP listener needs.
 fn reserved_descriptors(shards: u8, runtime: Runtime, listeners: usize) -> u64 {
     let executor = match runtime {
         Runtime::Epoll => 0,

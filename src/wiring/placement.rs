@@ -9,8 +9,7 @@ use rustix::thread::CpuSet;
 use crate::cluster;
 use crate::settings::{self, Settings};
 
-/// The most shards of a single node, because a set of shards is a 64-bit mask. In a cluster, the streams to the tables and
-/// An intent record lists shards in 64 bits, and peers accept that many streams on a link.
+/// The most shards of a node. An intent record lists shards in 64 bits, and peers accept that many streams on a link.
 const SHARDS_MAX: usize = 64;
 // a shard has a stream to each shard, to the tables and to each peer
 const _: () = assert!(SHARDS_MAX + 1 + cluster::NODES_MAX as usize <= StreamSet::CAPACITY as usize);

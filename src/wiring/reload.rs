@@ -88,8 +88,8 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Reloads each part whose files have changed and then stayed the same for a moment. A bad file is reported once
-    /// per change.
+    /// Reloads each part whose files have changed and then stayed the same for a moment, unless one of them is a pipe. A bad
+    /// file is reported once per change.
     pub(crate) fn reload_changed(&mut self) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for (part, files) in &mut self.parts {

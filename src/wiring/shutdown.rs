@@ -20,8 +20,9 @@ const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
 const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
 
 impl Broker {
-    /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the
-    /// clients. With `--leave=now` in a cluster it does neither, and other nodes publish the wills.
+    /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the clients.
+    /// With `--leave=now` in a cluster it does neither, and other nodes publish the replicated wills. An order to leave the
+    /// cluster overrides `--leave`.
     ///
     /// # Errors
     /// A phrase that completes "server stopped ...", for example when `timeout` passed with connections still open.
@@ -112,7 +113,7 @@ impl Broker {
         is_given
     }
 
-    /// Hands the sessions of connected clients over to other nodes. Leaves half of the remaining time for the disconnects.
+    /// Hands the sessions of connected clients over to other nodes. Leaves half of the remaining time for the later steps.
     fn give_connected(&self, deadline: Instant) {
         let within = deadline.saturating_duration_since(Instant::now()) / 2;
         if self
@@ -126,8 +127,8 @@ impl Broker {
         }
     }
 
-    /// Stops without a drain: commits what was acknowledged, and tells the cluster that this node is gone. The clients'
-    /// connections close when the process exits.
+    /// Stops without a drain: gives the store `STORE_ENDS_WITHIN` to commit what was acknowledged, and tells the cluster that
+    /// this node is gone. The clients' connections close when the process exits.
     fn end_now(self) -> Result<(), &'static str> {
         if let Some(store_thread) = self.store_thread {
             store_thread.stop_within(STORE_ENDS_WITHIN);

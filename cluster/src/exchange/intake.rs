@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Filters the messages that arrive from other nodes. A repeated QoS 2 message is not delivered again, and messages for
+//! Filters the messages that arrive from other nodes. Repeats of QoS 2 messages and wills are recognised, and messages for
 //! persistent sessions wait while this node may not know that those sessions have moved.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -52,8 +52,9 @@ impl Watermarks {
 }
 
 impl Intake {
-    /// Enables holding back batches with QoS 1 or 2 messages for persistent sessions. Such a batch waits while this node has
-    /// no lease and has applied less of the log than the sender, and while [`Self::set_informed`] is false.
+    /// Enables holding back awaited batches with QoS 1 or 2 messages, such as those for persistent sessions. Such a batch
+    /// waits while this node has no lease and has not applied the log index at which the messages were matched, and while
+    /// [`Self::set_informed`] is false.
     pub fn guard(&self, lease: Arc<LeaseGrant>) {
         let _ = self.lease.set(lease);
     }
@@ -91,7 +92,7 @@ impl Intake {
         lock(&self.watermarks).note(serial)
     }
 
-    /// Whether the shards have received a copy of the will with this id.
+    /// Whether the shards have received a copy of the will with this id. Only the latest wills are remembered.
     pub(crate) fn has_will(&self, name: u64) -> bool {
         lock(&self.watermarks).streams.contains_key(&name)
     }

@@ -93,7 +93,8 @@ impl<S: Copy + PartialEq> Merge<S> {
     }
 
     /// Handles a shard's ack: items up to `done` are handled, and items up to `durable` are stored or refused. `refused` is
-    /// ascending, with no item above `durable`. Returns the ack for each source, in the order of their items.
+    /// ascending, with no item above `durable`. Returns an ack for each source that has advanced, in the order of their
+    /// items.
     pub fn handle_ack(&mut self, done: u64, durable: u64, refused: &[u64]) -> Vec<SourceAck<S>> {
         let done = done.min(self.last).max(self.done);
         let durable = durable.min(done).max(self.durable);

@@ -5,8 +5,8 @@
 //! groups are taken out of the stream. They return to their shard as if the peer had passed them on.
 //!
 //! * An entry keeps its number, but no longer names the group. A peer that returns does not deliver it again.
-//! * An entry stays while the peer has members of the group and no other member is connected. Once the peer's members are
-//!   gone, the shard queues it for an offline member or counts it as dropped.
+//! * An entry stays while the peer has members of the group and no other member is connected here or at a linked node. Once
+//!   the peer's members are gone, the shard queues it for an offline member or counts it as dropped.
 //! * QoS 0 stays. So does QoS 2, because the peer may have delivered it `[MQTT5-4.8.2-5]`.
 
 use std::collections::BTreeSet;
@@ -46,7 +46,8 @@ impl Exchange {
         }
     }
 
-    /// Takes the next group messages out of the streams to a peer, if its link has been down long enough.
+    /// Takes the next group messages out of the streams to a peer, if its link has been down long enough and the intake
+    /// admits messages.
     fn search(&self, peer: NodeId, slot: usize, now: Instant) -> Vec<(ShardId, Batch)> {
         let mut state = self.state();
         let Some(node) = &mut state.nodes[slot] else {
@@ -130,7 +131,7 @@ fn take_groups(
     goes: &mut impl FnMut(&str) -> bool,
 ) -> Batch {
     let mut taken = Batch::new(ShardId(0), 1);
-    // the publishers of these messages already have their acknowledgements
+    // a refusal of these copies would reach no publisher
     let label = Arc::new(Label {
         is_accepted: true,
         ..Label::default()

@@ -47,7 +47,7 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Inbound {
     pub(super) merge: Merge<Origin>,
-    /// How many route changes from the tables the stream has carried.
+    /// How many items from the tables (route changes and barriers) the stream has carried.
     pub(super) of_tables: u64,
     /// Batches of route changes that the shard has not handled: (number of the batch's last change, log index), ascending.
     pub(super) applying: VecDeque<(u64, u64)>,
@@ -267,7 +267,7 @@ impl Exchange {
         }
     }
 
-    /// Sets whether the shards send retained messages to a peer and wait for its acks.
+    /// Sets whether a peer counts as linked. The shards send retained messages and outbox entries only to linked peers.
     pub(super) fn set_linked(&self, stream_id: ShardId, is_linked: bool) {
         let was_linked = self.replica.is_linked(stream_id);
         self.replica.set_linked(stream_id, is_linked);

@@ -86,7 +86,7 @@ pub struct NodeMetadata {
     pub boot: Incarnation,
     /// The address at which the node accepts links.
     pub links: SocketAddr,
-    /// The node will found a cluster if it finds none.
+    /// The node is willing to found a cluster if it finds none.
     pub founds: bool,
     /// The node is shutting down on purpose.
     pub leaves: bool,
@@ -127,7 +127,7 @@ pub enum Event {
         /// The node's last metadata.
         card: NodeMetadata,
     },
-    /// Two nodes have one name, or one is back at another address within a second of its death.
+    /// Two nodes have one name, or a failed node is back at another address before it has counted as dead for a second.
     Namesake {
         name: CompactString,
         /// The address under which the name was known.

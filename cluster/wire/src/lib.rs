@@ -44,13 +44,13 @@ pub struct StreamHeader {
     pub node: u64,
     /// A random id of the sending process.
     pub store: u64,
-    /// The stream's id, which is never reused.
+    /// The id of the sender's streams to this peer, which `shard` tells apart. Never reused.
     pub stream: u64,
     /// The sender's shard whose publishes the stream carries.
     pub shard: u8,
     /// How many shards the sender has.
     pub shards: u8,
-    /// The sender's wall-clock time when the header was made (ms).
+    /// The sender's calendar time when the header was made (ms).
     pub now_ms: u64,
 }
 
@@ -200,7 +200,7 @@ pub const fn is_deferred(bytes: &[u8]) -> bool {
     matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
 }
 
-/// The id that the copies of an encoded will carry; `None` if the bytes are malformed.
+/// The id that the copies of an encoded will carry; `None` if the bytes are malformed or have an unknown version.
 #[must_use]
 pub fn will_name(bytes: &[u8]) -> Option<u64> {
     let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will).ok()?;

@@ -88,7 +88,7 @@ impl Shard {
         }
     }
 
-    /// Another shard or node has acknowledged a part of this shard's stream.
+    /// Another shard, a peer or the cluster state has acknowledged a part of this shard's stream.
     pub(crate) fn handle_stream_ack(&mut self, ack: &CumulativeAck) {
         self.metrics.stream_acked(ack.from, ack.upto);
         self.resolve_with(|shard, resolved| {
@@ -210,7 +210,7 @@ impl Shard {
         }
     }
 
-    /// Takes this shard off the message's intent record, in the batch that has this shard's copies.
+    /// Takes this shard off the message's intent record, in the open batch.
     pub(super) fn complete_intent(&mut self, id: MessageId) {
         let shard = self.me;
         self.persistence.push(Op::Settled { id, shard });
