@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Typed indexes into a shard's tables of connections and sessions.
 //!
-//! Slots are reused. Whatever keeps one beyond the current call also keeps its generation, or is removed with its owner.
+//! Slots are reused. Whatever keeps one beyond the current call must allow for that, for example by keeping its generation.
 
 use corqtt_port::ConnectionKey;
 use corqtt_topics::ClientKey;

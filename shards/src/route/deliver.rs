@@ -99,8 +99,8 @@ impl Shard {
             return;
         }
         let connection = self.sessions[session].connection;
-        // a session that another node may have taken over (fenced) only queues: a QoS 2 message that counts as sent would be
-        // lost with this copy of the session
+        // a session that another node may have taken over (fenced) only queues QoS 1 and 2: a QoS 2 message that counts as
+        // sent would be lost with this copy of the session
         let out = if connection == ConnectionSlot::NONE
             || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
         {
@@ -200,7 +200,7 @@ impl Shard {
     /// Prepares a delivery to a stored session by setting its receipt. Returns false, and refuses the message, if the store
     /// is full and the message is not exempt from that limit.
     fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
-        // a message that was accepted earlier only moves within the store
+        // a message that was accepted earlier only moves within the store, so it is exempt unless the open batch is overfull
         let ignores_full_store = routed.ignores_full_store
             || outgoing.is_accepted() && !self.persistence.batch().is_overfull();
         if self.persistence.is_full() && !ignores_full_store {

@@ -49,7 +49,8 @@ impl Shard {
             let session = &self.sessions[connection.session].session;
             is_stored_session = session.is_durable();
         }
-        // a stored QoS 2 packet id, and this shard's removal from an intent record, must be in one commit with all copies
+        // a stored QoS 2 packet id, a dedup watermark and this shard's removal from an intent record must each be in one
+        // commit with all copies
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));
         let is_one_commit =

@@ -112,7 +112,7 @@ pub(crate) struct FanOut {
     pub(crate) id: Option<MessageId>,
     /// Subscribers, as they were when the message was matched.
     pub(crate) matches: Matches,
-    /// How many of the subscribers have got the message.
+    /// The index in `matches.hits` at which the next step begins.
     pub(crate) position: usize,
     /// How many sessions had begun when the message was matched. A later session in a subscriber's slot does not get it.
     pub(crate) begun: u64,

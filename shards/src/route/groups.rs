@@ -15,7 +15,7 @@ use crate::shard::Shard;
 use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most group members that one message skips because they are unfit, for example ended or with a full queue.
+/// The most group members that one choice of a member skips because they are unfit, for example ended or with a full queue.
 const PASSED_OVER_MAX: usize = 64;
 /// The most messages of a departed session that one call of `redispatch` gives to other members or drops.
 const REDISPATCHED_MAX: usize = 256;
@@ -81,7 +81,7 @@ impl Shard {
     }
 
     /// Gives the message to one member of a shared group. The member is on this shard or behind a stream in `among`,
-    /// reachable streams first. Returns false if no member fits.
+    /// reachable streams first. Returns false if it finds no member that fits.
     pub(crate) fn deliver_to_group(
         &mut self,
         full_filter: &str,
@@ -194,7 +194,7 @@ impl Shard {
     ) {
         let message = *outgoing.message();
         let groups = [full_filter];
-        // a moved message needs an intent record even if the members there have clean sessions
+        // a message with a move receipt needs an intent record even if the members there have clean sessions
         let awaits_client_ack = routed.move_receipt != Receipt::default();
         let waits = persistent || awaits_client_ack || self.hears_refusals(shard);
         if self.waits_for_intent(&message, publisher, shard.0, waits, routed) {
@@ -217,10 +217,11 @@ impl Shard {
     /// Gives the shared-group messages that a session leaves behind to other members (section 4.8.2 of 5.0), and drops its
     /// other messages. A long queue takes several turns.
     ///
-    /// The store has each message at all times:
+    /// Unless it is full, the store has each stored message throughout its move:
     /// * A session that still exists loses a message in the commit that adds the new member's copy or an intent record.
     /// * An ended session is removed in one commit with all its moves.
-    /// * A QoS 1 message for a clean member on this node stays stored until that member's client acknowledges it.
+    /// * A QoS 1 message from a session that still exists to a clean member on this node stays stored until that member's
+    ///   client acknowledges it.
     pub(crate) fn redispatch(&mut self, mut left: Leftover, from: FormerOwner) {
         // the store or memory may have filled up since the last step
         if let FormerOwner::Member {

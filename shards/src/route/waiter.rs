@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What can wait for another shard, another node or the store.
+//! What can wait for an answer, for example from another shard, a peer or the store.
 
 use corqtt_codec::MessageId;
 use corqtt_port::ConnectionKey;
@@ -8,7 +8,7 @@ use corqtt_topics::ShardId;
 
 use crate::slot::SessionSlot;
 
-/// Something on this shard that waits for another shard, a peer or the store.
+/// Something on this shard that waits for an answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Waiter {
     /// An acknowledgement that a session is to send to its client.
@@ -25,13 +25,15 @@ pub(crate) enum Waiter {
     Item { from: ShardId, item: u64 },
     /// Stands for the waiter of a receipt (a count of sessions that have yet to acknowledge), unless the receipt has closed.
     Receipt(Receipt),
-    /// A shared group's message moves to another member. When the wait ends, the message `seq` is removed from this session.
+    /// A shared group's message moves to another member. Unless it is refused, the message `seq` is then removed from this
+    /// session.
     GroupMove {
         session: SessionSlot,
         generation: u32,
         seq: u64,
     },
-    /// A shared group's message came with an intent record. When the wait ends, this shard is taken off that record.
+    /// A shared group's message came with an intent record. When the wait ends without a refusal, this shard is taken off
+    /// that record.
     IntentDone(MessageId),
     /// The oldest operator's request that waits until a ban is durable.
     Ban,

@@ -5,7 +5,7 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long a test waits for anything that it expects.
+/// How long a test normally waits for something that it expects.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
 
 pub(crate) fn packet(first: u8, body: &[u8]) -> Vec<u8> {

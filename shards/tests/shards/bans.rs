@@ -21,7 +21,7 @@ pub(super) fn ask(broker: &Broker, ask: impl Fn() -> Ask) -> Vec<Answer> {
     all.into_iter().map(|reply| reply.answer).collect()
 }
 
-/// How many shards answered `Done`. The others do not own the client id.
+/// How many shards answered `Done`. Checks that the others answered `NotHere`.
 pub(super) fn done(answers: &[Answer]) -> usize {
     let done = |answer: &&Answer| matches!(answer, Answer::Done);
     let not_here = |answer: &&Answer| matches!(answer, Answer::NotHere);

@@ -13,7 +13,8 @@ const MESSAGES: usize = 600;
 /// The most broadcast copies in one commit: those that went in directly, a slice, and the rest of the slice's last session.
 const COMMIT_COPIES_MAX: usize = 2 * 8192 + MESSAGES;
 
-/// A broker with offline subscribers of `all` on the first shard. Its store then answers only when the test tells it to.
+/// A broker with offline subscribers of `all` on the first shard. From the first copy on, its store answers only when the
+/// test tells it to.
 fn fleet(shards: u8) -> (Recording, Broker) {
     let store = Recording::default();
     let broker = store.broker(shards, |_| {});

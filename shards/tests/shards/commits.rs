@@ -13,8 +13,8 @@ use super::client::{connect_bytes, packet, publish_bytes, subscribe_bytes};
 use super::frozen::Frozen;
 use super::*;
 
-/// How long a shard delays the commit of a few in-flight messages, in case their clients acknowledge them first. `ACKS_HOLD`
-/// is the same delay for the commit of clients' acknowledgements.
+/// The interval by which a shard delays the commit of a few in-flight messages, in case their clients acknowledge them first.
+/// `ACKS_HOLD` is the delay for the acknowledgements of stored messages.
 const INTERVAL: Duration = Duration::from_millis(16);
 const ACKS_HOLD: Duration = Duration::from_millis(200);
 
@@ -78,7 +78,7 @@ impl Recording {
         self.0.lock().expect("no panic").held_from = Some(is);
     }
 
-    /// Answers the last batch.
+    /// Tells the first shard that the last batch is durable.
     pub(super) fn answer(&self, broker: &Broker) {
         let token = self
             .0

@@ -12,7 +12,7 @@ use corqtt_shards::ToShard;
 use crate::client::{Client, connect_bytes, packet, publish_bytes, text};
 use crate::{ALL, Broker, Setup, each};
 
-/// Topics and filters that begin with this, and a client with this name, are denied.
+/// Topics, filters and client ids that begin with this are denied.
 const NO: &str = "no";
 
 #[derive(Debug)]

@@ -89,7 +89,7 @@ impl Frozen {
         self.settle();
     }
 
-    /// As [`Self::send`], but only the client's shard takes turns.
+    /// As [`Self::send`], but only the client's shard takes turns, and only until it has read `bytes`.
     pub(super) fn send_to_shard(&mut self, shard: usize, client: &mut Client, bytes: &[u8]) {
         let only = shard..shard + 1;
         let expected = self.turn_of(only.clone()) + bytes.len() as u64;

@@ -912,7 +912,7 @@ fn a_node_is_sent_what_it_lacks() {
             client.send(&publish_bytes(0x33, topic, id, payload.as_bytes()));
             assert_eq!(client.packet().0, 0x40);
         }
-        // this SUBACK waits for a page of every shard, so all earlier messages are retained by then
+        // this SUBACK waits for a page of every shard with retained messages, so all earlier ones are retained by then
         member.subscriber("s", "+", 1);
         let node = &member.nodes[0];
         assert!(node.is_quiet());
