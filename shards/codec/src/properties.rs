@@ -400,11 +400,18 @@ impl<'a> PublishProperties<'a> {
     /// The bytes that travel to subscribers unchanged and in order: payload format, content type, response topic,
     /// correlation data and user properties
     /// `[MQTT5-3.3.2-4] [MQTT5-3.3.2-15] [MQTT5-3.3.2-16] [MQTT5-3.3.2-17] [MQTT5-3.3.2-18] [MQTT5-3.3.2-20]`.
+    #[inline]
     #[must_use]
     pub fn forwarded(&self) -> Cow<'a, [u8]> {
+        match self.own.count {
+            0 => Cow::Borrowed(self.raw),
+            _ => self.without_own(),
+        }
+    }
+
+    fn without_own(&self) -> Cow<'a, [u8]> {
         let all = self.raw.len() as u32;
         let [first, second] = match (self.own.count, self.own.ranges) {
-            (0, _) => return Cow::Borrowed(self.raw),
             (1, [only, _]) => [only, (all, all)],
             (2, both) => both,
             _ => {

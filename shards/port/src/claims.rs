@@ -44,12 +44,14 @@ impl LeaseGrant {
     }
 
     /// The Raft log index up to which all shards have applied the log.
+    #[inline]
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
 
     /// When the lease ends or ended (ns of `CLOCK_BOOTTIME`); 0 if there has been no lease, or the lease is revoked.
+    #[inline]
     #[must_use]
     pub fn until_ns(&self) -> u64 {
         self.until_ns.load(Ordering::Acquire)
@@ -61,6 +63,7 @@ impl LeaseGrant {
     }
 
     /// Whether the lease is valid now. Reads the clock.
+    #[inline]
     #[must_use]
     pub fn is_current(&self) -> bool {
         boottime_ns() < self.until_ns.load(Ordering::Acquire)

@@ -41,6 +41,7 @@ pub struct OutboxEntry {
 impl OutboxEntry {
     /// Copies the entry's bytes into `batch`, and returns the item that the caller must push next. For `is_accepted`, see
     /// [`Label::is_accepted`].
+    #[inline]
     pub fn put(&self, batch: &mut Batch, is_accepted: bool) -> Item {
         batch.is_awaited = true;
         let label = Label {

@@ -105,6 +105,7 @@ pub struct Label {
 
 impl Label {
     /// The will's id, if the message is a will.
+    #[inline]
     #[must_use]
     pub fn will(&self) -> Option<u64> {
         let serial = self.serial.filter(|serial| serial.is_of_will())?;
@@ -145,6 +146,7 @@ impl Serial {
 
 impl Publish {
     /// The serial by which the receiver recognises a repeat.
+    #[inline]
     #[must_use]
     pub fn serial(&self) -> Option<Serial> {
         self.label.as_ref()?.serial
@@ -161,6 +163,7 @@ impl Publish {
 
     /// The serial that the receiver is to remember. A will's serial is remembered only from a copy for non-shared
     /// subscriptions.
+    #[inline]
     #[must_use]
     pub fn dedup_serial(&self) -> Option<Serial> {
         self.serial()
@@ -204,6 +207,7 @@ impl Batch {
     }
 
     /// The topic or the group filters at `range` of `names`.
+    #[inline]
     #[must_use]
     pub fn name_of(&self, range: &Range<u32>) -> &str {
         self.names
@@ -212,6 +216,7 @@ impl Batch {
     }
 
     /// The properties or the payload at `range` of `text`.
+    #[inline]
     #[must_use]
     pub fn text_of(&self, range: &Range<u32>) -> &[u8] {
         self.text
@@ -220,6 +225,7 @@ impl Batch {
     }
 
     /// A publish's message as a borrowed view.
+    #[inline]
     #[must_use]
     pub fn message<'a>(&'a self, publish: &'a Publish) -> MessageRef<'a> {
         let payload = match &publish.large {
@@ -275,6 +281,7 @@ impl Batch {
     }
 
     /// Appends a topic to `names` and returns its range. Consecutive publishes to the same topic share one copy.
+    #[inline]
     pub fn put_topic(&mut self, topic: &str) -> Range<u32> {
         match self.items.last() {
             Some(Item::Publish(last)) if self.name_of(&last.topic) == topic => last.topic.clone(),
@@ -283,10 +290,12 @@ impl Batch {
     }
 
     /// Appends the filters of shared groups to `names` and returns their range.
+    #[inline]
     pub fn put_groups<'a>(&mut self, groups: impl IntoIterator<Item = &'a str>) -> Range<u32> {
         self.put_names(groups, "\0")
     }
 
+    #[inline]
     fn put_names<'a>(&mut self, names: impl IntoIterator<Item = &'a str>, end: &str) -> Range<u32> {
         let start = self.names.len() as u32;
         for name in names {
@@ -297,6 +306,7 @@ impl Batch {
     }
 
     /// Appends properties or a payload to `text` and returns the range.
+    #[inline]
     pub fn put_text(&mut self, bytes: &[u8]) -> Range<u32> {
         let start = self.text.len() as u32;
         self.text.extend_from_slice(bytes);

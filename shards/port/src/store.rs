@@ -203,6 +203,7 @@ impl Ops {
     const PIECE: usize = 1024;
 
     /// Appends an operation and returns its slot.
+    #[inline]
     pub fn push(&mut self, op: Op) -> usize {
         if self
             .pieces
@@ -240,6 +241,7 @@ impl Ops {
     }
 
     /// The number of slots, including those of removed operations.
+    #[inline]
     #[must_use]
     pub fn slots(&self) -> usize {
         let Some((last, full)) = self.pieces.split_last() else {

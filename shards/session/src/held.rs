@@ -46,6 +46,7 @@ impl Counted {
     };
 
     /// Adds `bytes` to this thread's total.
+    #[inline]
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         BYTES.set(BYTES.get() + bytes);
@@ -67,6 +68,7 @@ impl Clone for Counted {
 }
 
 impl Drop for Counted {
+    #[inline]
     fn drop(&mut self) {
         BYTES.set(BYTES.get() - self.bytes);
     }
@@ -172,6 +174,7 @@ impl Held {
 }
 
 impl Clone for Held {
+    #[inline]
     fn clone(&self) -> Self {
         BYTES.set(BYTES.get() + ENTRY_BYTES);
         Self(self.0.clone())

@@ -190,6 +190,7 @@ impl AckRing {
         behind.map(|(_, offset)| (offset - left) as usize).collect()
     }
 
+    #[inline]
     fn push(&mut self, waiting: Waiting<PublishAck>) -> u32 {
         let sequence = self.first.wrapping_add(self.publishes.len() as u32);
         if let Some(pubrecs) = &mut self.pubrecs
@@ -501,6 +502,7 @@ impl Session {
     }
 
     /// The packet type of a waiting acknowledgement. An UNSUBACK is reported as SUBACK.
+    #[inline]
     #[must_use]
     pub fn awaited(&self, key: AckKey) -> Option<u8> {
         if key.subscription {

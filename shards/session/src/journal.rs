@@ -88,6 +88,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
+    #[inline]
     pub(crate) fn enqueued(
         &mut self,
         seq: u64,
@@ -104,6 +105,7 @@ impl Journal {
         });
     }
 
+    #[inline]
     pub(crate) fn begun(&mut self, seq: u64, id: PacketId) {
         match self.changes.last_mut() {
             Some(Change::Enqueued {
@@ -122,6 +124,7 @@ impl Journal {
         }
     }
 
+    #[inline]
     pub(crate) fn dequeued(&mut self, seq: u64) {
         if seq > 0 {
             self.changes.push(Change::Dequeued { seq });

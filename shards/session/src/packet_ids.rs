@@ -117,6 +117,7 @@ impl<T> PacketIds<T> {
     }
 
     /// Appends an entry. No live entry may have the same id.
+    #[inline]
     pub(crate) fn push(&mut self, id: PacketId, entry: T) {
         debug_assert!(!self.contains(id));
         if self.slots.len() > 64 && self.slots.len() > 2 * self.live {

@@ -540,6 +540,7 @@ impl Session {
 
     /// Takes three lists: the changes since the last call, the effects that wait until those are durable
     /// ([`Session::apply`]), and, if the session is not durable, the receipts of messages that were dropped unacknowledged.
+    #[inline]
     pub fn take_changes(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
         match self.journal.take() {
             Some(journal) => (journal.changes, journal.effects, journal.unreceived),
