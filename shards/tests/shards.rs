@@ -850,6 +850,8 @@ mod nodes;
 mod retained;
 #[path = "shards/route_index.rs"]
 mod route_index;
+#[path = "shards/runs.rs"]
+mod runs;
 #[path = "shards/turns.rs"]
 mod turns;
 #[path = "shards/wills.rs"]

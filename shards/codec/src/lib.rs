@@ -23,6 +23,7 @@ mod properties;
 mod qos;
 mod reader;
 mod reason;
+mod run;
 mod topic;
 mod version;
 
@@ -46,5 +47,6 @@ pub use properties::{
 };
 pub use qos::QoS;
 pub use reason::ReasonCode;
+pub use run::{PublishRun, RunPacket};
 pub use topic::{InvalidTopic, SHARE_PREFIX, TopicFilter, TopicName};
 pub use version::Version;

@@ -309,7 +309,10 @@ impl Batch {
     #[inline]
     pub fn put_text(&mut self, bytes: &[u8]) -> Range<u32> {
         let start = self.text.len() as u32;
-        self.text.extend_from_slice(bytes);
+        // most messages have no properties, and copying nothing still costs a call
+        if !bytes.is_empty() {
+            self.text.extend_from_slice(bytes);
+        }
         start..self.text.len() as u32
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod packets;
 pub(crate) mod pending;
 pub(crate) mod pending_wills;
 pub(crate) mod publish;
+pub(crate) mod publish_run;
 pub(crate) mod session;
 pub(crate) mod sessions;
 pub(crate) mod subscribe;

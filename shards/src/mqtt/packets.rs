@@ -3,9 +3,11 @@
 
 use bytes::Bytes;
 use corqtt_codec::{
-    Disconnect, Frame, Packet, ReasonCode, decode_ack, decode_publish, decode_unchecked, encode,
+    Disconnect, Frame, Packet, PublishRun, ReasonCode, decode_ack, decode_publish,
+    decode_unchecked, encode,
 };
 use corqtt_port::auth::Answer;
+use corqtt_session::SHARED_PAYLOAD_BYTES_MIN;
 
 use crate::access::table::Access;
 use crate::mqtt::pending::Pending;
@@ -19,7 +21,6 @@ use crate::slot::ConnectionSlot;
 
 const CONNECT: u8 = 1;
 const CONNACK: u8 = 2;
-pub(super) const PUBLISH: u8 = 3;
 pub(super) const PUBACK: u8 = 4;
 pub(super) const PUBREC: u8 = 5;
 pub(super) const PUBREL: u8 = 6;
@@ -29,8 +30,38 @@ const UNSUBACK: u8 = 11;
 const PINGRESP: u8 = 13;
 
 impl Shard {
-    /// Handles a complete packet of `size` bytes. `rest` is all unhandled input, beginning with the packet. `whole` is the
-    /// buffer of a large packet.
+    /// Handles a PUBLISH of `size` bytes from a client that has its CONNACK, and possibly the run behind it. Returns the
+    /// bytes that it has used. `rest` is all unhandled input, beginning with the packet. `whole` is the buffer of a large
+    /// packet.
+    #[inline]
+    pub(crate) fn handle_publishes(
+        &mut self,
+        slot: ConnectionSlot,
+        frame: Frame<'_>,
+        rest: &[u8],
+        size: usize,
+        whole: Option<&Bytes>,
+    ) -> usize {
+        let publish = match decode_publish(frame, self.connections[slot].version) {
+            Ok(publish) => publish,
+            Err(error) => {
+                self.malformed(slot, error);
+                return size;
+            }
+        };
+        let (bytes, behind) = rest.split_at(size);
+        let received = Received {
+            bytes,
+            whole,
+            goes_on: false,
+        };
+        let small_bytes_max = self.packet_bytes_max().min(SHARED_PAYLOAD_BYTES_MIN as u32);
+        let mut run = PublishRun::behind(frame, &publish, behind, small_bytes_max);
+        self.handle_publish(slot, &publish, received, run.as_mut());
+        run.map_or(size, |run| rest.len() - run.rest().len())
+    }
+
+    /// Handles any other complete packet. The arguments are those of [`Self::handle_publishes`].
     #[inline]
     pub(crate) fn handle_packet(
         &mut self,
@@ -49,17 +80,6 @@ impl Shard {
             Stage::Free | Stage::Lingering => return,
         }
         match frame.packet_type() {
-            PUBLISH => match decode_publish(frame, version) {
-                Ok(publish) => {
-                    let received = Received {
-                        bytes: &rest[..size],
-                        whole,
-                        goes_on: false,
-                    };
-                    self.handle_publish(slot, &publish, received);
-                }
-                Err(error) => self.malformed(slot, error),
-            },
             kind @ (PUBACK | PUBREC | PUBREL | PUBCOMP) => match decode_ack(frame, version) {
                 Ok(ack) => self.handle_ack(slot, kind, ack.packet_id, ack.reason),
                 Err(error) => self.malformed(slot, error),

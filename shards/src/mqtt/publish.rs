@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use corqtt_codec::{
-    MessageRef, PacketId, Payload, Publish, QoS, ReasonCode, TopicName, decode_publish,
+    MessageRef, PacketId, Payload, Publish, PublishRun, QoS, ReasonCode, TopicName, decode_publish,
 };
 use corqtt_port::auth::{Action, Verdict};
 use corqtt_port::store::{IntentRecord, Op};
@@ -34,11 +34,13 @@ pub(super) struct Received<'a> {
 }
 
 impl Shard {
+    /// Handles a PUBLISH, and possibly packets of the `run` behind it.
     pub(super) fn handle_publish(
         &mut self,
         slot: ConnectionSlot,
         publish: &Publish<'_>,
         received: Received<'_>,
+        run: Option<&mut PublishRun<'_>>,
     ) {
         self.metrics.count_received(publish.qos);
         let capabilities = &self.config.capabilities;
@@ -102,7 +104,7 @@ impl Shard {
                 return self.ask_publish(slot, publish, &topic, received);
             }
         }
-        self.accept_publish(slot, publish, topic.name(), received);
+        self.accept_publish(slot, publish, topic.name(), received, run);
     }
 
     fn ask_publish(
@@ -138,7 +140,7 @@ impl Shard {
             Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => {
                 self.refuse_publish(slot, publish, topic, *reason)
             }
-            _ => self.accept_publish(slot, publish, topic, received),
+            _ => self.accept_publish(slot, publish, topic, received, None),
         }
     }
 
@@ -183,6 +185,7 @@ impl Shard {
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         received: Received<'_>,
+        run: Option<&mut PublishRun<'_>>,
     ) {
         let name = topic.as_str();
         // with a topic alias, a short packet can have a long topic
@@ -255,7 +258,12 @@ impl Shard {
             return self.route_observed(slot, publish, message, publisher);
         }
         let routed = self.route(message, publisher, source, None, || Next::Nothing);
-        self.acknowledge(slot, qos, id, routed);
+        match run {
+            Some(run) if self.may_run(&message, &routed) => {
+                self.continue_run(slot, publish, &message, publisher, routed, run);
+            }
+            _ => self.acknowledge(slot, qos, id, routed),
+        }
     }
 
     /// Acknowledges a routed PUBLISH, at once or when everything that it waits for has answered.

@@ -72,11 +72,14 @@ impl Shard {
         let limit_before_login = limit.min(self.limits.admission().packet_bytes_max_before_login);
         let mut used = 0;
         let mut look_at = self.budget.left() - WORK_PER_LOOK;
+        // One check of the lease covers all of `bytes`: they were published before that check, so the routes that were
+        // current then have every subscription that they must reach.
+        let mut has_lease = false;
         loop {
             if self.budget.is_spent() {
                 return Decoded::Stopped(used);
             }
-            if self.budget.left() < look_at {
+            if self.budget.left() <= look_at {
                 if self.budget.is_late() {
                     return Decoded::Stopped(used);
                 }
@@ -154,17 +157,25 @@ impl Shard {
                 used += size;
                 continue;
             }
-            if packet.packet_type() == PUBLISH
-                && (packet.flags() & QOS_BITS != 0 && !self.may_match(slot)
-                    || self.limits.rates().are_limited() && !self.may_publish(slot))
-            {
+            let is_publish = packet.packet_type() == PUBLISH;
+            if is_publish && packet.flags() & QOS_BITS != 0 && !has_lease {
+                has_lease = self.fence.is_current();
+                if !has_lease && !self.may_match(slot) {
+                    return Decoded::Stopped(used);
+                }
+            }
+            if is_publish && self.limits.rates().are_limited() && !self.may_publish(slot) {
                 return Decoded::Stopped(used);
             }
             self.metrics.count_packets(1);
             self.budget.spend(1);
             let rest = &bytes[used..];
-            used += size;
-            self.handle_packet(slot, packet, rest, size, whole);
+            if is_publish && self.connections[slot].stage == Stage::Live {
+                used += self.handle_publishes(slot, packet, rest, size, whole);
+            } else {
+                used += size;
+                self.handle_packet(slot, packet, rest, size, whole);
+            }
             if let Some(end) = self.ends_decoding(slot, used) {
                 return end;
             }

@@ -105,7 +105,7 @@ impl Shard {
 
     /// Whether the session has too many pending acknowledgements, or waits for the commit of a long batch.
     #[inline]
-    pub(super) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
+    pub(crate) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
         slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_paused_by_long_batch(session)
     }

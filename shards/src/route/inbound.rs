@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Handles the batches of other shards and nodes, and acknowledges them cumulatively.
 
-use corqtt_codec::{MessageRef, Payload, QoS};
+use corqtt_codec::{MessageId, MessageRef, Payload, QoS};
 use corqtt_port::routes::{Batch, Item, Publish};
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
@@ -16,7 +16,7 @@ use crate::route::outbound::add_to_intent;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK};
+use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK, WORK_PER_LOOK};
 
 impl Shard {
     /// Handles a batch from another shard or a peer, unless earlier batches of its stream still wait.
@@ -57,11 +57,16 @@ impl Shard {
                 .writes(from)
                 .begin(self.persistence.batch().token());
         }
-        for (index, item) in batch.items.iter().enumerate().skip(position) {
-            let done = index - position;
-            let looks = done.is_multiple_of(SMALL_STEPS_PER_LOOK);
+        let (mut next, mut look_at) = (position, position + SMALL_STEPS_PER_LOOK);
+        while let Some(item) = batch.items.get(next) {
+            let index = next;
+            next += 1;
+            let looks = index >= look_at;
+            if looks {
+                look_at = index + SMALL_STEPS_PER_LOOK;
+            }
             // leaves a part of each turn to this shard's own clients
-            if done > 0
+            if index > position
                 && (self.budget.is_half_spent() || looks && self.budget.is_late_for_shards())
             {
                 self.inbound.pause(batch, index, Pause::Budget);
@@ -90,18 +95,17 @@ impl Shard {
                         self.inbound.pause(batch, index, Pause::LookUp);
                         return false;
                     }
-                    let groups = batch.name_of(&publish.groups);
-                    let number = batch.first + index as u64;
-                    let routed = self.handle_forwarded(message, publish, groups, from, number);
-                    self.inbound.writes(from).add(&routed, publish.is_owed);
-                    if is_node {
-                        self.await_forwarded_item(from, number, &routed);
-                    }
-                    if routed.refused {
-                        self.inbound.refuse(from, number);
-                    }
-                    if routed.continues {
-                        self.inbound.pause(batch, index + 1, Pause::FanOut);
+                    let continues = if is_ordinary(publish) {
+                        self.handle_run(&batch, publish, &message, &mut next)
+                    } else {
+                        let groups = batch.name_of(&publish.groups);
+                        let number = batch.first + index as u64;
+                        let routed = self.handle_forwarded(message, publish, groups, from, number);
+                        self.finish_item(from, number, &routed, publish.is_owed);
+                        routed.continues
+                    };
+                    if continues {
+                        self.inbound.pause(batch, next, Pause::FanOut);
                         return false;
                     }
                 }
@@ -134,6 +138,108 @@ impl Shard {
             self.inbound.ack(from, upto, durable, is_awaited);
         }
         true
+    }
+
+    /// Routes the [ordinary](is_ordinary) item `first` with its `message`, and the run that goes on at `next`, for at most
+    /// [`WORK_PER_LOOK`]. Moves `next` past them. Returns true if the last one is in a fan-out.
+    #[inline(never)]
+    fn handle_run(
+        &mut self,
+        batch: &Batch,
+        first: &Publish,
+        message: &MessageRef<'_>,
+        next: &mut usize,
+    ) -> bool {
+        let from = batch.from;
+        let is_node = self.config.is_node(from);
+        let publisher = Publisher {
+            client: None,
+            client_id_hash: first.publisher,
+            rng: 0,
+        };
+        let mut matches = self.router.take_matches();
+        self.match_forwarded(message, publisher, is_node, &mut matches);
+        let mut run = self.begin_run(matches, publisher, Source::Shard(from));
+        let work_left_min = self.budget.left() - WORK_PER_LOOK;
+        let mut publish = first;
+        let continues = loop {
+            let item = batch.first + *next as u64 - 1;
+            let message = MessageRef {
+                topic: message.topic,
+                qos: first.qos,
+                retain: publish.retain,
+                properties: batch.text_of(&publish.properties),
+                expires_at_ms: publish.expires_at_ms,
+                payload: Payload::borrowed(batch.text_of(&publish.small)),
+            };
+            let id = self.forwarded_id(publish, is_node);
+            let mut routed = Routed {
+                receipt: self.inbound.writes(from).receipt(),
+                ignores_full_store: is_node || first.passed_on > 0,
+                passed_on: first.passed_on + u8::from(is_node),
+                index: first.index,
+                ..Routed::default()
+            };
+            let resume = || Next::Batches { from, item };
+            self.route_in_run(&mut run, &message, id, resume, &mut routed);
+            if !routed.is_done() {
+                self.finish_item(from, item, &routed, false);
+            }
+            let has_budget = self.budget.left() > work_left_min && !self.budget.is_half_spent();
+            match batch.items.get(*next) {
+                Some(Item::Publish(following))
+                    if has_budget && !routed.continues && repeats(following, first) =>
+                {
+                    publish = following;
+                    *next += 1;
+                    self.budget.spend(1);
+                }
+                _ => break routed.continues,
+            }
+        };
+        self.end_run(run);
+        continues
+    }
+
+    /// Notes what the ack of a routed item waits for, and whether it reports a refusal.
+    #[inline]
+    fn finish_item(&mut self, from: ShardId, item: u64, routed: &Routed, has_intent: bool) {
+        self.inbound.writes(from).add(routed, has_intent);
+        if self.config.is_node(from) {
+            self.await_forwarded_item(from, item, routed);
+        }
+        if routed.refused {
+            self.inbound.refuse(from, item);
+        }
+    }
+
+    /// Finds the plain subscribers of a forwarded message. A peer's message is also for the other shards of this node.
+    #[inline]
+    fn match_forwarded(
+        &mut self,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        is_node: bool,
+        matches: &mut Matches,
+    ) {
+        let among = if is_node {
+            self.config.local_shards()
+        } else {
+            StreamSet::EMPTY
+        };
+        self.router
+            .matches_plain(message, publisher, among, matches);
+        self.budget
+            .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
+    }
+
+    /// The id of a forwarded message. Ids are local to a node's store, so a peer's message gets a new one.
+    #[inline]
+    fn forwarded_id(&mut self, publish: &Publish, is_node: bool) -> Option<MessageId> {
+        match publish.id {
+            None if is_node => self.persistence.next_message_id(self.me),
+            id => id,
+        }
     }
 
     /// Holds back the durable ack of a peer's batch, from its `first` item on, until the batch's writes are committed or all
@@ -190,15 +296,7 @@ impl Shard {
             // a superseded will is not delivered; its timestamp decides whether it is still retained
             groups = "";
         } else if publish.plain {
-            let among = if is_node {
-                self.config.local_shards()
-            } else {
-                StreamSet::EMPTY
-            };
-            self.router
-                .matches_plain(&message, publisher, among, &mut matches);
-            self.budget
-                .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
+            self.match_forwarded(&message, publisher, is_node, &mut matches);
         }
         let copies = matches.hits.len() + usize::from(!groups.is_empty());
         let wanted = copies > 0 || !matches.streams().is_empty() || publish.retained.is_some();
@@ -213,14 +311,10 @@ impl Shard {
         let label = publish.label.as_deref();
         outgoing
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
-        outgoing.set_id(match publish.id {
-            // ids are local to a node's store, so a peer's message gets a new one
-            None if is_node => self.persistence.next_message_id(self.me),
-            id => id,
-        });
-        // an ordinary message may be acknowledged through its batch's receipt; any other waits for the commit
-        let is_ordinary = label.is_none() && publish.retained.is_none() && groups.is_empty();
-        let needs_commit = publish.is_owed || is_node && !is_ordinary;
+        outgoing.set_id(self.forwarded_id(publish, is_node));
+        // a plain message may be acknowledged through its batch's receipt; any other waits for the commit
+        let is_plain = label.is_none() && publish.retained.is_none() && groups.is_empty();
+        let needs_commit = publish.is_owed || is_node && !is_plain;
         let receipt = self.inbound.writes(from).receipt();
         let mut routed = Routed {
             needs_commit,
@@ -368,4 +462,27 @@ impl Shard {
             }
         }
     }
+}
+
+/// Whether a message may be part of a [run](crate::route::run), as nearly all may.
+#[inline]
+fn is_ordinary(publish: &Publish) -> bool {
+    publish.plain
+        && publish.qos < QoS::ExactlyOnce
+        && !publish.is_owed
+        && publish.groups.is_empty()
+        && publish.large.is_none()
+        && publish.retained.is_none()
+        && publish.label.is_none()
+}
+
+/// Whether `publish` belongs to the run that `first` has begun in the same batch.
+#[inline]
+fn repeats(publish: &Publish, first: &Publish) -> bool {
+    publish.topic == first.topic
+        && publish.publisher == first.publisher
+        && publish.qos == first.qos
+        && publish.index == first.index
+        && publish.passed_on == first.passed_on
+        && is_ordinary(publish)
 }

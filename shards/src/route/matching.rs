@@ -137,6 +137,7 @@ impl Shard {
             next,
             &mut routed,
         );
+        routed.has_fixed_receivers = matches.groups.is_empty() && !routed.continues;
         self.router.put_frame(frame);
         self.router.put_matches(matches);
         routed

@@ -13,5 +13,6 @@ pub(crate) mod outbound;
 pub(crate) mod outbound_streams;
 pub(crate) mod routed;
 pub(crate) mod router;
+pub(crate) mod run;
 pub(crate) mod stream;
 pub(crate) mod waiter;

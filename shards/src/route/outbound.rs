@@ -94,6 +94,7 @@ impl Shard {
             .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_durable())
     }
 
+    /// Returns true if the message is now the stream's last item, and nobody waits for that item.
     #[allow(
         clippy::too_many_arguments,
         reason = "the parts of one entry of a batch"
@@ -109,7 +110,7 @@ impl Shard {
         waits: bool,
         retained: Option<Stamp>,
         routed: &mut Routed,
-    ) {
+    ) -> bool {
         let is_node = self.config.is_node(ShardId(shard));
         if self.outbound[ShardId(shard)].is_due() {
             // flush all streams, so that a retained copy for another shard is not overtaken
@@ -127,7 +128,7 @@ impl Shard {
                 retained,
             };
             if self.post_to_outbox(&for_peer, routed) {
-                return;
+                return false;
             }
         }
         let publisher = publisher.client_id_hash;
@@ -150,7 +151,7 @@ impl Shard {
             let is_wanted = plain || !groups.is_empty();
             let is_reported = waits || is_linked && message.qos > QoS::AtMostOnce;
             routed.refused |= is_wanted && is_reported;
-            return;
+            return false;
         }
         // no wait for a message that is passed on, or two nodes that pass messages to each other could deadlock
         let is_passed_on = is_node && routed.passed_on > 0;
@@ -178,6 +179,7 @@ impl Shard {
         if waits {
             routed.awaited.push((shard, item));
         }
+        !waits
     }
 
     /// Whether a publisher waits for the ack of that shard or peer. It waits if persistent sessions there want the message,

@@ -83,6 +83,9 @@ pub(crate) struct Routed {
     /// A full store takes the message anyway, for example because other sessions have it already. Before 5.0 a refused
     /// publisher would send it again, and those sessions would get it twice.
     pub(crate) ignores_full_store: bool,
+    /// Neither a shared group nor a fan-out has a part in the message. The router's matches then still list its receivers,
+    /// and they are those of the next message of its [run](crate::route::run).
+    pub(crate) has_fixed_receivers: bool,
     /// Some subscription matched.
     pub(crate) matched: bool,
     /// A full queue, the store or a limit refused the message, and its publisher is to be told.

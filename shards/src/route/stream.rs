@@ -287,6 +287,46 @@ impl Stream {
         self.push(me, Item::Publish(publish))
     }
 
+    /// Appends a small message with the topic, publisher and receivers of the last one, for which nobody waits. Returns
+    /// false if the batch has left or is due, or the stream is filling up.
+    #[inline(always)]
+    pub(crate) fn repeat_last(&mut self, message: &MessageRef<'_>, id: Option<MessageId>) -> bool {
+        if self.is_due() || self.is_half_full() {
+            return false;
+        }
+        let Some(batch) = &mut self.batch else {
+            return false;
+        };
+        let Some(Item::Publish(last)) = batch.items.last() else {
+            return false;
+        };
+        debug_assert_eq!(batch.name_of(&last.topic), message.topic.as_str());
+        let (topic, publisher) = (last.topic.clone(), last.publisher);
+        let (index, passed_on) = (last.index, last.passed_on);
+        let properties = batch.put_text(message.properties);
+        let small = batch.put_text(message.payload.bytes);
+        batch.items.push(Item::Publish(Publish {
+            topic,
+            properties,
+            small,
+            large: None,
+            qos: message.qos,
+            retain: message.retain,
+            expires_at_ms: message.expires_at_ms,
+            publisher,
+            plain: true,
+            groups: 0..0,
+            id,
+            is_owed: false,
+            passed_on,
+            retained: None,
+            index,
+            label: None,
+        }));
+        self.next += 1;
+        true
+    }
+
     /// Appends a message of an outbox; returns its number.
     pub(crate) fn push_outbox_entry(
         &mut self,

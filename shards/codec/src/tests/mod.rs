@@ -28,4 +28,6 @@ mod properties;
 #[cfg(test)]
 mod publish_header;
 #[cfg(test)]
+mod run;
+#[cfg(test)]
 mod topic;

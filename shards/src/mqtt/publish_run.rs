@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The fast path for the PUBLISH packets that follow a routed one, and differ from it only in packet id and payload.
+//!
+//! Every check that depends only on the header has passed for the first packet. The fast path refuses nothing itself: it
+//! stops in front of a packet that has to wait or breaks a rule, and leaves that packet to [`Shard::handle_publishes`].
+
+use corqtt_codec::{MessageRef, Payload, Publish, PublishRun, QoS};
+use corqtt_topics::Publisher;
+
+use crate::route::fan_outs::Next;
+use crate::route::routed::{Routed, Source};
+use crate::shard::Shard;
+use crate::shard::budget::{NAME_BYTES_PER_WORK, WORK_PER_LOOK};
+use crate::slot::ConnectionSlot;
+
+impl Shard {
+    /// Whether further messages like the one that was just routed need no decision of their own.
+    #[inline]
+    pub(super) fn may_run(&self, message: &MessageRef<'_>, routed: &Routed) -> bool {
+        routed.has_fixed_receivers
+            && !message.retain
+            && !self.limits.rates().are_limited()
+            && match message.qos {
+                QoS::AtMostOnce => true,
+                QoS::AtLeastOnce => !self.limits.paths().is_active() && !self.fence.is_cut_off(),
+                QoS::ExactlyOnce => false,
+            }
+    }
+
+    /// Acknowledges `first`, whose `message` was just routed. Then routes and acknowledges the `packets` behind it, for at
+    /// most [`WORK_PER_LOOK`].
+    #[inline(never)]
+    pub(super) fn continue_run(
+        &mut self,
+        slot: ConnectionSlot,
+        first: &Publish<'_>,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        routed: Routed,
+        packets: &mut PublishRun<'_>,
+    ) {
+        let (qos, topic) = (message.qos, message.topic);
+        let is_acknowledged = qos == QoS::AtLeastOnce;
+        let (matched, index) = (routed.matched, routed.index);
+        let matches = self.router.take_matches();
+        let outboxes = matches.persistent_streams() - self.config.local_shards();
+        let needs_room = is_acknowledged && self.persistence.has_store() && !outboxes.is_empty();
+        let source = Source::Client(self.connections.key(slot));
+        let mut run = self.begin_run(matches, publisher, source);
+        self.acknowledge(slot, qos, first.packet_id, routed);
+        let session = self.connections[slot].session;
+        let work = 1 + (topic.as_str().len() / NAME_BYTES_PER_WORK) as i64;
+        let work_left_min = (self.budget.left() - WORK_PER_LOOK).max(0);
+        while self.budget.left() > work_left_min
+            && !self.connections[slot].closing
+            && let Some(packet) = packets.peek()
+        {
+            let (packet_id, payload) = (packet.packet_id, packet.payload);
+            if is_acknowledged {
+                let publish = Publish {
+                    packet_id,
+                    payload,
+                    ..*first
+                };
+                if self.has_enough_waiting(session) {
+                    break;
+                }
+                // a violation of Receive Maximum changes nothing in the session
+                let state = &mut self.sessions[session].session;
+                if state
+                    .handle_publish(&publish, self.limits.session())
+                    .is_err()
+                {
+                    break;
+                }
+            }
+            packets.consume(&packet);
+            self.metrics.count_packets(1);
+            self.metrics.count_received(qos);
+            if self.access.is_on() {
+                // only counts the decision: the rules are still those that allowed the first packet
+                self.rules_allow_publish(session, topic.as_str());
+            }
+            self.budget.spend(work);
+            let mut routed = Routed {
+                matched,
+                index,
+                ..Routed::default()
+            };
+            if needs_room && !self.outboxes_have_room(outboxes) {
+                routed.refused = true;
+            } else {
+                let message = MessageRef {
+                    payload: Payload::borrowed(payload),
+                    ..*message
+                };
+                let id = self.persistence.next_message_id(self.me);
+                self.route_in_run(&mut run, &message, id, || Next::Nothing, &mut routed);
+            }
+            let continues = routed.continues;
+            self.acknowledge(slot, qos, packet_id, routed);
+            if continues {
+                break;
+            }
+        }
+        self.end_run(run);
+    }
+}
