@@ -58,6 +58,9 @@ const INDEX: u16 = 1 << 12;
 const SERIAL: u16 = 1 << 13;
 const ONLY: u16 = 1 << 14;
 const ACCEPTED: u16 = 1 << 15;
+/// The flags that announce no field. An entry with no others has only its payload, as most have that follow one of the same
+/// publisher.
+const FIELDLESS: u16 = QOS | RETAIN | PLAIN | PASSED_ON;
 const _: () = assert!(PASSED_ON_MAX as u16 <= PASSED_ON >> PASSED_ON.trailing_zeros());
 
 /// The encoded entries of one frame.
@@ -87,7 +90,16 @@ pub fn encode_publishes(batch: &Batch) -> Vec<Body> {
         while bytes.len() < BODY_BYTES_MAX
             && let Some(publish) = items.next()
         {
-            put_entry(&mut bytes, batch, publish, before);
+            match before {
+                Some(before) if has_only_payload(publish, before) => {
+                    let payload = batch.text_of(&publish.small);
+                    let [a, b] = fieldless_flags(publish).to_le_bytes();
+                    let [c, d, e, f] = (payload.len() as u32).to_le_bytes();
+                    bytes.extend_from_slice(&[a, b, c, d, e, f]);
+                    bytes.extend_from_slice(payload);
+                }
+                _ => put_entry(&mut bytes, batch, publish, before),
+            }
             (count, before) = (count + 1, Some(publish));
         }
         room = room.saturating_sub(bytes.len());
@@ -97,16 +109,38 @@ pub fn encode_publishes(batch: &Batch) -> Vec<Body> {
     bodies
 }
 
+/// Whether the entry of `publish` needs no field but a small payload, after that of `before`.
+#[inline]
+fn has_only_payload(publish: &Publish, before: &Publish) -> bool {
+    publish.topic == before.topic
+        && publish.publisher == before.publisher
+        && publish.index == before.index
+        && publish.properties.is_empty()
+        && publish.groups.is_empty()
+        && publish.expires_at_ms.is_none()
+        && publish.retained.is_none()
+        && publish.label.is_none()
+        && publish.large.is_none()
+}
+
+#[inline]
+fn fieldless_flags(publish: &Publish) -> u16 {
+    publish.qos as u16
+        | u16::from(publish.passed_on) << PASSED_ON.trailing_zeros()
+        | is(RETAIN, publish.retain)
+        | is(PLAIN, publish.plain)
+}
+
+const fn is(flag: u16, is_so: bool) -> u16 {
+    if is_so { flag } else { 0 }
+}
+
+#[inline(never)]
 fn put_entry(bytes: &mut Vec<u8>, batch: &Batch, publish: &Publish, before: Option<&Publish>) {
-    let passed_on = u16::from(publish.passed_on) << PASSED_ON.trailing_zeros();
-    let is = |flag, is_so| if is_so { flag } else { 0 };
     let label = publish.label.as_deref();
     let serial = label.and_then(|label| label.serial);
     let only = label.and_then(|label| label.only.as_deref());
-    let flags = publish.qos as u16
-        | passed_on
-        | is(RETAIN, publish.retain)
-        | is(PLAIN, publish.plain)
+    let flags = fieldless_flags(publish)
         | is(
             PUBLISHER,
             before.is_none_or(|before| before.publisher != publish.publisher),
@@ -199,7 +233,8 @@ pub fn decode_publishes(
         ..Batch::new(from, first + u64::from(known.min(count)))
     };
     let (mut before, mut stored_topic) = (None, None);
-    for at in 0..count {
+    let mut at = 0;
+    while at < count {
         let entry = take_entry(&mut rest, before.as_ref()).ok_or(InvalidWire::Entry(at))?;
         if at >= known {
             // consecutive entries with the same topic share one copy of the topic
@@ -208,16 +243,68 @@ pub fn decode_publishes(
                 _ => batch.put_topic(entry.topic),
             };
             stored_topic = Some(topic.clone());
+            let shared = topic.clone();
             let publish = publish_of(&entry, topic, bytes, &mut batch, ahead_ms);
             (batch.items).push(Item::Publish(publish.ok_or(InvalidWire::Entry(at))?));
+            at += take_payloads(&mut rest, count - at - 1, &entry, shared, &mut batch);
         }
         before = Some(entry);
+        at += 1;
     }
     if rest.is_empty() {
         Ok(batch)
     } else {
         Err(InvalidWire::Count)
     }
+}
+
+/// Decodes up to `count_max` entries that have no field but a small payload, and so take the others from `before`. Returns
+/// their number. Any other entry, valid or not, is left to [`take_entry`].
+#[inline(never)]
+fn take_payloads(
+    rest: &mut &[u8],
+    count_max: u32,
+    before: &Entry<'_>,
+    topic: Range<u32>,
+    batch: &mut Batch,
+) -> u32 {
+    let (mut count, mut bytes) = (0, *rest);
+    while count < count_max
+        && let Some((&[a, b, c, d, e, f], behind)) = bytes.split_first_chunk()
+        && let flags = u16::from_le_bytes([a, b])
+        && let length = u32::from_le_bytes([c, d, e, f]) as usize
+        && flags & !FIELDLESS == 0
+        && length < SHARED_PAYLOAD_BYTES_MIN
+        && let Some(qos) = QoS::from_bits((flags & QOS) as u8)
+        && let Some((payload, behind)) = behind.split_at_checked(length)
+    {
+        let small = batch.put_text(payload);
+        batch.items.push(Item::Publish(Publish {
+            topic: topic.clone(),
+            properties: 0..0,
+            small,
+            large: None,
+            qos,
+            retain: flags & RETAIN != 0,
+            expires_at_ms: None,
+            publisher: before.publisher,
+            plain: flags & PLAIN != 0,
+            groups: 0..0,
+            id: None,
+            is_owed: false,
+            passed_on: passed_on(flags),
+            retained: None,
+            index: before.index,
+            label: None,
+        }));
+        (count, bytes) = (count + 1, behind);
+    }
+    *rest = bytes;
+    count
+}
+
+const fn passed_on(flags: u16) -> u8 {
+    ((flags & PASSED_ON) >> PASSED_ON.trailing_zeros()) as u8
 }
 
 struct Entry<'a> {
@@ -333,7 +420,7 @@ fn publish_of(
         }),
         id: None,
         is_owed: false,
-        passed_on: ((entry.flags & PASSED_ON) >> PASSED_ON.trailing_zeros()) as u8,
+        passed_on: passed_on(entry.flags),
         retained: entry.stamp.map(Box::new),
         index: entry.index,
         label: (entry.flags & (SERIAL | ONLY | ACCEPTED) != 0).then(|| {

@@ -35,7 +35,9 @@ const POOLED_MAX: usize = 1024;
 /// The largest capacity that a pooled output buffer keeps (bytes).
 const POOLED_BYTES_MAX: usize = 16 * 1024;
 /// Output of this size is offered to the kernel at once, not at the end of the turn (bytes).
-const EARLY_FLUSH_BYTES: usize = 128 * 1024;
+/// It is a little below a power of two, or the last small message would double the buffer to a size that the allocator maps
+/// from the kernel each time.
+const EARLY_FLUSH_BYTES: usize = 120 * 1024;
 /// A connection with a smaller partial packet is not closed to free memory (bytes).
 const PARTIAL_BYTES_MIN: usize = 1024;
 /// A connection with less unread output is not closed to free memory (bytes).
