@@ -31,7 +31,7 @@ MUTANTS = {
     ),
     "mark-lost": (
         "quic/src/link.rs",
-        "next: Mutex::new(Some(incoming.ack())),",
+        "next: Mutex::new(Some(NextAck { ack, is_awaited })),",
         "next: Mutex::new(None),",
     ),
     "wills-unordered": (

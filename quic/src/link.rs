@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::LinkError;
 use crate::frame::{
@@ -39,6 +40,8 @@ const WRITE_BYTES: usize = 256 << 10;
 const COPIED_BYTES_MAX: usize = 2 << 10;
 /// The most bytes that one read returns.
 const READ_BYTES: usize = 64 << 10;
+/// An ack that nobody waits for leaves no sooner than this after the previous ack. Each ack wakes two threads of the peer.
+const UNAWAITED_ACK_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The sending end of an ordered stream, shared between the code that pushes entries and the link that carries them.
 pub struct Stream {
@@ -360,10 +363,7 @@ impl Opening {
         let Begun { mut send, recv } = self.begun;
         let missing = incoming.handle_opening(self.floor, self.durable)?;
         send.write_all(&incoming.received().to_le_bytes()).await?;
-        let acks = Arc::new(PendingAck {
-            next: Mutex::new(Some(incoming.ack())),
-            set: Notify::new(),
-        });
+        let acks = Arc::new(PendingAck::new(incoming.ack()));
         Ok(Accepted {
             missing,
             frames: FrameReader {
@@ -417,8 +417,83 @@ impl FrameReader {
 #[derive(Debug)]
 struct PendingAck {
     /// The ack that is to be sent next; `None` if there is nothing new.
-    next: Mutex<Option<CumulativeAck>>,
+    next: Mutex<Option<NextAck>>,
     set: Notify,
+}
+
+#[derive(Debug, Default)]
+struct NextAck {
+    ack: CumulativeAck,
+    is_awaited: bool,
+}
+
+impl PendingAck {
+    fn new(ack: CumulativeAck) -> Self {
+        let is_awaited = true;
+        Self {
+            next: Mutex::new(Some(NextAck { ack, is_awaited })),
+            set: Notify::new(),
+        }
+    }
+
+    fn next(&self) -> MutexGuard<'_, Option<NextAck>> {
+        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set(&self, done: u64, durable: u64, verdicts: &[(u64, u8)], is_awaited: bool) {
+        let mut next = self.next();
+        let wakes = is_awaited || next.is_none();
+        let pending = next.get_or_insert_default();
+        pending.ack.done = done;
+        pending.ack.kept = durable;
+        pending.ack.verdicts.extend_from_slice(verdicts);
+        pending.is_awaited |= is_awaited;
+        drop(next);
+        if wakes {
+            self.set.notify_one();
+        }
+    }
+
+    /// Returns when there is an ack to send: an awaited one at once, and any other from `unawaited_from` on.
+    async fn due(&self, unawaited_from: Instant) {
+        loop {
+            let is_awaited = self.next().as_ref().map(|next| next.is_awaited);
+            match is_awaited {
+                None => self.set.notified().await,
+                Some(false) if Instant::now() < unawaited_from => {
+                    _ = timeout_at(unawaited_from, self.set.notified()).await;
+                }
+                Some(_) => return,
+            }
+        }
+    }
+
+    /// Encodes the next ack.
+    fn take(&self) -> Option<Bytes> {
+        let mut next = self.next();
+        let NextAck {
+            mut ack,
+            is_awaited,
+        } = next.take()?;
+        if ack.verdicts.len() > VERDICTS_MAX {
+            // an ack must have the verdicts of all entries that it calls durable, so stop before the first deferred verdict
+            let rest = ack.verdicts.split_off(VERDICTS_MAX);
+            let upto = rest[0].0.saturating_sub(1);
+            let rest = CumulativeAck {
+                done: ack.done,
+                kept: ack.kept,
+                verdicts: rest,
+            };
+            *next = Some(NextAck {
+                ack: rest,
+                is_awaited,
+            });
+            ack.kept = ack.kept.min(upto);
+        }
+        let mut bytes = BytesMut::new();
+        put_ack(&ack, &mut bytes);
+        Some(bytes.freeze())
+    }
 }
 
 /// Sends a stream's cumulative acks over one link, with the same values as [`Incoming::finish`]. An ack given after the link
@@ -430,13 +505,13 @@ impl AckSender {
     /// Reports that all entries up to `done` are handled and those up to `durable` are durable, except for the refused
     /// entries in `verdicts`. Neither position may move back.
     pub fn ack(&self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
-        let mut next = self.0.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let ack = next.get_or_insert_default();
-        ack.done = done;
-        ack.kept = durable;
-        ack.verdicts.extend_from_slice(verdicts);
-        drop(next);
-        self.0.set.notify_one();
+        self.0.set(done, durable, verdicts, true);
+    }
+
+    /// As [`Self::ack`], if nothing at the sender waits for these entries and none is refused. On a busy stream the ack is
+    /// held for a few milliseconds, and covers the later ones.
+    pub fn ack_unawaited(&self, done: u64, durable: u64) {
+        self.0.set(done, durable, &[], false);
     }
 }
 
@@ -450,42 +525,16 @@ pub struct AckWriter {
 impl AckWriter {
     /// Writes acks until a write fails, as after the end of the link, and returns the cause.
     pub async fn run(mut self) -> LinkError {
+        let mut unawaited_from = Instant::now();
         loop {
-            let next = self.take();
-            let written = match next {
-                Some(bytes) => self.send.write_chunk(bytes).await,
-                None => {
-                    self.acks.set.notified().await;
-                    continue;
-                }
-            };
-            if let Err(error) = written {
+            self.acks.due(unawaited_from).await;
+            unawaited_from = Instant::now() + UNAWAITED_ACK_INTERVAL;
+            if let Some(bytes) = self.acks.take()
+                && let Err(error) = self.send.write_chunk(bytes).await
+            {
                 return error.into();
             }
         }
-    }
-
-    fn take(&self) -> Option<Bytes> {
-        let mut next = self
-            .acks
-            .next
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let mut ack = next.take()?;
-        if ack.verdicts.len() > VERDICTS_MAX {
-            // an ack must have the verdicts of all entries that it calls durable, so stop before the first deferred verdict
-            let rest = ack.verdicts.split_off(VERDICTS_MAX);
-            let upto = rest[0].0.saturating_sub(1);
-            *next = Some(CumulativeAck {
-                done: ack.done,
-                kept: ack.kept,
-                verdicts: rest,
-            });
-            ack.kept = ack.kept.min(upto);
-        }
-        let mut bytes = BytesMut::new();
-        put_ack(&ack, &mut bytes);
-        Some(bytes.freeze())
     }
 }
 
@@ -583,4 +632,64 @@ async fn read_long(recv: &mut RecvStream, what: &'static str) -> Result<Bytes, L
         read_some(recv, &mut bytes).await?;
     }
     Ok(bytes.split_to(length).freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Longer than any test.
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Runs `wait` until it would block. Returns whether it has ended.
+    async fn has_ended(wait: impl Future<Output = ()>) -> bool {
+        tokio::select! {
+            biased;
+            () = wait => true,
+            () = std::future::ready(()) => false,
+        }
+    }
+
+    fn sent(acks: &PendingAck) -> Option<(u64, u64)> {
+        let mut bytes = BytesMut::from(acks.take()?);
+        let ack = take_ack(&mut bytes).expect("a valid ack")?;
+        Some((ack.done, ack.kept))
+    }
+
+    fn opened() -> PendingAck {
+        let acks = PendingAck::new(CumulativeAck::default());
+        assert_eq!(sent(&acks), Some((0, 0)));
+        acks
+    }
+
+    #[tokio::test]
+    async fn an_unawaited_ack_leaves_at_once_after_a_quiet_time() {
+        let acks = opened();
+        assert!(!has_ended(acks.due(Instant::now())).await);
+        acks.set(1, 1, &[], false);
+        assert!(has_ended(acks.due(Instant::now())).await);
+    }
+
+    #[tokio::test]
+    async fn unawaited_acks_leave_as_one_at_the_end_of_the_interval() {
+        let acks = opened();
+        let ends = Instant::now() + UNAWAITED_ACK_INTERVAL;
+        acks.set(1, 1, &[], false);
+        acks.set(3, 2, &[], false);
+        acks.due(ends).await;
+        assert!(Instant::now() >= ends);
+        assert_eq!((sent(&acks), sent(&acks)), (Some((3, 2)), None));
+    }
+
+    #[tokio::test]
+    async fn an_awaited_ack_ends_the_hold() {
+        let acks = opened();
+        acks.set(1, 1, &[], false);
+        let mut due = std::pin::pin!(acks.due(Instant::now() + HOUR));
+        assert!(!has_ended(&mut due).await);
+        acks.set(2, 2, &[], true);
+        acks.set(3, 3, &[], false);
+        assert!(has_ended(&mut due).await);
+        assert_eq!(sent(&acks), Some((3, 3)));
+    }
 }

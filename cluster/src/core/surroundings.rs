@@ -67,6 +67,10 @@ pub type Change<'a> = Box<dyn FnOnce(&mut NodeMetadata) + Send + 'a>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Real(pub(super) RaftTiming);
 
+/// The receive buffer of the links' socket. The kernel's default of 208 KiB is less than a peer's shard may send in one turn,
+/// and QUIC takes each dropped datagram for congestion.
+const LINKS_BUFFER_BYTES: usize = 4 << 20;
+
 fn failed(error: impl std::fmt::Display) -> CoreError {
     CoreError(error.to_string())
 }
@@ -83,6 +87,8 @@ impl Surroundings for Real {
                 settings.links
             ))
         })?;
+        // only a wish: the kernel caps it at `net.core.rmem_max`
+        let _ = rustix::net::sockopt::set_socket_recv_buffer_size(&socket, LINKS_BUFFER_BYTES);
         Endpoint::new(socket, identity).map_err(failed)
     }
 

@@ -35,6 +35,8 @@ pub(super) struct Arriving {
     pub(super) acks: Option<AckSender>,
     pub(super) done: u64,
     pub(super) durable: u64,
+    /// The last entry of the last frame whose ack the sender waits for.
+    awaited: u64,
 }
 
 /// Why a frame does not count as received.
@@ -69,6 +71,9 @@ impl Arriving {
         self.incoming
             .handle_frame(frame)
             .map_err(NotReceived::Gap)?;
+        if batch.as_ref().is_some_and(|batch| batch.is_awaited) {
+            self.awaited = frame.last();
+        }
         Ok(batch)
     }
 }
@@ -80,13 +85,16 @@ impl Source {
 
     pub(super) fn handle_ack(&self, done: u64, durable: u64, refused: &[u64]) {
         let mut state = self.state();
+        let is_awaited = state.durable < state.awaited || !refused.is_empty();
         state.done = state.done.max(done);
         state.durable = state.durable.max(durable);
         let verdicts: Vec<(u64, u8)> = refused.iter().map(|entry| (*entry, REFUSED)).collect();
         let (done, durable) = (state.done, state.durable);
         state.incoming.finish(done, durable, &verdicts);
-        if let Some(acks) = &state.acks {
-            acks.ack(done, durable, &verdicts);
+        match &state.acks {
+            Some(acks) if is_awaited => acks.ack(done, durable, &verdicts),
+            Some(acks) => acks.ack_unawaited(done, durable),
+            None => {}
         }
     }
 }

@@ -112,6 +112,13 @@ impl<T> Sender<T> {
             self.0.inbox().push(message);
         }
     }
+
+    /// Wakes the receiver for the messages of [`Self::push_quietly`].
+    pub fn wake(&self) {
+        // as in `push`, only a condition variable is notified under the lock
+        let _locked = matches!(self.0.waker, Waker::Condvar(_)).then(|| self.0.inbox());
+        self.0.wake();
+    }
 }
 
 impl<T> Receiver<T> {

@@ -113,8 +113,7 @@ impl Shard {
         }
         let first = batch.first;
         let upto = first + batch.items.len() as u64 - 1;
-        // an ack for a peer must wake the cluster thread; a shard finds its acks in its next turn anyway
-        let is_awaited = batch.is_awaited || is_node || self.lifecycle.is_draining();
+        let is_awaited = batch.is_awaited || self.lifecycle.is_draining();
         if has_new_interest {
             // messages that were matched without the new interest must leave before the ack that confirms the interest
             self.outbound.flush();
@@ -167,7 +166,7 @@ impl Shard {
             let message = MessageRef {
                 topic: message.topic,
                 qos: first.qos,
-                retain: publish.retain,
+                retain: first.retain,
                 properties: batch.text_of(&publish.properties),
                 expires_at_ms: publish.expires_at_ms,
                 payload: Payload::borrowed(batch.text_of(&publish.small)),
@@ -482,6 +481,7 @@ fn repeats(publish: &Publish, first: &Publish) -> bool {
     publish.topic == first.topic
         && publish.publisher == first.publisher
         && publish.qos == first.qos
+        && publish.retain == first.retain
         && publish.index == first.index
         && publish.passed_on == first.passed_on
         && is_ordinary(publish)

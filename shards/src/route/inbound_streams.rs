@@ -36,6 +36,8 @@ pub(crate) struct InboundStreams {
     looking_up: StreamSet,
     /// The stream at which the round-robin over `looking_up` continues.
     next_look_up: u8,
+    /// The peers whose acks were sent in this turn without waking the cluster thread.
+    unwoken: StreamSet,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,7 @@ impl InboundStreams {
             interrupted: StreamSet::EMPTY,
             looking_up: StreamSet::EMPTY,
             next_look_up: 0,
+            unwoken: StreamSet::EMPTY,
         }
     }
 
@@ -250,6 +253,17 @@ impl InboundStreams {
             stream.acks.push(ack);
         } else {
             stream.acks.push_quietly(ack);
+            if stream.is_from_peer {
+                self.unwoken.insert(from);
+            }
+        }
+    }
+
+    /// Wakes the cluster thread for this turn's acks. Unlike a shard, which looks in every turn, it sees an ack only then.
+    #[inline]
+    pub(crate) fn wake_for_peers(&mut self) {
+        for from in std::mem::take(&mut self.unwoken) {
+            self.stream(from).acks.wake();
         }
     }
 

@@ -114,7 +114,7 @@ impl Shard {
         let is_node = self.config.is_node(ShardId(shard));
         if self.outbound[ShardId(shard)].is_due() {
             // flush all streams, so that a retained copy for another shard is not overtaken
-            self.outbound.flush();
+            self.outbound.flush_early();
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
         if is_node && self.persistence.has_store() && message.qos > QoS::AtMostOnce {

@@ -67,15 +67,24 @@ impl OutboundStreams {
     /// Sends all batches. Those with retained messages go first, so that a client that has seen a message and then
     /// subscribes does not get an older one.
     pub(crate) fn flush(&mut self) {
+        self.flush_each(Stream::flush);
+    }
+
+    /// As [`Self::flush`], which must follow in the same turn; see [`Stream::flush_early`].
+    pub(crate) fn flush_early(&mut self) {
+        self.flush_each(Stream::flush_early);
+    }
+
+    fn flush_each(&mut self, flush: impl Fn(&mut Stream)) {
         for to in self.active {
             let stream = &mut self.streams[usize::from(to.0)];
             if stream.has_retained() {
-                stream.flush();
+                flush(stream);
             }
         }
         for to in self.active {
             let stream = &mut self.streams[usize::from(to.0)];
-            stream.flush();
+            flush(stream);
             if stream.is_idle() {
                 self.active.remove(to);
             }

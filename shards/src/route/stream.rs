@@ -67,6 +67,8 @@ pub(crate) struct Stream {
     last_will: u64,
     /// The unsent batch has a retained message.
     retains: bool,
+    /// A batch was sent without waking its receiver.
+    owes_wake: bool,
     batch: Option<Batch>,
     /// Batches that the receiver has returned for reuse. Freeing on one thread and allocating on another costs locks and
     /// page faults.
@@ -110,6 +112,7 @@ impl Stream {
             last_retain: 0,
             last_will: 0,
             retains: false,
+            owes_wake: false,
             batch: None,
             awaiting_done: VecDeque::new(),
             awaiting: VecDeque::new(),
@@ -275,7 +278,7 @@ impl Stream {
         name: Option<(MessageId, bool)>,
     ) -> u64 {
         if self.is_due() {
-            self.flush();
+            self.flush_early();
         }
         let batch = self.batch(me);
         batch.is_awaited |= is_awaited;
@@ -335,7 +338,7 @@ impl Stream {
         is_accepted: bool,
     ) -> u64 {
         if self.is_due() {
-            self.flush();
+            self.flush_early();
         }
         if entry.publisher == 0 {
             // a message without a publisher counts as a will: a QoS 2 will that is only for a shared group has an ordinary
@@ -444,7 +447,27 @@ impl Stream {
     }
 
     /// Sends the current batch.
+    #[inline]
     pub(crate) fn flush(&mut self) {
+        if self.batch.is_some() {
+            self.send_batch();
+        }
+        if std::mem::take(&mut self.owes_wake) {
+            self.to.wake();
+        }
+    }
+
+    /// Sends the current batch before the turn ends. The cluster thread is woken only by the next [`Self::flush`], because
+    /// each wake-up there costs several system calls on both nodes.
+    pub(crate) fn flush_early(&mut self) {
+        if self.is_to_node {
+            self.send_batch();
+        } else {
+            self.flush();
+        }
+    }
+
+    fn send_batch(&mut self) {
         let Some(mut batch) = self.batch.take() else {
             return;
         };
@@ -456,7 +479,8 @@ impl Stream {
         self.held_bytes += bytes;
         // asks for a prompt ack before the stream fills up and stops the connections
         batch.is_awaited |= self.is_half_full();
-        self.to.push(ToShard::Batch(batch));
+        self.to.push_quietly(ToShard::Batch(batch));
+        self.owes_wake = true;
     }
 
     pub(crate) fn send(&self, message: ToShard) {

@@ -136,6 +136,7 @@ impl Shard {
         // for the wills and changes of interest of the connections that were just closed
         self.outbound.flush();
         self.router.end_turn(&self.outbound);
+        self.inbound.wake_for_peers();
         self.flush_events();
         if self.limits.paths().is_active() {
             // a batch that has left for the store makes room
