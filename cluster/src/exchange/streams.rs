@@ -242,12 +242,18 @@ impl Exchange {
         shard: ShardId,
         mut batch: Batch,
     ) -> Option<(u8, u64)> {
-        self.blank_fenced_wills(peer, &mut batch);
+        // only a message with a label can be a will or a repeat
+        let has_labels = batch.has_labels();
+        if has_labels {
+            self.blank_fenced_wills(peer, &mut batch);
+        }
         let mut state = self.state();
         let slot = *state.slots.get(&peer)?;
         let node = state.nodes[usize::from(slot)].as_mut()?;
         let inbound = &mut node.inbound[usize::from(shard.0)];
-        self.intake.blank_repeats(&mut batch);
+        if has_labels {
+            self.intake.blank_repeats(&mut batch);
+        }
         batch.from = self.stream_id(slot);
         let count = batch.items.len() as u32;
         batch.first = inbound.merge.push(origin, batch.first, count);

@@ -71,7 +71,7 @@ pub fn decode_unchecked(frame: Frame<'_>, version: Version) -> Result<Packet<'_>
 ///
 /// # Errors
 /// What is wrong with the bytes, with the reason code for the peer.
-#[inline]
+#[inline(always)]
 pub fn decode_publish(frame: Frame<'_>, version: Version) -> Result<Publish<'_>, DecodeError> {
     debug_assert_eq!(frame.packet_type(), packet_type::PUBLISH);
     let (dup, qos) = publish_flags(frame.flags(), version)?;

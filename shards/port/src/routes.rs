@@ -206,6 +206,14 @@ impl Batch {
         self.names.len() + self.text.len()
     }
 
+    /// Whether some publish has a [`Label`].
+    #[must_use]
+    pub fn has_labels(&self) -> bool {
+        let is_labelled =
+            |item: &Item| matches!(item, Item::Publish(publish) if publish.label.is_some());
+        self.items.iter().any(is_labelled)
+    }
+
     /// The topic or the group filters at `range` of `names`.
     #[inline]
     #[must_use]

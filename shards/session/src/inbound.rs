@@ -235,7 +235,7 @@ impl Session {
     ///
     /// # Errors
     /// A rule was broken; the connection is to be closed.
-    #[inline]
+    #[inline(always)]
     pub fn handle_publish<'a>(
         &mut self,
         publish: &Publish<'a>,
@@ -425,7 +425,7 @@ impl Session {
         )
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_ack(&mut self, ack: PublishAck, pending: u16, out: &mut Output) -> Option<AckKey> {
         // [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] never overtake a waiting acknowledgement
         if pending == 0 && self.acks.publishes.is_empty() {

@@ -86,7 +86,7 @@ impl<T> PacketIds<T> {
     }
 
     /// The position of a live entry; valid until the next push or removal.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn position(&self, id: PacketId) -> Option<usize> {
         let (first, _) = self.slots.front()?;
         let guess = distance(*first, id);
@@ -164,7 +164,7 @@ impl<T> PacketIds<T> {
         self.remove_at(self.position(id)?)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn remove_at(&mut self, position: usize) -> Option<T> {
         let (id, entry) = self.slots.get_mut(position)?;
         let entry = entry.take()?;

@@ -49,7 +49,7 @@ impl Shard {
     }
 
     /// Handles one PUBACK. The message's publisher may be waiting for it, through a receipt, instead of for a commit.
-    #[inline]
+    #[inline(always)]
     fn handle_puback(
         &mut self,
         session: SessionSlot,

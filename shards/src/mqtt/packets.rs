@@ -32,7 +32,8 @@ const PINGRESP: u8 = 13;
 impl Shard {
     /// Handles a PUBLISH of `size` bytes from a client that has its CONNACK, and possibly the run behind it. Returns the
     /// bytes that it has used. `rest` is all unhandled input, beginning with the packet. `whole` is the buffer of a large
-    /// packet.
+    /// packet. `seeks_run` is cleared by a packet without a run, so that a client that never repeats a topic pays for one
+    /// comparison per read.
     #[inline]
     pub(crate) fn handle_publishes(
         &mut self,
@@ -41,6 +42,7 @@ impl Shard {
         rest: &[u8],
         size: usize,
         whole: Option<&Bytes>,
+        seeks_run: &mut bool,
     ) -> usize {
         let publish = match decode_publish(frame, self.connections[slot].version) {
             Ok(publish) => publish,
@@ -55,10 +57,15 @@ impl Shard {
             whole,
             goes_on: false,
         };
-        let small_bytes_max = self.packet_bytes_max().min(SHARED_PAYLOAD_BYTES_MIN as u32);
-        let mut run = PublishRun::behind(frame, &publish, behind, small_bytes_max);
+        let mut run = None;
+        if *seeks_run {
+            let small_bytes_max = self.packet_bytes_max().min(SHARED_PAYLOAD_BYTES_MIN as u32);
+            run = PublishRun::behind(frame, &publish, behind, small_bytes_max);
+        }
         self.handle_publish(slot, &publish, received, run.as_mut());
-        run.map_or(size, |run| rest.len() - run.rest().len())
+        let used = run.map_or(size, |run| rest.len() - run.rest().len());
+        *seeks_run = used > size;
+        used
     }
 
     /// Handles any other complete packet. The arguments are those of [`Self::handle_publishes`].

@@ -267,7 +267,7 @@ impl Shard {
     }
 
     /// Acknowledges a routed PUBLISH, at once or when everything that it waits for has answered.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn acknowledge(
         &mut self,
         slot: ConnectionSlot,
@@ -279,13 +279,23 @@ impl Shard {
             return;
         }
         if qos == QoS::AtLeastOnce && routed.is_done() {
-            let session = self.connections[slot].session;
-            let out = self.connections.output(slot);
-            let state = &mut self.sessions[session].session;
-            state.acknowledge(qos, id, routed.reason(), 0, out);
-            return;
+            return self.acknowledge_now(slot, id, routed.reason());
         }
         self.acknowledge_later(slot, qos, id, routed, 0);
+    }
+
+    /// Acknowledges a QoS 1 message that waits for nothing but the client's earlier acknowledgements.
+    #[inline]
+    pub(super) fn acknowledge_now(
+        &mut self,
+        slot: ConnectionSlot,
+        id: Option<PacketId>,
+        reason: ReasonCode,
+    ) {
+        let session = self.connections[slot].session;
+        let out = self.connections.output(slot);
+        let state = &mut self.sessions[session].session;
+        state.acknowledge(QoS::AtLeastOnce, id, reason, 0, out);
     }
 
     /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The acknowledgement also waits until the caller has

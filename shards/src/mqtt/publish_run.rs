@@ -4,7 +4,7 @@
 //! Every check that depends only on the header has passed for the first packet. The fast path refuses nothing itself: it
 //! stops in front of a packet that has to wait or breaks a rule, and leaves that packet to [`Shard::handle_publishes`].
 
-use corqtt_codec::{MessageRef, Payload, Publish, PublishRun, QoS};
+use corqtt_codec::{MessageRef, Payload, Publish, PublishRun, QoS, ReasonCode};
 use corqtt_topics::Publisher;
 
 use crate::route::fan_outs::Next;
@@ -82,6 +82,17 @@ impl Shard {
                 self.rules_allow_publish(session, topic.as_str());
             }
             self.budget.spend(work);
+            let message = MessageRef {
+                payload: Payload::borrowed(payload),
+                ..*message
+            };
+            let id = self.persistence.next_message_id(self.me);
+            if self.pass_through(&run, &message, id) {
+                if is_acknowledged {
+                    self.acknowledge_now(slot, packet_id, ReasonCode::SUCCESS);
+                }
+                continue;
+            }
             let mut routed = Routed {
                 matched,
                 index,
@@ -90,11 +101,6 @@ impl Shard {
             if needs_room && !self.outboxes_have_room(outboxes) {
                 routed.refused = true;
             } else {
-                let message = MessageRef {
-                    payload: Payload::borrowed(payload),
-                    ..*message
-                };
-                let id = self.persistence.next_message_id(self.me);
                 self.route_in_run(&mut run, &message, id, || Next::Nothing, &mut routed);
             }
             let continues = routed.continues;

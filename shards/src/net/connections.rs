@@ -197,7 +197,7 @@ impl Connections {
     }
 
     /// Where to write packets for a connection; it is flushed at the end of the turn.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn output(&mut self, slot: ConnectionSlot) -> &mut Output {
         self.make_dirty(slot);
         self.slots[slot.index()]

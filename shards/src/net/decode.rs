@@ -75,6 +75,7 @@ impl Shard {
         // One check of the lease covers all of `bytes`: they were published before that check, so the routes that were
         // current then have every subscription that they must reach.
         let mut has_lease = false;
+        let mut seeks_run = true;
         loop {
             if self.budget.is_spent() {
                 return Decoded::Stopped(used);
@@ -171,7 +172,7 @@ impl Shard {
             self.budget.spend(1);
             let rest = &bytes[used..];
             if is_publish && self.connections[slot].stage == Stage::Live {
-                used += self.handle_publishes(slot, packet, rest, size, whole);
+                used += self.handle_publishes(slot, packet, rest, size, whole, &mut seeks_run);
             } else {
                 used += size;
                 self.handle_packet(slot, packet, rest, size, whole);

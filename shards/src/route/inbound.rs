@@ -162,7 +162,6 @@ impl Shard {
         let work_left_min = self.budget.left() - WORK_PER_LOOK;
         let mut publish = first;
         let continues = loop {
-            let item = batch.first + *next as u64 - 1;
             let message = MessageRef {
                 topic: message.topic,
                 qos: first.qos,
@@ -172,28 +171,32 @@ impl Shard {
                 payload: Payload::borrowed(batch.text_of(&publish.small)),
             };
             let id = self.forwarded_id(publish, is_node);
-            let mut routed = Routed {
-                receipt: self.inbound.writes(from).receipt(),
-                ignores_full_store: is_node || first.passed_on > 0,
-                passed_on: first.passed_on + u8::from(is_node),
-                index: first.index,
-                ..Routed::default()
-            };
-            let resume = || Next::Batches { from, item };
-            self.route_in_run(&mut run, &message, id, resume, &mut routed);
-            if !routed.is_done() {
-                self.finish_item(from, item, &routed, false);
+            if !self.pass_through(&run, &message, id) {
+                let item = batch.first + *next as u64 - 1;
+                let mut routed = Routed {
+                    receipt: self.inbound.writes(from).receipt(),
+                    ignores_full_store: is_node || first.passed_on > 0,
+                    passed_on: first.passed_on + u8::from(is_node),
+                    index: first.index,
+                    ..Routed::default()
+                };
+                let resume = || Next::Batches { from, item };
+                self.route_in_run(&mut run, &message, id, resume, &mut routed);
+                if !routed.is_done() {
+                    self.finish_item(from, item, &routed, false);
+                }
+                if routed.continues {
+                    break true;
+                }
             }
             let has_budget = self.budget.left() > work_left_min && !self.budget.is_half_spent();
             match batch.items.get(*next) {
-                Some(Item::Publish(following))
-                    if has_budget && !routed.continues && repeats(following, first) =>
-                {
+                Some(Item::Publish(following)) if has_budget && repeats(following, first) => {
                     publish = following;
                     *next += 1;
                     self.budget.spend(1);
                 }
-                _ => break routed.continues,
+                _ => break false,
             }
         };
         self.end_run(run);

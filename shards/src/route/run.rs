@@ -20,6 +20,8 @@ pub(crate) struct Run {
     source: Source,
     /// The streams whose last item is the run's previous message.
     repeating: StreamSet,
+    /// That stream, if it is the run's only receiver.
+    only_stream: Option<ShardId>,
 }
 
 impl Shard {
@@ -36,12 +38,26 @@ impl Shard {
             publisher,
             source,
             repeating: StreamSet::EMPTY,
+            only_stream: None,
         }
     }
 
     pub(crate) fn end_run(&mut self, run: Run) {
         self.router.put_frame(run.frame);
         self.router.put_matches(run.matches);
+    }
+
+    /// The shortcut for a run that only passes through this shard. Returns true if the message is on its stream, and nothing
+    /// waits for it. Otherwise [`Self::route_in_run`] must follow.
+    #[inline(always)]
+    pub(crate) fn pass_through(
+        &mut self,
+        run: &Run,
+        message: &MessageRef<'_>,
+        id: Option<MessageId>,
+    ) -> bool {
+        run.only_stream
+            .is_some_and(|to| self.outbound[to].repeat_last(message, id))
     }
 
     /// Gives a message of the run to its streams and local subscribers. If that sets `routed.continues`, a fan-out has
@@ -57,7 +73,7 @@ impl Shard {
     ) {
         for to in run.matches.streams() {
             if !(run.repeating.contains(to) && self.outbound[to].repeat_last(message, id)) {
-                self.forward_in_run(run, to, message, id, routed);
+                self.forward_in_run(run, to, *message, id, routed);
             }
         }
         if !run.matches.hits.is_empty() {
@@ -76,15 +92,28 @@ impl Shard {
         &mut self,
         run: &mut Run,
         to: ShardId,
-        message: &MessageRef<'_>,
+        message: MessageRef<'_>,
         id: Option<MessageId>,
         routed: &mut Routed,
     ) {
         let waits = self.is_awaited(&run.matches, to);
         let publisher = run.publisher;
         run.repeating.remove(to);
-        if self.send_to_stream(to.0, message, id, publisher, true, &[], waits, None, routed) {
+        run.only_stream = None;
+        if self.send_to_stream(
+            to.0,
+            &message,
+            id,
+            publisher,
+            true,
+            &[],
+            waits,
+            None,
+            routed,
+        ) {
             run.repeating.insert(to);
+            let is_only = run.matches.hits.is_empty() && run.matches.streams() == StreamSet::of(to);
+            run.only_stream = is_only.then_some(to);
         }
     }
 }
