@@ -8,6 +8,8 @@ other node.
 import argparse
 import contextlib
 import itertools
+import operator
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +23,7 @@ from harness.cluster import Cluster
 from harness.wire import CONNACK, PING, PINGRESP, PUBACK, Wire, connect, publish, will_of
 
 GIB = 1 << 30
+IDLE_SECONDS = 2
 # The fleet that is calculated. Each client pings and gets a QoS 1 message once in this time.
 FLEET_CLIENTS, FLEET_FILTERS, FLEET_PERIOD_SECONDS = 10_000_000, 10, 60
 FLEET_NODES = (10, 32)
@@ -49,11 +52,20 @@ def totals(cluster: Cluster) -> Cost:
     return Cost(resident_bytes(own), resident_bytes(peer), store, raft, cpu_ns(own), cpu_ns(peer))
 
 
-def cost_of(cluster: Cluster, count: int, step: Callable[[], None]) -> Cost:
-    """The cost of each of the `count` things that `step` does."""
-    before = totals(cluster)
+def growth(cluster: Cluster, step: Callable[[], None]) -> tuple[Cost, float]:
+    """What the totals gain during `step`, and in how many seconds."""
+    before, began = totals(cluster), time.monotonic()
     step()
-    return Cost(*((after - earlier) / count for after, earlier in zip(totals(cluster), before, strict=True)))
+    return Cost(*map(operator.sub, totals(cluster), before)), time.monotonic() - began
+
+
+def cost_of(cluster: Cluster, count: int, step: Callable[[], None]) -> Cost:
+    """The cost of each of the `count` things that `step` does, without the CPU time that idle nodes take meanwhile."""
+    cost, seconds = growth(cluster, step)
+    idle, idle_seconds = growth(cluster, lambda: time.sleep(IDLE_SECONDS))
+    share = seconds / idle_seconds
+    cost = cost._replace(own_ns=cost.own_ns - share * idle.own_ns, peer_ns=max(0, cost.peer_ns - share * idle.peer_ns))
+    return Cost(*(amount / count for amount in cost))
 
 
 def connect_devices(node: SpawnedBroker, count: int, devices: list[Wire], stack: contextlib.ExitStack) -> None:
