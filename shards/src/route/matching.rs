@@ -26,10 +26,10 @@ impl Shard {
     /// the look-up began in an earlier turn.
     #[inline]
     pub(crate) fn look_up(&mut self, topic: TopicName<'_>, source: Source, goes_on: bool) -> bool {
+        let asks_index = || !matches!(source, Source::Shard(from) if !self.config.is_node(from));
         match self
             .router
-            .topics_mut()
-            .look_up(topic, source.asker(), goes_on)
+            .look_up(topic, source.asker(), goes_on, asks_index)
         {
             Step::Last => true,
             Step::More { nodes } => {

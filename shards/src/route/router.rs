@@ -8,8 +8,8 @@
 use corqtt_codec::{MessageRef, TopicFilter, TopicName};
 use corqtt_session::Frame;
 use corqtt_topics::{
-    Destinations, Interest, Matches, Partition, Publisher, RouteIndex, RouteReader, ShardId,
-    StreamSet, Subscription, Want,
+    Asker, Destinations, Interest, Matches, Partition, Publisher, RouteIndex, RouteReader, ShardId,
+    Step, StreamSet, Subscription, Want,
 };
 
 use crate::route::outbound_streams::OutboundStreams;
@@ -47,7 +47,7 @@ impl Router {
         &self.topics
     }
 
-    /// For look-ups, shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods
+    /// For shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods
     /// below.
     #[inline]
     pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
@@ -61,6 +61,23 @@ impl Router {
     /// The estimated memory of the trie, and of this shard's part of the route index.
     pub(crate) fn memory_bytes(&self, me: ShardId) -> usize {
         self.topics.memory_bytes() + self.index().map_or(0, |index| index.memory_bytes(me))
+    }
+
+    /// One step of finding the filters of the trie that match `topic`. With many shards, most topics match none, and the
+    /// route index can tell. `asks_index`: the message will be matched against the index anyway.
+    #[inline]
+    pub(crate) fn look_up(
+        &mut self,
+        topic: TopicName<'_>,
+        asker: Asker,
+        goes_on: bool,
+        asks_index: impl FnOnce() -> bool,
+    ) -> Step {
+        self.topics.look_up_unless(topic, asker, goes_on, || {
+            self.routes.as_mut().is_some_and(|routes| {
+                asks_index() && self.changes.is_empty() && routes.rules_out_own(topic)
+            })
+        })
     }
 
     /// Finds all receivers of a message that was published on this shard.

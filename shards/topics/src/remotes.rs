@@ -45,6 +45,11 @@ impl ShardSets {
         }
     }
 
+    /// Whether no filter has a set other than the empty one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.index.is_empty()
+    }
+
     #[inline]
     pub(crate) fn set(&self, at: u32) -> ShardSet {
         self.sets[at].set

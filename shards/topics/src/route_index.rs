@@ -43,6 +43,8 @@ pub struct RouteIndex {
     version: Padded<AtomicU64>,
     /// A bit for each shard with retained messages in transit, see [`Self::retaining`].
     retaining: Padded<AtomicU64>,
+    /// How many live records look-ups do not cover.
+    uncovered: Padded<AtomicUsize>,
     stripes: Box<[Padded<Mutex<Stripe>>]>,
     /// For each of the layout's shapes, how many stripes use it. The lock also serialises changes of the layout, and is taken
     /// after a stripe's.
@@ -87,6 +89,7 @@ impl RouteIndex {
             }),
             version: Padded::default(),
             retaining: Padded::default(),
+            uncovered: Padded::default(),
             stripes: (0..STRIPES).map(stripe).collect(),
             shape_uses: Padded::default(),
             bytes: (0..=shards).map(|_| Padded::default()).collect(),
@@ -123,12 +126,19 @@ impl RouteIndex {
             let is_covered = !filter.has_wildcard()
                 || Shape::of(filter).is_some_and(|shape| self.acquire_shape(&mut stripe, shape));
             stripe.revive(at, is_covered);
+            if !is_covered {
+                self.uncovered.0.fetch_add(1, Ordering::Relaxed);
+            }
         }
         let is_covered = stripe.table().is_covered(at);
         let version = self.version.0.load(Ordering::SeqCst) + 1;
         stripe.table().set_members(at, after, version);
         if after.is_empty() {
-            if let Some(shape) = Shape::of(filter).filter(|_| is_covered && filter.has_wildcard()) {
+            if !is_covered {
+                self.uncovered.0.fetch_sub(1, Ordering::Relaxed);
+            } else if filter.has_wildcard()
+                && let Some(shape) = Shape::of(filter)
+            {
                 self.release_shape(&mut stripe, shape);
             }
             if stripe.bury(at) {

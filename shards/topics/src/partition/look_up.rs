@@ -72,11 +72,37 @@ impl Partition {
     /// matches at the time of the last step.
     #[inline]
     pub fn look_up(&mut self, topic: TopicName<'_>, asker: Asker, goes_on: bool) -> Step {
+        self.look_up_unless(topic, asker, goes_on, || false)
+    }
+
+    /// As [`Self::look_up`], but saves the walk if `has_no_subscriber` knows that no plain subscription of this shard matches
+    /// `topic`, and the partition holds no other filters.
+    #[inline]
+    pub fn look_up_unless(
+        &mut self,
+        topic: TopicName<'_>,
+        asker: Asker,
+        goes_on: bool,
+        has_no_subscriber: impl FnOnce() -> bool,
+    ) -> Step {
         let is_known = self.look_up.topic == topic.as_str();
-        if is_known && self.look_up.long.is_empty() {
+        if self.look_up.long.is_empty() && (is_known || has_no_subscriber() && self.skip(topic)) {
             return Step::Last;
         }
         self.step(topic.as_str(), asker, goes_on, is_known)
+    }
+
+    /// Caches an empty result for a topic without plain subscribers. Returns false if a shared group or another shard's
+    /// filter might match.
+    fn skip(&mut self, topic: TopicName<'_>) -> bool {
+        if self.groups.len() > 0 || !self.remotes.is_empty() {
+            return false;
+        }
+        let state = &mut self.look_up;
+        state.found.clear();
+        state.visited = 0;
+        topic.as_str().clone_into(&mut state.topic);
+        true
     }
 
     /// `is_known`: the result for `topic` is cached.

@@ -27,6 +27,8 @@ pub struct RouteReader {
     version: u64,
     /// The result for `topic`, without this shard: all streams, and the persistent ones.
     found: (StreamSet, StreamSet),
+    /// Whether `topic` matches a filter of this shard.
+    has_found_own: bool,
     /// The cost of look-ups that no [`Matches`] has reported yet.
     looked_at: usize,
     level_ends: Vec<usize>,
@@ -44,6 +46,7 @@ impl RouteReader {
             topic: String::new(),
             version: 0,
             found: (StreamSet::EMPTY, StreamSet::EMPTY),
+            has_found_own: false,
             looked_at: 0,
             level_ends: Vec::new(),
             filter: Vec::new(),
@@ -68,6 +71,13 @@ impl RouteReader {
             self.look_up(topic.as_str(), version);
         }
         self.found
+    }
+
+    /// Whether it is certain that `topic` matches none of the plain filters that this shard has given to the index.
+    #[inline]
+    pub fn rules_out_own(&mut self, topic: TopicName<'_>) -> bool {
+        self.find(topic);
+        !self.has_found_own && self.index.uncovered.0.load(Ordering::Relaxed) == 0
     }
 
     /// Adds the streams in `among` that [`Self::find`] finds to the matches of this shard's partition.
@@ -118,6 +128,7 @@ impl RouteReader {
         }
         let own = StreamSet::of(self.own);
         self.found = (all - own, persistent - own);
+        self.has_found_own = all.contains(self.own);
         self.version = version;
         topic.clone_into(&mut self.topic);
     }

@@ -2,13 +2,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 
-use corqtt_codec::TopicName;
+use corqtt_codec::{QoS, TopicName};
 
 use super::*;
 use crate::groups::Strategy;
 use crate::hash::scatter;
 use crate::matches::{Matches, Publisher};
-use crate::partition::Partition;
+use crate::partition::{Asker, Partition, Step};
+use crate::subscription::{ClientKey, Subscription};
 
 const OWN: ShardId = ShardId(0);
 const OTHER: ShardId = ShardId(1);
@@ -147,6 +148,77 @@ fn the_index_and_its_fallback_reach_exactly_the_streams_that_a_trie_of_all_filte
         assert!((0..64).all(|shard| index.memory_bytes(ShardId(shard)) == 0));
     }
     assert!(fallbacks > 1000 && hits > 1000 && misses > 1000);
+}
+
+#[test]
+fn skipping_the_walk_loses_no_receiver() {
+    let asker = Asker {
+        id: 0,
+        is_patient: false,
+    };
+    let mut skipped = 0;
+    for seed in 0..16 {
+        let mut dice = Dice(seed);
+        let (index, mut reader) = index();
+        // the second one always walks
+        let mut both = [0, 1].map(|_| Partition::new(OWN, 2, seed, Strategy::RoundRobin));
+        for partition in &mut both {
+            partition.client_changed(ClientKey(0), false, true, &mut Vec::new());
+        }
+        let (mut wanted, mut name) = (Vec::<(ShardId, String)>::new(), "a".to_owned());
+        for step in 0..400 {
+            let any = dice.below(8) >= wanted.len();
+            let (from, filter) = if any {
+                let (from, prefix) =
+                    [(OWN, ""), (OTHER, ""), (OWN, "$share/g/")][dice.below(9) / 4];
+                wanted.push((from, prefix.to_owned() + &dice.filter(4)));
+                wanted[wanted.len() - 1].clone()
+            } else {
+                wanted.swap_remove(dice.below(wanted.len()))
+            };
+            let parsed = TopicFilter::parse(&filter).expect("a filter");
+            let (interest, mut changes) = (plain(&filter, any, false), Vec::new());
+            // a partition may also have a filter that the index covers, while the end of its fallback is on its way
+            let is_told =
+                from == OTHER && (!index.apply(OTHER, &interest) || !any || step % 4 == 0);
+            for partition in &mut both {
+                changes.clear();
+                if is_told {
+                    partition.apply_interest(OTHER, &interest);
+                } else if from == OWN && any {
+                    let options = Subscription::new(QoS::AtMostOnce);
+                    partition.subscribe(ClientKey(0), parsed, options, &mut changes);
+                } else if from == OWN {
+                    partition.unsubscribe(ClientKey(0), parsed, &mut changes);
+                }
+            }
+            for change in &changes {
+                let _ = index.apply(OWN, change);
+            }
+            for is_new in [false, true, true] {
+                if is_new {
+                    name = dice.path(&["a", "a", "eight-by", "", "$s"], 5);
+                }
+                let mut is_ruled_out = || reader.rules_out_own(topic(&name));
+                while both[0].look_up_unless(topic(&name), asker, true, &mut is_ruled_out)
+                    != Step::Last
+                {}
+                let [found, expected] = both.each_mut().map(|partition| {
+                    let mut matches = Matches::new();
+                    partition.matches(topic(&name), Publisher::default(), &mut matches);
+                    matches
+                });
+                let receivers = |of: &Matches| (of.hits.len(), of.groups.len(), of.streams());
+                assert_eq!(
+                    receivers(&found),
+                    receivers(&expected),
+                    "seed {seed}, step {step}"
+                );
+                skipped += usize::from(found.looked_at == 0 && expected.looked_at > 0);
+            }
+        }
+    }
+    assert!(skipped > 500, "{skipped}");
 }
 
 #[test]
