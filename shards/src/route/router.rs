@@ -47,8 +47,7 @@ impl Router {
         &self.topics
     }
 
-    /// For shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods
-    /// below.
+    /// For shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods below.
     #[inline]
     pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
         &mut self.topics
@@ -90,10 +89,7 @@ impl Router {
     ) {
         self.topics.matches(message.topic, publisher, out);
         if let Some(routes) = &mut self.routes {
-            if message.retain {
-                routes.set_retaining(true);
-            }
-            routes.extend(message.topic, StreamSet::ALL, out);
+            add_routes(routes, message, StreamSet::ALL, out);
         }
     }
 
@@ -111,10 +107,7 @@ impl Router {
         if !among.is_empty()
             && let Some(routes) = &mut self.routes
         {
-            if message.retain {
-                routes.set_retaining(true);
-            }
-            routes.extend(message.topic, among, out);
+            add_routes(routes, message, among, out);
         }
     }
 
@@ -257,4 +250,18 @@ impl Router {
         assert!(self.changes.is_empty(), "a change of interest was not sent");
         assert!(self.resolved.is_empty(), "a waiter was not resolved");
     }
+}
+
+/// Adds the streams in `among` that the route index finds. Out of line, so that a node without an index pays one branch.
+#[inline(never)]
+fn add_routes(
+    routes: &mut RouteReader,
+    message: &MessageRef<'_>,
+    among: StreamSet,
+    out: &mut Matches,
+) {
+    if message.retain {
+        routes.set_retaining(true);
+    }
+    routes.extend(message.topic, among, out);
 }

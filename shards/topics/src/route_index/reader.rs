@@ -74,7 +74,6 @@ impl RouteReader {
     }
 
     /// Whether it is certain that `topic` matches none of the plain filters that this shard has given to the index.
-    #[inline]
     pub fn rules_out_own(&mut self, topic: TopicName<'_>) -> bool {
         self.find(topic);
         !self.has_found_own && self.index.uncovered.0.load(Ordering::Relaxed) == 0
