@@ -21,10 +21,7 @@ pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)>
     let shards = match (&settings.shards, &settings.cpus) {
         (Some(shards), _) => shards.get(),
         (None, Some(cpus)) => cpus.len().min(SHARDS_MAX),
-        (None, None) => available
-            .saturating_sub(other_threads)
-            .max(1)
-            .min(SHARDS_MAX),
+        (None, None) => available.saturating_sub(other_threads).clamp(1, SHARDS_MAX),
     };
     anyhow::ensure!(
         shards <= SHARDS_MAX,
