@@ -356,6 +356,11 @@ fn redis_does_a_commit_once_and_for_its_last_writer_only() {
         other => panic!("{other:?}"),
     }
     assert_eq!(value(&next), Some(b"4".into()));
+    // a row with an empty value, as a ban has, counts its key once
+    for _ in 0..2 {
+        add(&mut next, b"").expect("a commit");
+        assert_eq!(next.used_bytes(), 3);
+    }
     let gone: engine::Row<'_> = (Table::Bans, b"key", None);
     next.commit(&mut [gone].into_iter(), true)
         .expect("a commit");

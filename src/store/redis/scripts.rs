@@ -32,14 +32,15 @@ for part = 5, #ARGV do
   for at = 1, #rows, 3 do
     local hash, keys = KEYS[2 * rows[at] + 2], KEYS[2 * rows[at] + 3]
     local key, value = rows[at + 1], rows[at + 2]
-    local old = redis.call('HSTRLEN', hash, key)
-    if old > 0 then bytes = bytes - #key - old end
+    bytes = bytes - redis.call('HSTRLEN', hash, key)
     if value then
-      redis.call('HSET', hash, key, value)
-      bytes = bytes + #key + #value
-      if old == 0 then redis.call('ZADD', keys, 0, key) end
+      bytes = bytes + #value
+      if redis.call('HSET', hash, key, value) == 1 then
+        bytes = bytes + #key
+        redis.call('ZADD', keys, 0, key)
+      end
     else
-      redis.call('HDEL', hash, key)
+      bytes = bytes - #key * redis.call('HDEL', hash, key)
       redis.call('ZREM', keys, key)
     end
   end
