@@ -4,13 +4,13 @@
 use std::ops::ControlFlow;
 
 use super::engine::Table;
-use super::{Location, open};
+use super::{Location, open, tombstones};
 
 /// The most rows that one commit deletes.
 const ROWS_AT_ONCE: usize = 10_000;
 
-/// Deletes every row but those of [`Table::Meta`], whose counters must keep their values. Returns the number of deleted
-/// sessions.
+/// Deletes every row, except that [`Table::Meta`] loses only its tombstones: its counters must keep their values. Returns the
+/// number of deleted sessions.
 ///
 /// # Errors
 /// When the store cannot be opened, read or written. The store may then be partly deleted, until another call succeeds.
@@ -19,11 +19,18 @@ pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usi
         return Ok(0);
     };
     let mut sessions = 0;
-    for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
-        let mut from = Vec::new();
+    for table in Table::ALL {
+        let prefix = match table {
+            Table::Meta => tombstones::PREFIX,
+            _ => &[],
+        };
+        let mut from = prefix.to_vec();
         loop {
             let mut keys = Vec::new();
             opened.engine.scan(table, &from, &mut |key, _| {
+                if !key.starts_with(prefix) {
+                    return ControlFlow::Break(());
+                }
                 keys.push(key.to_vec());
                 match keys.len() < ROWS_AT_ONCE {
                     true => ControlFlow::Continue(()),

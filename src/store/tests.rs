@@ -1808,6 +1808,30 @@ fn queue_of(count: u64, payload: Vec<u8>) -> Vec<Op> {
 }
 
 #[test]
+fn a_cleared_store_keeps_its_counters_and_no_tombstone() {
+    for way in WAYS {
+        let directory = Directory::new();
+        let settings = directory.settings(way);
+        let engine = || {
+            let opened = open(&settings, 0).expect("it opens");
+            opened.expect("a store")
+        };
+        let tombstone = tombstones::key("topic").expect("a short topic");
+        let keys: [&[u8]; 3] = [b"a counter", &tombstone, b"z counter"];
+        let number = 7u64.to_be_bytes();
+        let mut rows = keys
+            .iter()
+            .map(|key| (Table::Meta, *key, Some(&number[..])));
+        engine().engine.commit(&mut rows, true).expect("a commit");
+
+        clear(&settings).expect("it is cleared");
+        let cleared = engine();
+        let left = keys.map(|key| cleared.engine.get(Table::Meta, key).expect("a read"));
+        assert_eq!(left.map(|row| row.is_some()), [true, false, true], "{way}");
+    }
+}
+
+#[test]
 fn used_bytes_follow_what_is_there() {
     for way in WAYS {
         let mut store = Reopened::new(way);
