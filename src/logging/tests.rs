@@ -155,7 +155,7 @@ fn a_text_line_looks_like_comqtts() {
 fn text_of_strangers_cannot_forge_a_line() {
     let pairs = [
         ("a", "x\n2026 ERROR y".into()),
-        ("b", "\u{1b}[31m\u{202e}".into()),
+        ("b", "\u{1b}[31m\u{202e}\u{61c}".into()),
         ("c", "say \"hi\" \\".into()),
         ("d", "".into()),
         ("e", "1=2".into()),
@@ -164,7 +164,7 @@ fn text_of_strangers_cannot_forge_a_line() {
     let expected = [
         r"2026-11-22T10:00:00.000Z INFO m\r\n\u007f",
         r#"a="x\n2026 ERROR y""#,
-        r#"b="\u001b[31m\u202e""#,
+        r#"b="\u001b[31m\u202e\u061c""#,
         r#"c="say \"hi\" \\""#,
         r#"d="""#,
         r#"e="1=2""#,
