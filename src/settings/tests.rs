@@ -229,6 +229,14 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
 }
 
 #[test]
+fn a_sentinel_without_a_port_has_the_usual_one() {
+    let settings = from_yaml("redis: {sentinel: {master-name: main, addrs: [a, b:7]}}");
+    let sentinel = settings.redis.sentinel.expect("it is named");
+    let ports = sentinel.addresses.iter().map(|address| address.port);
+    assert_eq!(ports.collect::<Vec<_>>(), [26379, 7]);
+}
+
+#[test]
 fn groups_choose_by_strategies_that_there_are() {
     let shared = |yaml: &str| resolve(&[], &[], &format!("mqtt: {{shared: {yaml}}}"));
     let settings = shared("{strategy: random, groups: {a: sticky, b: hash-topic}}").expect("good");

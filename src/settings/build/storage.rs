@@ -12,6 +12,9 @@ use crate::settings::{
     StorageSync,
 };
 
+/// The port of a Sentinel that is named without one.
+const SENTINEL_PORT: u16 = 26379;
+
 impl Builder<'_> {
     pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
         let values = self.values;
@@ -90,10 +93,14 @@ pub(super) fn redis(values: &Values) -> RedisSettings {
         client_cert: values.path("redis.tls.client-cert"),
         client_key: values.path("redis.tls.client-key"),
     };
+    let mut addresses = values.addresses("redis.sentinel.addrs");
+    for address in addresses.iter_mut().filter(|address| address.port == 0) {
+        address.port = SENTINEL_PORT;
+    }
     RedisSettings {
         sentinel: master_name.map(|master_name| SentinelSettings {
             master_name,
-            addresses: values.addresses("redis.sentinel.addrs"),
+            addresses,
             username: values.text("redis.sentinel.username"),
             password: values.text("redis.sentinel.password").map(Secret::new),
         }),
