@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Facts about running shards, seen through sockets: bytes in, bytes out, none of them made by our codec.
+//! Tests of running shards. Their clients use sockets, and build packets by hand instead of with our codec.
 
 mod client;
 
@@ -30,7 +30,7 @@ use client::{Client, DEADLINE, connect_bytes, publish_bytes, subscribe_bytes};
 struct Setup {
     shards: u8,
     runtime: Runtime,
-    /// The auth provider, the store and the cumulative acks answer late and out of order.
+    /// The auth provider and the store answer late and out of order. Cumulative acks come late, but in order.
     doubles: bool,
 }
 

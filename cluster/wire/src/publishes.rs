@@ -5,7 +5,7 @@
 //!  body     awaited u8 | entry ...          one frame; the frame gives the number of entries, at least one
 //!  entry    flags u16                       QoS, retain, delivery flags, and which of the following fields are present
 //!           publisher u64                   a hash; if absent, that of the previous entry, as for the topic
-//!           expiry u64                      ms by the sender's wall clock
+//!           expiry u64                      ms by the sender's calendar
 //!           stamp: time u64, origin u64     the timestamp of a retained message
 //!           index u64                       the log index of the match; if absent, that of the previous entry, or 0
 //!           serial: stream u64, number u64  identifies a repeat
@@ -202,7 +202,7 @@ fn put_long(into: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Decodes the body of a frame with `count` entries, at least one, that its stream numbers from `first`. The first `known`
-/// entries are repeats and are left out. `from` becomes the batch's sender. `ahead_ms` is how far the sender's wall clock is
+/// entries are repeats and are left out. `from` becomes the batch's sender. `ahead_ms` is how far the sender's calendar is
 /// ahead of this node's.
 ///
 /// # Errors

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! * One packet model for all versions; the version is an argument of decoding and encoding.
-//! * A decoded packet borrows from the input. Payloads that must outlive it are taken with
+//! * A decoded packet borrows from the input. Payloads that must outlive it can be taken with
 //!   [`bytes::Bytes::slice_ref`] where the input is a `Bytes`, else copied by the caller.
 //! * Decoding never allocates and never panics on any input.
 #![forbid(unsafe_code)]

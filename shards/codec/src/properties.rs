@@ -41,12 +41,13 @@ pub(crate) mod id {
 /// The largest Subscription Identifier, that of a Variable Byte Integer.
 pub const SUBSCRIPTION_ID_MAX: u32 = 268_435_455;
 
-/// A bit set of the property identifiers that a block has had so far.
+/// A bit set of the properties that may occur only once and that a block has had so far.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Seen(u64);
 
 impl Seen {
-    /// Notes a property that may occur only once. Fails if it was seen before.
+    /// Notes a property that may occur only once. Fails if it was seen before, or if `id` is above 63, which no property
+    /// has.
     #[inline]
     pub(crate) fn once(&mut self, id: u8) -> Result<(), DecodeError> {
         let bit = 1_u64
@@ -239,7 +240,8 @@ impl Own {
         subscription_ids: false,
     };
 
-    /// Records a property of `size` bytes that has `left` bytes of the block after it.
+    /// Records a property if it is not forwarded unchanged. The property has `size` bytes, and `left` bytes of `raw` follow
+    /// it.
     #[inline]
     fn note(&mut self, id: u8, raw: &[u8], left: usize, size: usize) {
         if is_own(id) {
@@ -445,7 +447,7 @@ const fn is_own(id: u8) -> bool {
     )
 }
 
-/// Equal when the properties have the same values, wherever those that are not forwarded are in the block.
+/// Equal when the forwarded bytes, topic alias, message expiry and subscription identifiers are. A will delay is ignored.
 impl PartialEq for PublishProperties<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.topic_alias == other.topic_alias

@@ -79,7 +79,8 @@ pub struct Claim {
     pub connection: ConnectionKey,
     /// The client id of CONNECT, or the id that the broker assigned.
     pub client_id: Arc<str>,
-    /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any.
+    /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any. A claim that ends a deleted
+    /// user's session has that user's name.
     pub username: Option<Arc<str>>,
     /// Clean Start: an existing session of the client id ends.
     pub clean_start: bool,
@@ -87,9 +88,10 @@ pub struct Claim {
     pub expiry_secs: u32,
 }
 
-/// Shard to cluster thread, in order. Claims are bounded: one per connection, which is not read until the verdict. The other
+/// Shard to cluster thread, in order. Claims are bounded: one per connection, which is not read until the verdict. Most
+/// other
 /// messages are bounded by connection events. If a claim were dropped, its CONNECT would end at `connect-timeout`. If
-/// another message were dropped, the client's row in the cluster state would be stale until the client connects again.
+/// another message were dropped, the client's row in the cluster state could be stale until the client connects again.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToCluster {
     /// Claims a client id; [`FromCluster::Verdict`] answers.
@@ -117,7 +119,7 @@ pub enum ToCluster {
     /// no session.
     Ended {
         client_id: Arc<str>,
-        /// The number of the session's last connection; 0 if there was none since the node started.
+        /// The number of the session's last connection; 0 if it has had none since it was restored or moved here.
         number: u64,
     },
     /// The session that a [`FromCluster::Ended`] named is gone from this node, including its store.
@@ -135,18 +137,19 @@ pub enum ToCluster {
         will: Option<Will>,
     },
     /// The node redirects a client, and leaves the client's last announced will to the cluster. The will is published only
-    /// if the client connects to no node.
+    /// if the client connects to no node within `drain-timeout`.
     WillDeferred {
         client_id: Arc<str>,
         /// The number of the connection that ended.
         number: u64,
     },
-    /// The results of publishing a will are durable, and the preceding message withdraws the will from the cluster state.
+    /// The results of publishing a will are durable, and the preceding message withdraws or replaces the will in the cluster
+    /// state.
     WillKept {
-        /// The Raft log index at which the will was matched.
+        /// The Raft log index at which the will was matched; for several wills of one client, that of the first.
         index: u64,
     },
-    /// The shard has published the will of a [`FromCluster::Will`].
+    /// The shard has published, refused or dropped the will of a [`FromCluster::Will`].
     WillSent {
         /// The `number` of that [`FromCluster::Will`].
         number: u64,
@@ -161,8 +164,8 @@ pub enum ToCluster {
         /// The wills' ids.
         names: Vec<u64>,
     },
-    /// A will is published and its results are durable. Comes before any message that withdraws the will from the cluster
-    /// state.
+    /// A will is published, and its results are durable unless the store was full. Comes before any message that withdraws
+    /// the will from the cluster state.
     WillPublished {
         client_id: Arc<str>,
         /// The will's id.
@@ -194,8 +197,8 @@ pub enum Verdict {
     Behind,
 }
 
-/// Cluster thread to shard, through the shard's mailbox. Verdicts are bounded by the open claims. If another message were
-/// dropped, two connections could have the same client id.
+/// Cluster thread to shard, through the shard's mailbox. Verdicts are bounded by the open claims. If a message such as
+/// `Taken` were dropped, two connections could have the same client id.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FromCluster {
     /// Answers a claim. A second verdict follows if the claim is granted after [`Verdict::Unknown`]. If the granted
@@ -237,8 +240,8 @@ pub enum FromCluster {
         /// The client ids whose wills the cluster knew of, and which this node must not publish.
         wills: Vec<Arc<str>>,
     },
-    /// The shard is to publish a will now, because the client's node is dead or has redirected the client. The shard answers
-    /// [`ToCluster::WillSent`].
+    /// The shard is to publish a will now, for example because the client's node is dead or has redirected the client. The
+    /// shard answers [`ToCluster::WillSent`].
     Will {
         client_id: Arc<str>,
         /// The user that the will is published as, encoded by [`Owner`](crate::auth::Owner).

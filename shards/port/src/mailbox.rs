@@ -2,8 +2,8 @@
 //! The mailbox of one thread. Many senders push messages, and the one receiver takes all of them at once. A batch costs one
 //! wake-up, and none while the receiver is awake.
 //!
-//! The lock is held for one push, or for one swap of a batch. A mailbox never refuses a message. Instead each sender has to
-//! bound what it has outstanding, for example by waiting for cumulative acks or by sending only answers.
+//! The lock is held for one push, or to take one batch. A mailbox never refuses a message. Instead each sender has to bound
+//! what it has outstanding, for example by waiting for cumulative acks or by sending only answers.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use rustix::event::{EventfdFlags, eventfd};
 /// How a receiver is woken.
 #[derive(Debug)]
 enum Waker {
-    /// For a shard, which waits in epoll.
+    /// For a thread that waits in epoll, such as a shard.
     Eventfd(OwnedFd),
     /// For a thread that waits only for its mailbox.
     Condvar(Condvar),

@@ -20,7 +20,7 @@ pub struct OutboxEntry {
     /// Lets the peer recognise a repeat; `None` if the message is not deduplicated.
     pub serial: Option<Serial>,
     pub message: Arc<Message>,
-    /// Hash of the publisher's client id; 0 for the broker itself.
+    /// Hash of the publisher's client id; 0 if there is no publisher, as for a will or a forwarded late message.
     pub publisher: u64,
     /// Whether the message is for the peer's non-shared subscriptions.
     pub plain: bool,
@@ -76,7 +76,7 @@ pub fn page() -> impl FnMut(&OutboxEntry) -> bool {
     }
 }
 
-/// The size of the outbox for a peer that is down or stalled.
+/// The size of the outbox for a peer that is down or stalled, or whose store is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     pub messages: u64,

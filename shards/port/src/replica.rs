@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! State about peers that a node's shards and its cluster thread share: the clock of retained messages, the peers that get
-//! copies of retained messages, the peers' outbox backlogs, and the route index.
+//! State about peers that a node's shards and its cluster thread share, such as the clock of retained messages, the peers
+//! that get copies of retained messages, the peers' outbox backlogs, and the route index.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -104,7 +104,7 @@ impl ReplicaState {
         }
     }
 
-    /// Records a stamp from another node, so that this node's next stamps are later.
+    /// Records a stamp, such as one from another node, so that this node's next stamps are later.
     pub fn saw(&self, stamp: Stamp) {
         self.newest.fetch_max(stamp.time, Ordering::Relaxed);
     }
@@ -130,7 +130,8 @@ impl ReplicaState {
         self.linked.word(stream).load(Ordering::Acquire) & stream.bit() != 0
     }
 
-    /// Sets whether the peer behind `stream` gets copies of retained messages.
+    /// Sets whether the link to the peer behind `stream` is up and not stalled, so that the peer gets copies of retained
+    /// messages.
     pub fn set_linked(&self, stream: ShardId, is_linked: bool) {
         let word = self.linked.word(stream);
         if is_linked {
@@ -170,7 +171,7 @@ impl ReplicaState {
         &self.nodes
     }
 
-    /// The sizes of the outboxes for each peer.
+    /// The sizes of the outboxes for peers that are down, stalled or full.
     #[must_use]
     pub const fn backlogs(&self) -> &Backlogs {
         &self.backlogs
@@ -206,7 +207,8 @@ pub struct Difference {
     /// The hash buckets that differ. The shard holds this `Arc` until it has sent everything, so the reference count tells
     /// the cluster thread when the shard is done.
     pub parts: Arc<Parts>,
-    /// Whether to also send the tombstones (records of deleted retained messages) that not every member has.
+    /// Whether to send all tombstones (records of deleted retained messages) that not every member has, not only those in
+    /// `parts`.
     pub tells_removals: bool,
 }
 

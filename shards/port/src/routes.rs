@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What travels between shards: one ordered stream of items per pair of shards, sent in batches, and cumulative acks back.
+//! What a shard sends to shards and peers: one ordered stream of items per receiver, sent in batches, and cumulative acks
+//! back.
 //!
-//! The items of a stream are numbered from 1. The receiver handles them in order, and answers with a cumulative ack when
-//! their effects are done and durable. Interest, publishes and retained messages share the stream, so a publish never
+//! The items of a stream are numbered from 1. The receiver handles them in order, and its cumulative acks say which items
+//! are handled and which are durable. Interest, publishes and retained messages share the stream, so a publish never
 //! overtakes the subscription that it was matched against.
 
 use std::ops::Range;
@@ -22,8 +23,8 @@ pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
 /// limit the message could bounce between two nodes.
 pub const PASSED_ON_MAX: u8 = 3;
 
-/// Shard to shard. Bounded by the sender, which stops decoding its connections while too many items are unacknowledged.
-/// Never dropped while both shards run.
+/// Shard to shard, or between a shard and a peer. Between shards it is never dropped while both run, and is bounded by the
+/// sender, which stops decoding its connections while too many items are unacknowledged.
 #[derive(Debug)]
 pub struct Batch {
     pub from: ShardId,
@@ -34,7 +35,7 @@ pub struct Batch {
     pub names: String,
     /// Properties and small payloads of the items.
     pub text: Vec<u8>,
-    /// Something waits for this batch's cumulative ack, so the ack must wake the sender.
+    /// The batch's cumulative ack must wake the sender, for example because a publisher waits for it.
     pub is_awaited: bool,
 }
 
@@ -49,7 +50,7 @@ pub enum Item {
     Retain(Arc<Message>, Stamp),
 }
 
-/// A message on its way to another shard.
+/// A message on its way to a shard or a peer.
 #[derive(Debug)]
 pub struct Publish {
     /// Topic Name, as a range of [`Batch::names`].
@@ -75,27 +76,28 @@ pub struct Publish {
     pub groups: Range<u32>,
     /// The id under which the store holds the message; `None` if the message has no id.
     pub id: Option<MessageId>,
-    /// An intent record covers this delivery. The receiver settles that record in the commit that holds the message's
-    /// effects.
+    /// An intent record covers this delivery. The receiver normally settles that record in the commit that holds the
+    /// message's effects.
     pub is_owed: bool,
-    /// How many nodes have passed the message on because its shared group had no member left there; at most
-    /// [`PASSED_ON_MAX`].
+    /// Counts the nodes that received the message from a peer and sent it on, to a shard or to another node. A node that
+    /// receives the count [`PASSED_ON_MAX`] passes the message on to no other node.
     pub passed_on: u8,
     /// The timestamp of a retained message. A peer that receives the item retains the message too, or deletes the topic's
     /// message if the payload is empty. A shard is told that by a separate [`Item::Retain`]. Boxed because few messages have
     /// a stamp.
     pub retained: Option<Box<Stamp>>,
     /// The publisher's shard had applied the Raft log at least up to this index when it matched the message. During a
-    /// hand-over the index decides which node is responsible for the message. 0 at QoS 0 and outside a cluster.
+    /// hand-over the index decides which node is responsible for the message. 0: no index, as at QoS 0 and outside a
+    /// cluster.
     pub index: u64,
-    /// Extra delivery attributes, which only some messages from an outbox have.
+    /// Extra delivery attributes, which few messages have, such as wills and some messages from an outbox.
     pub label: Option<Arc<Label>>,
 }
 
-/// Extra delivery attributes of a message between nodes.
+/// Extra delivery attributes of a message in a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Label {
-    /// Lets the receiver recognise a repeat. Set for QoS 2 messages and wills.
+    /// Lets the receiver recognise a repeat. Set for QoS 2 messages from an outbox, and for wills that have an id.
     pub serial: Option<Serial>,
     /// Set on a forwarded late message: only the session of this client id gets the message.
     pub only: Option<Arc<str>>,
@@ -117,7 +119,7 @@ impl Label {
 /// order, possibly with gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Serial {
-    /// A random id that each shard draws at each start. For a will, the will's id.
+    /// A random id that a shard draws at each start, or an adopter for each adoption. For a will, the will's id.
     pub stream: u64,
     /// Counts from 1; 0 for a will.
     pub number: u64,
@@ -335,8 +337,9 @@ pub struct CumulativeAck {
     pub upto: u64,
     /// The number of the last item whose effects are durable; at most `upto`.
     pub kept: u64,
-    /// The numbers of the items whose publishers get 0x97 Quota exceeded, ascending. A shard reports a refusal at once, even
-    /// if earlier items are not durable yet. Between nodes, a refusal comes with the first ack whose `kept` covers the item.
+    /// The numbers of the refused items, ascending. An MQTT 5 publisher that waits for one gets 0x97 Quota exceeded. A shard
+    /// reports a refusal at once, even if earlier items are not durable yet. Between nodes, a refusal comes with the first
+    /// ack whose `kept` covers the item.
     pub refused: Vec<u64>,
 }
 
@@ -371,6 +374,6 @@ pub struct RetainedPage {
 pub struct RetainedKey {
     /// The subscriber's connection.
     pub connection: ConnectionKey,
-    /// A new number for each filter of each SUBSCRIBE.
+    /// A new number each time a subscription begins to get retained messages.
     pub number: u64,
 }

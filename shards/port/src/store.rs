@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A shard's messages to the store: batches of operations, each with a token, answered by "durable up to this token".
 //!
-//! A shard has at most one batch at the store, and collects the next batch meanwhile. An operation that is undone before its
-//! batch leaves is never written. The store combines the batches of all shards into one ordered log. At start, the store
-//! gives its contents back as the same operations: each session with its terms, subscriptions, messages and packet ids.
+//! A shard has at most one batch at the store, and collects the next batch meanwhile. A QoS 1 message in flight that is
+//! acknowledged before its batch leaves is never written. The store combines the batches of all shards into one ordered log.
+//! At start, the store gives its contents back as the same operations, such as each session with its terms, subscriptions,
+//! messages and packet ids.
 
 use std::sync::Arc;
 
@@ -22,14 +23,14 @@ pub const NAMES_BYTES_MAX: usize = 65_534;
 /// The longest client id of a stored session (bytes). The key of a message's row is the client id plus a sequence number.
 pub const CLIENT_ID_BYTES_MAX: usize = NAMES_BYTES_MAX - size_of::<u64>();
 
-/// Numbers the batches of one shard, from 1, without gaps.
+/// Numbers the batches of one shard, from 1. The store may see gaps, because an empty batch is not sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
 /// A change to the stored state. Clean sessions are not stored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
-    /// Creates a session or updates its terms. The session has a connection.
+    /// Creates a session or updates its terms. The session counts as connected until the next `Left`.
     Session {
         client_id: Arc<str>,
         terms: Terms,
@@ -55,8 +56,8 @@ pub enum Op {
         client_id: Arc<str>,
         /// Including any `$share/GROUP/`.
         filter: Box<str>,
-        /// The granted options, except that Retain Handling records progress: `Send` until the client has all retained
-        /// messages for the filter, then `DontSend`.
+        /// The granted options, except that Retain Handling records progress: `Send` while retained messages for the filter
+        /// are due to the client, otherwise `DontSend`.
         options: SubscribeOptions,
         /// Subscription identifier, 0 for none.
         subscription_id: u32,
@@ -81,7 +82,7 @@ pub enum Op {
     /// Sets a topic's retained message. An empty payload deletes the retained message.
     Retained {
         message: Arc<Message>,
-        /// The message with the newest stamp wins.
+        /// The store does not compare stamps, so the shard must not send an outdated message.
         stamp: Stamp,
     },
     /// Bans a client id, or lifts the ban.
@@ -95,10 +96,10 @@ pub enum Op {
         /// The [`OutboxEntry::id`].
         id: MessageId,
     },
-    /// Advances a stream's deduplication watermark. This batch holds the effects of a peer's message, and the effects of all
-    /// earlier messages of that stream are committed no later.
+    /// Advances a stream's deduplication watermark. This batch holds the effects of a peer's message or a will, and the
+    /// effects of all earlier messages of that stream are committed no later.
     Marked {
-        /// The serial of the peer's message.
+        /// The serial of that message.
         serial: Serial,
         /// Calendar time. The watermarks of the streams that have been silent longest are deleted first.
         at_ms: u64,
@@ -144,17 +145,18 @@ pub struct Will {
 pub struct IntentRecord {
     pub id: MessageId,
     pub message: Arc<Message>,
-    /// Keyed hash of the publisher's client id; 0 for the broker itself.
+    /// Hash of the publisher's client id; 0 if the message counts as the broker's own.
     pub publisher: u64,
     /// One bit for each shard that has yet to receive the message.
     pub shards: u64,
-    /// The subset of `shards` whose non-shared subscriptions match the message.
+    /// One bit for each shard whose non-shared subscriptions are to get the message. Settling changes only `shards`.
     pub plain: u64,
     /// The number of shards when the record was made: a session belonged to shard `hash(client id) % of`.
     pub of: u8,
     /// Full filters of shared groups, and the shard that each was chosen for.
     pub groups: Vec<(Box<str>, ShardId)>,
-    /// The stamp with which the topic's shard, `hash(topic) % of`, is to retain the message; `None` if it is not retained.
+    /// The stamp with which the topic's shard, `hash(topic) % of`, is to retain the message; `None` if this record does not
+    /// cover retaining it.
     pub retained: Option<Stamp>,
     /// See [`Publish::index`](crate::routes::Publish::index).
     pub index: u64,
@@ -288,7 +290,8 @@ impl FromIterator<Op> for Ops {
 pub enum Answer {
     /// All batches up to this token are durable.
     Kept(Token),
-    /// Whether the store is full. While it is full, the shard refuses whatever would make the store grow.
+    /// Whether the store is full, or has been unreachable for long. The shard then refuses most of what would make the store
+    /// grow.
     Full(bool),
 }
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Messages that sessions hold, and how much memory that takes.
 //!
-//! A shard holds one copy of a message, however many of its sessions have the message queued or in flight; each session adds
-//! only an entry. The memory total is thread-local, since all sessions of a shard live on one thread. Dropping a message
-//! thus needs no counter passed in, and reading the total needs no scan.
+//! The sessions of a shard that get a message in one delivery share one copy of it; each session adds only an entry. The
+//! memory total is thread-local, since all sessions of a shard live on one thread. Dropping a message thus needs no counter
+//! passed in, and reading the total needs no scan.
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
@@ -74,7 +74,7 @@ impl Drop for Counted {
     }
 }
 
-/// A session's reference to a message that all sessions of the shard share.
+/// A session's reference to a message that other sessions of the shard may share.
 #[derive(Debug)]
 pub struct Held(Rc<Stored>);
 

@@ -142,7 +142,7 @@ struct PublishAck {
     packet_type: u8,
     id: PacketId,
     reason: ReasonCode,
-    /// The acknowledgement ends an exchange that counts against our Receive Maximum.
+    /// Set for a PUBACK or PUBCOMP that ends an exchange which counts against our Receive Maximum.
     counts: bool,
 }
 
@@ -210,7 +210,7 @@ impl AckRing {
             let offset = self.first.wrapping_sub(pubrecs.base);
             pubrecs.offsets.remove(&(done.ack.id, offset));
             if pubrecs.offsets.is_empty() || offset >= OFFSET_MAX {
-                // the next refusal rebuilds the index
+                // the next look-up rebuilds the index
                 self.pubrecs = None;
             }
         }
@@ -359,7 +359,7 @@ impl Session {
         let id = id?;
         let packet_type = if qos == QoS::ExactlyOnce {
             // An error code ends the exchange [MQTT5-4.3.3-9]. MQTT 3 cannot send the error, so PUBREL will still come.
-            // Nothing else ends the exchange before PUBREL, not even the message's expiry [MQTT5-4.3.3-13].
+            // The message's expiry does not end the exchange [MQTT5-4.3.3-13].
             if !(reason.is_error() && self.version.is_v5()) {
                 self.inbound.push(id, Received { counted: true });
                 if let Some(journal) = self.journal() {
@@ -543,7 +543,7 @@ impl Session {
             })
     }
 
-    /// Whether the acknowledgement no longer waits: it was sent, or discarded because its connection is gone.
+    /// Whether the acknowledgement no longer waits: it was sent, or discarded, for example because its connection is gone.
     #[must_use]
     pub fn has_left(&self, key: AckKey) -> bool {
         let first = match (&self.acks.subscriptions, key.subscription) {
@@ -578,7 +578,8 @@ impl Session {
     }
 
     /// Counts one answer for a waiting acknowledgement, and writes all acknowledgements that are now ready to `out`. `error`
-    /// replaces the reason code; in MQTT 3 the acknowledgement is then never sent. A key that no longer waits is ignored.
+    /// replaces the reason code, except in SUBACK and UNSUBACK; in MQTT 3 the acknowledgement is then never sent. A key that
+    /// no longer waits is ignored.
     ///
     /// Returns true if the acknowledgement now waits for one more answer, from the store. The packet id of a refused QoS 2
     /// message must be free in the store before the client can reuse it.

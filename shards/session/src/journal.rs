@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use crate::Receipt;
 
 /// A change to a durable session. Sequence numbers (`seq`) identify the messages of one session: they count from 1 in order
-/// of arrival, and are never reused.
+/// of arrival. A restored session continues after the highest number that it still holds.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// A message was added to the session, in its queue or in flight.
@@ -83,7 +83,7 @@ pub type Changes = SmallVec<[Change; 1]>;
 pub(crate) struct Journal {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
-    /// Receipts of messages that were dropped before their client acknowledged them.
+    /// Receipts of messages that were dropped before their client acknowledged them. Empty in a durable session.
     pub(crate) unreceived: Vec<Receipt>,
 }
 

@@ -11,15 +11,16 @@ use crate::lazy::Empty;
 
 /// Entries in the order in which they were pushed. Any entry can be removed.
 ///
-/// While the pushed packet ids are consecutive, an id's position is its distance from the first id. After the first gap, an
-/// index holds the positions until the collection is empty again. Removed entries stay as holes until they reach the front
-/// or outnumber the live entries, so every operation takes amortised constant time.
+/// While the pushed packet ids are consecutive, an id's position is its distance from the first id. After the first gap or
+/// compaction, an index holds the positions until the collection is empty again. Removed entries stay as holes until they
+/// reach the front, or a push finds more than 64 slots of which most are holes. Lookups, pushes and removals therefore take
+/// amortised constant time.
 #[derive(Debug)]
 pub(crate) struct PacketIds<T> {
     slots: VecDeque<(PacketId, Option<T>)>,
     live: usize,
     index: Option<Box<Index>>,
-    /// Counts the memory of `slots` and `index`, once there are more than [`SLOTS_FREE`] slots.
+    /// Counts the memory of `slots` and `index`, once the capacity exceeds [`SLOTS_FREE`].
     bytes: Counted,
 }
 
@@ -189,8 +190,8 @@ impl<T> PacketIds<T> {
     }
 
     /// The oldest live entry among the last `left` slots. Lowers `left` past any holes, so that this entry is the first of
-    /// those slots. Removals keep `left` valid, since slots leave only at the front. Nothing may be pushed between two
-    /// calls.
+    /// those slots. Removals keep `left` valid, since slots leave only at the front. A push between two calls needs those
+    /// slots to be without holes, and `left` to be raised by one.
     pub(crate) fn oldest_of_last(&mut self, left: &mut usize) -> Option<(PacketId, &mut T)> {
         let start = self.slots.len().saturating_sub(*left);
         let Some(holes) = self

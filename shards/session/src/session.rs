@@ -76,7 +76,7 @@ pub struct Session {
     /// QoS 1 and 2 messages from this connection that count against our Receive Maximum.
     pub(crate) received_unacked: u16,
     /// PUBCOMPs sent on this connection for messages that were not counted in `received_unacked`. Each raises the client's
-    /// quota.
+    /// quota, up to twice our Receive Maximum.
     pub(crate) received_credit: u16,
     pub(crate) inbound: Lazy<PacketIds<Received>>,
     pub(crate) acks: Lazy<AckRing>,
@@ -212,7 +212,7 @@ impl Session {
         }
     }
 
-    /// A placeholder for a session that has ended. Every message delivered to it is dropped.
+    /// A placeholder, such as for a session that has ended. Every message delivered to it is dropped.
     #[must_use]
     pub fn over() -> Self {
         Self {
@@ -439,8 +439,8 @@ impl Session {
         self.will.as_deref()
     }
 
-    /// Records that the client has retained a message with the timestamp `at_ns`. A will on the same topic has to replace
-    /// that message.
+    /// Records that the client has retained a message with the timestamp `at_ns`. A retained will on the same topic has to
+    /// replace that message.
     pub fn note_retained(&mut self, topic: &str, at_ns: u64) {
         if let Some(will) = self
             .will
@@ -468,20 +468,20 @@ impl Session {
         })
     }
 
-    /// Whether the will has a Will Delay Interval, and so is not published as soon as the connection ends.
+    /// Whether the session has a will with a Will Delay Interval above 0.
     #[must_use]
     pub fn will_waits(&self) -> bool {
         self.will.as_ref().is_some_and(|will| will.delay_secs > 0)
     }
 
-    /// Takes the will out and cancels its delay. The caller publishes the will when the delay or the session ends
-    /// `[MQTT5-3.1.3-9]`, and drops it when the client returns in time.
+    /// Takes the will out and cancels its delay. The caller publishes the will, as when the delay or the session ends
+    /// `[MQTT5-3.1.3-9]`, or drops it, as when another node publishes it.
     pub fn take_will(&mut self) -> Option<Box<Will>> {
         self.will_at = None;
         self.will.take()
     }
 
-    /// The next deadline of a disconnected session; `None` while the client is connected.
+    /// The next deadline of a disconnected session; `None` if there is none, or the client is connected.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<Deadline> {
         match (
@@ -521,7 +521,8 @@ impl Session {
         }
     }
 
-    /// Records that a message was dropped before the client acknowledged it, and gives its receipt back.
+    /// Records that a message was dropped before the client acknowledged it, and gives its receipt back unless the session
+    /// is durable.
     pub(crate) fn note_unreceived(&mut self, seq: u64, receipt: Receipt) {
         self.note_dequeued(seq);
         // for a durable session, the store's commit resolves the receipt instead
@@ -595,7 +596,7 @@ impl Session {
         }
     }
 
-    /// Makes `id`, or the first free id after it, the packet id of the next message to the client.
+    /// Makes `id`, or the first free id after it, the packet id of the next message to the client. Ignores 0.
     pub fn go_on_with_packet_id(&mut self, id: u16) {
         self.next_packet_id = PacketId::new(id).unwrap_or(self.next_packet_id);
     }
@@ -699,7 +700,8 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// Whether the iterator is exhausted. Messages that were put back do not count.
+    /// Whether no entries are left; messages that were put back do not count. The iterator skips in-flight entries that hold
+    /// no message, so it may yield nothing although this is false.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.flights.is_empty() && self.queue.is_empty()

@@ -2,9 +2,9 @@
 //! The node-wide limits that all shards share: connections, the rate of CONNECTs, and each shard's memory.
 //!
 //! A connection is admitted when it is accepted ([`Admission::admit`]), and leaves when its slot is freed
-//! ([`Admission::leave`]); on its way to another shard it stays counted. Where a PROXY header tells the client's address,
-//! that one is counted when the header came ([`Admission::admit_address`]). All of this is per connection, never per
-//! message, so shared counters and a striped lock are cheap enough.
+//! ([`Admission::leave`]); on its way to another shard it stays counted. Where a PROXY header or `X-Forwarded-For` tells the
+//! client's address, that address is counted when the header comes ([`Admission::admit_address`]). All of this is per
+//! connection, never per message, so shared counters and a striped lock are cheap enough.
 
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv6Addr};

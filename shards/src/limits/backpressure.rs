@@ -27,8 +27,8 @@ use crate::route::stream::Volume;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// What a shard queues for a peer before it holds publishers (bytes). This keeps the outbox's window full. Even with the
-/// reserve and a 16 MiB message on top, the stream is not full, so QoS 0 is not dropped.
+/// What a shard queues for a peer before it holds publishers (bytes), unless the outbox limit is lower. This keeps the
+/// outbox's window full. Even with the reserve and a 16 MiB message on top, the stream is not full, so QoS 0 is not dropped.
 const PEER_BYTES_MAX: u64 = 12 << 20;
 /// Operations that all shards together collect for a commit before they hold publishers: a few tenths of a second of
 /// writing.
@@ -36,7 +36,8 @@ const STORE_OPERATIONS_MAX: u64 = 1 << 16;
 /// Copies of broadcasts that all shards together leave unwritten before they hold publishers. Several copies for one session
 /// are written at the cost of one.
 const BROADCAST_COPIES_MAX: u64 = 1 << 19;
-/// `STORE_OPERATIONS_MAX` and `BROADCAST_COPIES_MAX` are divided among at most this many shards.
+/// `STORE_OPERATIONS_MAX` and `BROADCAST_COPIES_MAX` are divided by the number of shards, but by no more than this. More
+/// shards thus get more in all.
 const SHARING_SHARDS_MAX: u8 = 8;
 
 /// Whether that connection is still there, with a held PUBLISH.
@@ -48,8 +49,8 @@ fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
 }
 
 impl Shard {
-    /// Holds a PUBLISH if a path that it takes has no room, and returns whether it did. `bytes` is the packet, and `whole`
-    /// the buffer of a large one.
+    /// Holds a QoS 1 or 2 PUBLISH if a path that it takes has no room, and returns whether it did. `bytes` is the packet,
+    /// and `whole` the buffer of a large one.
     #[inline]
     pub(crate) fn holds_publish(
         &mut self,
@@ -122,7 +123,8 @@ impl Shard {
             .iter()
             .map(|stream| (Destination::Peer(stream), weight));
         let mut needs: Needs = peers.collect();
-        // the store gets a retained message, and one for a persistent session here or on a peer that is down (its outbox)
+        // the store gets a retained message, and one for a persistent session here or on a peer that is not linked (its
+        // outbox)
         if is_retained || !(found.persistent - linked).is_empty() {
             let weight = weight + found.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
             needs.push((Destination::Store, weight));

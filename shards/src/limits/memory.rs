@@ -11,7 +11,7 @@ use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 /// A shard reports its memory to the others when it has changed by this many bytes, or by 1/`GRAIN_PART` of a small limit.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
-/// How often the kernel is asked for the process's memory (ms): normally, and while memory is full.
+/// How often a shard may ask the kernel for the process's memory (ms): normally, and while memory is full.
 const LOOK_MS: u64 = 100;
 const LOOK_FULL_MS: u64 = 10;
 /// 1/`MARGIN_PART` of `memory-max` is left free.
@@ -37,7 +37,7 @@ pub(crate) struct Memory {
     reported_bytes: usize,
 }
 
-/// The buffer of a large payload, which uncounts itself when it is dropped.
+/// The buffer of a large payload or of a waiting packet, which uncounts itself when it is dropped.
 struct Large<T> {
     bytes: T,
     counted: usize,

@@ -25,7 +25,8 @@ const LARGE_CONNECT_PERCENT: u64 = 75;
 /// quarters of what retained messages leave. Neither that excess nor retained messages shrink by themselves, and clients
 /// need the rest.
 const UNCOUNTED_PART: u64 = 2;
-/// Connections count as the cause of full memory only if their buffers take at least 1/`BUFFERED_PART` of it.
+/// Connections' buffers count as a cause of full memory from 1/`BUFFERED_PART` on: of the shard's memory in `make_room`, and
+/// of the shard's part of the limit in `memory_for_connection`.
 const BUFFERED_PART: usize = 16;
 /// The most connections that one call of `make_room` closes, for partial packets or unread output.
 const CLOSED_MAX: usize = 64;
@@ -112,8 +113,8 @@ impl Shard {
         shares.set_uncounted(uncounted.min(most).min(left - left / 4));
     }
 
-    /// Frees this shard's share of the excess. Closes connections with partial packets, largest first, and then stalled
-    /// clients. Queues and other output buffers shrink by their own rules.
+    /// Frees this shard's share of the excess. Closes connections with partial packets, largest first, if buffers are a
+    /// cause (see `BUFFERED_PART`), and then stalled clients. Queues and other output buffers shrink by their own rules.
     fn make_room(&mut self, total: u64) {
         // connections that are closing already have not freed their memory yet
         if self.connections.has_closing() {
@@ -224,7 +225,8 @@ impl Shard {
         is_there.then_some(()).ok_or(Limited::MemoryRetained)
     }
 
-    /// Whether there is memory for a subscription. A client's first few short filters and its existing ones always pass.
+    /// Whether there is memory for a subscription. An existing one always passes, and so does a short filter of a client
+    /// that has few subscriptions.
     pub(crate) fn memory_for_subscription(
         &self,
         client: ClientKey,

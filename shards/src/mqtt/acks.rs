@@ -66,7 +66,8 @@ impl Shard {
         Ok(())
     }
 
-    /// After acknowledgements, sends the queued messages and retained pages that the in-flight window has room for now.
+    /// After acknowledgements, wakes the retained pages and, with `may_pump`, sends the queued messages that the in-flight
+    /// window has room for now.
     #[inline]
     fn acks_handled(
         &mut self,

@@ -99,7 +99,7 @@ impl Shard {
                 ReasonCode::PROTOCOL_ERROR,
                 "a packet that only a server sends",
             ),
-            // filters are not validated here, but in parts while they are applied
+            // filters are not validated here, but in parts, before the first is applied
             _ => match decode_unchecked(frame, version) {
                 Ok(packet) => self.handle_other(slot, packet, whole),
                 Err(error) => self.malformed(slot, error),
@@ -130,8 +130,8 @@ impl Shard {
         }
     }
 
-    /// Closes the connection because of a protocol error or a limit, with DISCONNECT and the reason for a connected 5.0
-    /// client `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
+    /// Closes the connection for a cause such as a protocol error or a limit, with DISCONNECT and the reason for a connected
+    /// 5.0 client `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
     pub(crate) fn violation(
         &mut self,
         slot: ConnectionSlot,

@@ -299,7 +299,8 @@ impl Shard {
     }
 
     /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The acknowledgement also waits until the caller has
-    /// resolved the returned waiter `more` times.
+    /// resolved the returned waiter `more` times. Before 5.0, a message that is refused already closes the connection
+    /// instead.
     pub(crate) fn acknowledge_later(
         &mut self,
         slot: ConnectionSlot,
@@ -311,7 +312,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
-        // the receipt is unused if no stored session has taken the message
+        // the receipt is unused if the connection closes, or no stored session has taken the message
         if (is_closed || !routed.stored)
             && let Some(receipt) = routed.receipt.take()
         {

@@ -2,7 +2,7 @@
 //! The shard's table of connections, their buffers, and the lists of those that a turn has to read, write or close.
 //!
 //! * A connection's `ready`, `dirty` and `closing` flags say that it is on that list. An entry may outlive its connection.
-//! * An idle connection has no buffer: output buffers are pooled, and all reads go through one scratch buffer.
+//! * An idle connection has no buffer: output buffers are pooled, and reads go through the shard's scratch buffers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::IoSlice;
@@ -26,7 +26,7 @@ use crate::net::reason::{Close, Why};
 use crate::observe::activity::Traffic;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most bytes of one read from a socket.
+/// Bytes of room in the read buffer for new input, in addition to the room for the carry.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
 /// Bytes of room in the read buffer for the carry, which is the undecoded rest of an earlier read.
 pub(crate) const CARRY_BYTES: usize = 16 * 1024;
@@ -34,13 +34,13 @@ pub(crate) const CARRY_BYTES: usize = 16 * 1024;
 const POOLED_MAX: usize = 1024;
 /// The largest capacity that a pooled output buffer keeps (bytes).
 const POOLED_BYTES_MAX: usize = 16 * 1024;
-/// Output of this size is offered to the kernel at once, not at the end of the turn (bytes).
-/// It is a little below a power of two, or the last small message would double the buffer to a size that the allocator maps
-/// from the kernel each time.
+/// After a delivery, output of this size is offered to the kernel at once, not at the end of the turn (bytes). It is a
+/// little below a power of two, or the last small message would double the buffer to a size that the allocator maps from the
+/// kernel each time.
 const EARLY_FLUSH_BYTES: usize = 120 * 1024;
-/// A connection with a smaller partial packet is not closed to free memory (bytes).
+/// A smaller partial packet is no reason to close a connection to free memory (bytes).
 const PARTIAL_BYTES_MIN: usize = 1024;
-/// A connection with less unread output is not closed to free memory (bytes).
+/// Less unread output is no reason to close a connection to free memory (bytes).
 const STALLED_BYTES_MIN: usize = 64 * 1024;
 
 /// The result of a flush.
@@ -60,7 +60,7 @@ pub(crate) enum Queue {
     Ordinary,
     /// In the middle of a TLS handshake.
     Handshakes,
-    /// In the middle of a large packet. Thousands of these delay nobody else.
+    /// In the middle of a large packet. Even thousands of these take only their share.
     Bulk,
 }
 
@@ -77,14 +77,14 @@ pub(crate) struct Connections {
     dirty: Vec<ConnectionSlot>,
     bytes_received: u64,
     bytes_sent: u64,
-    /// Packets that were encoded and offered to the kernel at least once.
+    /// Encoded packets, counted at their first flush, even if the socket is full.
     packets_sent: u64,
     workspace: Workspace,
     /// A send buffer that is lent to a layered connection while it is flushed.
     spare: Vec<u8>,
-    /// Bytes of memory in read buffers, and in out-buffers that the kernel did not take at once.
+    /// Bytes of memory in carries, in the layers' buffers, and in output buffers that the kernel did not take at once.
     held_bytes: usize,
-    /// (bytes, slot) of the connections with a partial packet or record of at least [`PARTIAL_BYTES_MIN`].
+    /// (bytes, slot) of the connections whose carry and partial record together take at least [`PARTIAL_BYTES_MIN`].
     partial_reads: BTreeSet<(usize, ConnectionSlot)>,
     /// (since when in monotonic ms, slot) of the connections whose client reads none of at least [`STALLED_BYTES_MIN`].
     stalled: BTreeSet<(u64, ConnectionSlot)>,
@@ -196,7 +196,7 @@ impl Connections {
         (connection.generation == key.generation && connection.stage != Stage::Free).then_some(slot)
     }
 
-    /// Where to write packets for a connection; it is flushed at the end of the turn.
+    /// Where to write packets for a connection; it is flushed at the end of this turn or a later one.
     #[inline(always)]
     pub(crate) fn output(&mut self, slot: ConnectionSlot) -> &mut Output {
         self.make_dirty(slot);
@@ -205,7 +205,7 @@ impl Connections {
             .get_or_insert_with(|| self.pool.pop().unwrap_or_default())
     }
 
-    /// Has the connection flushed at the end of the turn.
+    /// Has the connection flushed at the end of this turn or a later one.
     #[inline]
     pub(crate) fn make_dirty(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.slots[slot.index()];
@@ -584,7 +584,7 @@ impl Connections {
         }
     }
 
-    /// Makes a connection whose large packet is complete the first in the bulk queue.
+    /// Makes a connection whose large packet is complete the first in the bulk queue, unless it is on a ready list already.
     pub(crate) fn make_next(&mut self, slot: ConnectionSlot) {
         if !std::mem::replace(&mut self[slot].ready, true) {
             self.ready[Queue::Bulk as usize].push_front(slot);
@@ -681,7 +681,7 @@ impl Connections {
         self.flushing = list;
     }
 
-    /// Queues a connection for closing; none of its input is handled from now on. The first reason counts.
+    /// Queues a connection for closing, which ends its decoding after the current packet. The first reason counts.
     pub(crate) fn close_soon(&mut self, slot: ConnectionSlot, close: Close) {
         let connection = &mut self[slot];
         if connection.stage != Stage::Free && !connection.closing {

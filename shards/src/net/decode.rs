@@ -151,7 +151,8 @@ impl Shard {
                 }
             };
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
-                // during shutdown the PUBLISH is skipped and the connection stays open, because acknowledgements may follow
+                // late in a shutdown the PUBLISH is skipped and the connection stays open, because acknowledgements may
+                // follow
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
                 self.metrics.publish_refused(reason);
                 self.budget.spend(1);
@@ -201,7 +202,7 @@ impl Shard {
             .then_some(Decoded::Stopped(used))
     }
 
-    /// Closes a connection that has sent a malformed packet, with a reason code in 5.0.
+    /// Closes a connection that has sent a malformed or too large packet. An admitted 5.0 client is told the reason code.
     pub(crate) fn malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
         if error.reason() == ReasonCode::PACKET_TOO_LARGE {
             self.limited_client(Limited::PacketSize, slot);

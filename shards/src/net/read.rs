@@ -70,8 +70,8 @@ impl Shard {
         self.acknowledge_segment(slot);
     }
 
-    /// Sends a TCP ACK at once for PUBACKs and PUBCOMPs. They have no reply to carry it, so the kernel would delay it by 40
-    /// ms, and a client without TCP_NODELAY would hold its next message as long.
+    /// Sends a TCP ACK at once for a few PUBACKs and PUBCOMPs, unless output is about to carry it. They get no reply, so the
+    /// kernel would delay the ACK by 40 ms, and a client without TCP_NODELAY would hold its next message as long.
     fn acknowledge_segment(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))
@@ -83,7 +83,7 @@ impl Shard {
         }
     }
 
-    /// Whether so many replies wait for this client that its connection should not be read.
+    /// Whether the connection should not be read, because too many replies wait for its client or a long batch pauses it.
     fn has_too_many_replies(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         let limits = &self.config.session;
@@ -119,7 +119,7 @@ impl Shard {
 
     fn read_small(&mut self, slot: ConnectionSlot, leftover: &[u8]) {
         let mut scratch = self.connections.take_scratch();
-        // whole packets that had to wait are handled before more is read
+        // the carry goes first; one above `CARRY_BYTES` is decoded without reading more
         let mut filled = leftover.len().min(scratch.len());
         if leftover.len() > scratch.len() {
             scratch.resize(leftover.len(), 0);
@@ -240,7 +240,7 @@ impl Shard {
         }
     }
 
-    /// One read of MQTT bytes. Returns `None` at the end of the stream. An error closes the connection and returns 0.
+    /// One read of MQTT bytes. Returns `None` at the end of the stream. A socket error closes the connection and returns 0.
     pub(crate) fn read(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let connection = &self.connections[slot];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
@@ -383,7 +383,7 @@ impl Shard {
         }
     }
 
-    /// The client has closed. `stopped`: some of its earlier input is still to be handled.
+    /// The client has closed, or a layer's error has ended the stream. `stopped`: some earlier input is still to be handled.
     pub(crate) fn end_of_stream(&mut self, slot: ConnectionSlot, stopped: bool) {
         let connection = &mut self.connections[slot];
         connection.readable = false;

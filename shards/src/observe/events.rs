@@ -121,8 +121,8 @@ impl Shard {
         };
         let state = &self.sessions[session].session;
         if acks_wait && qos == QoS::ExactlyOnce && state.is_durable() {
-            // Once the store has the packet id, a repeat after a crash is acknowledged without being routed, so the
-            // entry must be durable first. It cannot also wait for answers that follow that commit.
+            // Once the store has the packet id, a repeat after a crash is acknowledged without being routed, so the entry
+            // must be durable first. The entry therefore cannot wait for answers that follow the packet id's commit.
             feed.decide(session, state, true);
             feed.push(state.into(), action, waiter);
             feed.precede_commit();
@@ -310,7 +310,8 @@ impl Shard {
         }
     }
 
-    /// Returns the batch if it may go to the store now. Otherwise the bridge's feed keeps it until its entries are durable.
+    /// Returns the batch if it may go to the store now. Otherwise the bridge's feed keeps it until the bridge entries that
+    /// must precede it are durable.
     pub(crate) fn commit_behind_bridge(&mut self, commit: store::Batch) -> Option<store::Batch> {
         match self.observers.bridge() {
             Some(feed) => feed.pass_commit(commit),
@@ -348,7 +349,8 @@ impl Shard {
         (taken.iter().map(|filter| filter.len()).sum(), taken)
     }
 
-    /// Adds an entry that is no publish, behind all publishes of the session; `bytes` are those of its texts.
+    /// Adds an entry that is no publish, behind all publishes of the session, if there is room; `bytes` are those of its
+    /// texts.
     fn push_bridge_entry(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
         let Some(feed) = self.observers.bridge() else {
             return;

@@ -182,7 +182,8 @@ impl Shard {
         activity.is_clean = is_clean;
     }
 
-    /// Records for operators that the connection in `slot` ends, unless it has not named its client, such as a port check.
+    /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check or a
+    /// CONNECT that `connect-rate` refuses.
     pub(crate) fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why) {
         let Some(id) = self.client_of(slot).map(shortened) else {
             return;
@@ -264,7 +265,8 @@ impl Shard {
         );
     }
 
-    /// Publishes as a client would, on the shard that retains the topic, so that one topic's messages keep their order.
+    /// Publishes as a client would, except that a removal reaches no subscriber. Only the shard that retains the topic
+    /// publishes, so that one topic's messages keep their order.
     fn publish_by_order(&mut self, message: Arc<Message>, source: Source, caller: Caller) {
         if self.retained_shard(&message.topic) != usize::from(self.me.0) {
             return caller.respond(Response::NotHere);
@@ -280,7 +282,7 @@ impl Shard {
             .capabilities
             .expiry_secs(None)
             .map(|secs| now_ms + u64::from(secs) * 1000);
-        // A borrowed payload is copied into memory that counts against `memory-max`.
+        // A large payload that is borrowed is copied into memory that counts against `memory-max`.
         let borrowed = MessageRef {
             payload: Payload::borrowed(&message.payload),
             expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),

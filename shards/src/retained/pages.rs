@@ -57,8 +57,8 @@ pub(super) struct Counting {
     last: u64,
 }
 
-/// A SUBACK that waits until each shard has been asked for the first page of its filters. A message published after the
-/// SUBACK then follows what was retained before `[MQTT-4.6.0-6] [MQTT5-4.6.0-6]`.
+/// A SUBACK that waits for each shard's first page of its filters, as far as the client can take them at once. A message
+/// published after the SUBACK then follows what was retained before `[MQTT-4.6.0-6] [MQTT5-4.6.0-6]`.
 #[derive(Debug)]
 pub(super) struct First {
     /// The SUBACK, which waits for one answer from the paging.
@@ -78,7 +78,7 @@ pub(super) struct Paging {
     pub(super) sub: Subscription,
     /// The stored subscription says that retained messages are due, and has to be rewritten when the client has them all.
     pub(super) is_noted: bool,
-    /// The SUBACK that has to be sent first; `None` if it was sent at once.
+    /// The SUBACK that has to be sent first; `None` if there is none to wait for.
     pub(super) after: Option<AckKey>,
     /// The shards that are still to be asked, in ascending order. The first one is being asked now.
     pub(super) shards: StreamSet,
@@ -92,7 +92,7 @@ pub(super) struct Paging {
     pub(super) is_asked: bool,
     /// The messages of fetched pages that are not sent yet.
     pub(super) messages: VecDeque<Stamped>,
-    /// Counts this entry's own memory against `memory-max`.
+    /// Counts this entry's own memory against `memory-max`; nothing if it repeats a filter in the queue.
     pub(super) bytes: Counted,
 }
 
@@ -170,7 +170,7 @@ impl Pages {
         self.waiting > max || self.waiting_bytes - last > max * WAITING_BYTES
     }
 
-    /// Whether the filter of a paging is still subscribed to.
+    /// Whether the filter of a paging has stayed subscribed to since the paging was queued.
     pub(super) fn counts(&self, paging: &Paging) -> bool {
         let counting = self.counting.get(&paging.filter);
         counting.is_some_and(|counting| counting.first <= paging.number)

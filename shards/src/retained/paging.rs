@@ -24,7 +24,8 @@ use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::shard::message::ToShard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most topics that the search for one page of retained messages examines.
+/// The most topics that the search for one page of retained messages examines. A client with this many messages queued has
+/// no room for more.
 pub(super) const PAGE_ENTRIES: usize = 256;
 /// Units of work for a page of a filter with wildcards.
 const PAGE_WORK: i64 = PAGE_ENTRIES as i64 * 4;
@@ -167,7 +168,8 @@ impl Shard {
         self.pages.parked_entry(session).push(paging);
     }
 
-    /// Moves the next part of `rest` into the empty queue. Returns false if it has to wait for its SUBACK or for room.
+    /// Moves the next part of `rest` into the empty queue. Returns false if it has to wait for its SUBACK, for room, or for
+    /// the next turn.
     fn queue_rest(&mut self, slot: ConnectionSlot, mut rest: Rest) -> bool {
         let goes_on = self.has_room(slot, rest.after) && !self.budget.is_spent();
         let before = rest.done;
@@ -262,8 +264,7 @@ impl Shard {
         holders
     }
 
-    /// Whether this shard can tell at once that nothing is retained for a filter. That holds for most filters of a long
-    /// SUBSCRIBE.
+    /// Whether this shard can tell at once that nothing is retained for a filter, which then needs no paging.
     fn has_none(&self, filter: TopicFilter<'_>) -> bool {
         let holders = self.holders(filter);
         if holders != StreamSet::of(self.me) || self.is_behind() {
@@ -287,8 +288,8 @@ impl Shard {
         is_here || self.is_behind() || self.is_retained_elsewhere(filter)
     }
 
-    /// Whether another shard may have a retained message for a filter. It does not look at the topics' prefixes, because it
-    /// is asked before all shards know the subscription.
+    /// Whether another shard may have a retained message outside `$SYS` for a filter. It does not look at the topics'
+    /// prefixes, because it is asked before all shards know the subscription.
     pub(crate) fn is_retained_elsewhere(&self, filter: TopicFilter<'_>) -> bool {
         let others = self.limits.holders().all() - StreamSet::of(self.me);
         !others.is_empty() && !(others & self.owners(filter)).is_empty()
@@ -346,8 +347,8 @@ impl Shard {
         }
     }
 
-    /// Sends pages to the connections that may have room. Stops when the turn's budget is spent, because 10,000 clients may
-    /// have reconnected at once.
+    /// Sends pages to the connections that may have room. Stops when the turn's budget or time is spent, because 10,000
+    /// clients may have reconnected at once.
     pub(crate) fn continue_paging(&mut self) {
         let mut steps = 0;
         let mut late = false;
@@ -376,7 +377,7 @@ impl Shard {
         }
     }
 
-    /// Whether the connection has fetched messages that may be sent now.
+    /// Whether the connection has fetched messages, and no SUBACK waits for first pages.
     fn has_page(&self, slot: ConnectionSlot) -> bool {
         let pages = self.pages.get(slot).filter(|pages| pages.first.is_none());
         let first = pages.and_then(|pages| pages.queue.front());
@@ -397,7 +398,8 @@ impl Shard {
         session.queue_len() < PAGE_ENTRIES && after.is_none_or(|ack| session.has_left(ack))
     }
 
-    /// Does one step for a connection's first subscription: a message, a page, or its end. Returns false if it has to wait.
+    /// Does one step for a connection's first subscription: a message, a page, or its end. Returns false if it has to wait,
+    /// or nothing is left.
     fn page_step(&mut self, slot: ConnectionSlot) -> bool {
         let Some(pages) = self.pages.get_mut(slot) else {
             return false;

@@ -268,7 +268,7 @@ impl Shard {
         }
     }
 
-    /// Routes a message that another shard or a peer has matched against this shard's interest.
+    /// Routes a message from the stream of a shard or a peer.
     fn handle_forwarded(
         &mut self,
         message: MessageRef<'_>,
@@ -385,7 +385,7 @@ impl Shard {
             &mut routed,
         );
         // A refused message stays in the intent record until its publisher knows, or a repeat after a crash would count as
-        // delivered. Exempt are a peer's message (it has a label), and the broker's own unless the store is full.
+        // delivered. Exempt are a message with a label, such as a peer's, and the broker's own unless the store is full.
         let is_over = !routed.refused
             || label.is_some()
             || publish.publisher == 0 && !self.persistence.is_full();

@@ -30,7 +30,7 @@ pub(crate) struct InboundStreams {
     streams: Vec<Stream>,
     /// The streams that have deferred batches.
     behind: StreamSet,
-    /// The streams in [`Pause::Budget`].
+    /// The streams in [`Pause::Budget`], and those that the budget has stopped between two batches.
     interrupted: StreamSet,
     /// The streams in [`Pause::LookUp`].
     looking_up: StreamSet,
@@ -192,7 +192,7 @@ impl InboundStreams {
         }
     }
 
-    /// A shard or the store has made a peer's item durable, or has refused it.
+    /// A shard or the store has made its part of a peer's item durable, or has refused it.
     pub(crate) fn confirm(&mut self, from: ShardId, item: u64, is_refused: bool) {
         let stream = self.stream(from);
         let at = stream

@@ -57,7 +57,7 @@ impl Shard {
         self.router.spread_changes(self.me, &mut self.outbound);
     }
 
-    /// Whether the message goes to `shard` only after a commit. That holds if the message [needs an intent
+    /// Whether the message goes to `shard` only after a commit. That holds if `waits` is set and the message [needs an intent
     /// record](Self::needs_intent). It also holds for a QoS 2 message from a peer or a stored session that would overtake
     /// earlier ones that wait for their records. It never holds for a peer's stream or without a store.
     #[inline]
@@ -182,8 +182,8 @@ impl Shard {
         !waits
     }
 
-    /// Whether a publisher waits for the ack of that shard or peer. It waits if persistent sessions there want the message,
-    /// and with `queue-full: reject` for any shard of this node.
+    /// Whether a QoS 1 or 2 publisher waits for the ack of that shard or peer. It waits if persistent sessions there want the
+    /// message, and with `queue-full: reject` for any shard of this node.
     pub(super) fn is_awaited(&self, matches: &Matches, shard: ShardId) -> bool {
         matches.persistent_streams().contains(shard) || self.hears_refusals(shard)
     }

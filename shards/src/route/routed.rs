@@ -57,11 +57,12 @@ pub(crate) struct NamedWill {
 pub(crate) struct Routed {
     /// (stream, item) of each stream item whose cumulative ack the publisher waits for.
     pub(crate) awaited: SmallVec<[(u8, u64); 2]>,
-    /// The streams whose first item in `awaited` is only a copy of a retained message.
+    /// The streams whose first item in `awaited` is awaited only as a copy of a retained message.
     pub(crate) retained_copies: StreamSet,
     /// The message has added operations to the store, which the publisher waits for.
     pub(crate) stored: bool,
-    /// Counts the stored sessions that got the message. If all of them acknowledge it, the publisher needs no commit.
+    /// Counts the stored sessions that got the message with QoS 1. If all of them acknowledge it, their copies need no
+    /// commit.
     pub(crate) receipt: Option<Receipt>,
     /// The receipt does not cover every operation, so the publisher waits for the commit in any case.
     pub(crate) needs_commit: bool,
@@ -69,14 +70,14 @@ pub(crate) struct Routed {
     pub(crate) move_receipt: Receipt,
     /// A clean session holds `move_receipt` open until its client acknowledges the message.
     pub(crate) awaits_client_ack: bool,
-    /// The message is in a disconnected member's queue, and stays there unless a connected member has room.
+    /// The message is in a disconnected member's queue, and stays there unless it can go to a connected member.
     pub(crate) stays_with_member: bool,
     /// Group members whose queues are full are skipped.
     pub(crate) skips_full_queues: bool,
     /// The intent record: the shards that get the message only after a commit.
     pub(crate) intent: Option<Box<IntentRecord>>,
-    /// The message has no publisher to repeat it, and the open batch removes its former place in the store. Examples are a
-    /// will and a message that a group member leaves behind.
+    /// The message has no publisher to repeat it, and the open batch removes its former place in the store, if any. Examples
+    /// are a will and a message that a group member leaves behind.
     pub(crate) is_move: bool,
     /// An intent record lists this shard. The removal from that record must be in one commit with all copies.
     pub(crate) has_intent: bool,
@@ -88,7 +89,7 @@ pub(crate) struct Routed {
     pub(crate) has_fixed_receivers: bool,
     /// Some subscription matched.
     pub(crate) matched: bool,
-    /// A full queue, the store or a limit refused the message, and its publisher is to be told.
+    /// The message was refused, for example by a full queue or store. A QoS 1 or 2 publisher is to be told.
     pub(crate) refused: bool,
     /// A fan-out delivers the rest in later turns, while the source is paused.
     pub(crate) continues: bool,
@@ -98,12 +99,12 @@ pub(crate) struct Routed {
     pub(crate) retained: Option<Stamp>,
     /// The peers' streams whose outbox entries the publisher waits for.
     pub(crate) outboxes: StreamSet,
-    /// The index of the Raft log at which the message was matched; 0 for QoS 0 and without a cluster.
+    /// The index of the Raft log at which the message was matched; 0 for a QoS 0 publish and without a cluster.
     pub(crate) index: u64,
     pub(crate) label: Option<Arc<Label>>,
     /// The open batch has this message's dedup watermark, so it must also have all copies or an intent record.
     pub(crate) has_watermark: bool,
-    /// The will's cluster-wide id, if the message is a will that this shard publishes; otherwise 0.
+    /// The will's cluster-wide id, if the message is a replicated will that this shard publishes; otherwise 0.
     pub(crate) will: u64,
     /// The message has so many subscribers that its copies for offline sessions may wait in the store's backlog.
     pub(crate) is_broadcast: bool,
@@ -123,7 +124,7 @@ impl Routed {
         self.label.as_ref()?.only.as_ref()
     }
 
-    /// Whether the publisher can be acknowledged at once.
+    /// Whether a QoS 1 publisher can be acknowledged at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
         let waits = self.stored | self.continues | self.refused | !self.outboxes.is_empty();

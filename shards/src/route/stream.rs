@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The numbered stream of batches to one other shard or node, and who waits for its acknowledgements.
+//! The numbered stream of batches to one shard, a peer or the cluster's routes, and who waits for its acknowledgements.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::route::waiter::Waiter;
 use crate::shard::message::ToShard;
 
 /// The most items that a shard has not handled, or a peer has not made durable. Above this limit the stream is full: QoS 0
-/// messages are dropped, and so are all for a peer that is down. A full stream to a shard stops the reading of connections.
+/// messages are dropped, and so are all for a peer that is down, except relayed ones and those in an outbox. A full stream to
+/// a shard stops the reading of connections.
 const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
 /// The stream is also full above this many outstanding bytes.
 const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
@@ -38,7 +39,7 @@ struct Awaited {
     item: u64,
     /// `None` once the wait has ended early, for example by a refusal.
     waiter: Option<Waiter>,
-    /// The item is only a copy of a retained message, so its refusal does not count.
+    /// The item is awaited only as a copy of a retained message, so its refusal does not count.
     is_copy: bool,
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct Stream {
     last_retain: u64,
     /// The last item that is a will with a cluster-wide id, or an outbox entry without a publisher.
     last_will: u64,
-    /// The unsent batch has a retained message.
+    /// The unsent batch has a message for the receiver to retain.
     retains: bool,
     /// A batch was sent without waking its receiver.
     owes_wake: bool,
@@ -152,7 +153,7 @@ impl Stream {
         self.last_retain > self.handled
     }
 
-    /// Whether the unsent batch has a retained message.
+    /// Whether the unsent batch has a message for the receiver to retain.
     pub(crate) const fn has_retained(&self) -> bool {
         self.retains
     }
@@ -396,7 +397,7 @@ impl Stream {
         }
     }
 
-    /// Resolves `waiter` when `item` is durable.
+    /// Resolves `waiter` when `item` is durable or refused.
     pub(crate) fn wait(&mut self, item: u64, waiter: Waiter) {
         self.wait_for(item, waiter, false);
     }

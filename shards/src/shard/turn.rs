@@ -89,7 +89,7 @@ impl Shard {
         self.poller.event_count() > 0
     }
 
-    /// One turn: everything that is ready goes in, everything that came of it goes out.
+    /// One turn: handles what is ready and sends the results, as far as the turn's budget allows.
     pub fn turn(&mut self) {
         self.inbox.disarm();
         let due_ms = self.poller.begin_turn(self.now.mono_ms);

@@ -39,7 +39,7 @@ fn the_last_place_is_given_and_not_one_more() {
     assert_eq!(node.connections(), 3);
     node.leave(0, None);
     assert_eq!(node.admit(1, None), Ok(()));
-    // the connection that the node's limit refused has not used up its listener's limit
+    // the connection that listener 0 refused was not counted
     node.leave(1, None);
     assert_eq!(node.admit(0, None), Ok(()));
 }
