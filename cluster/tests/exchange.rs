@@ -34,7 +34,9 @@ impl log::Log for Errors {
     }
 
     fn log(&self, record: &log::Record<'_>) {
-        if record.level() == log::Level::Error && record.target() == "corqtt_cluster::exchange" {
+        if record.level() == log::Level::Error
+            && record.target().starts_with("corqtt_cluster::exchange")
+        {
             let line = record.args().to_string();
             self.0.lock().expect("no panic").push(line);
         }
