@@ -46,6 +46,8 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
                     .map(anyhow::Error::msg),
             );
             errors.extend(start_errors(settings));
+            let roster_file = settings.roster_file.as_deref();
+            errors.extend(roster_file.and_then(|path| crate::cluster::roster::read(path).err()));
             let auth = auth::Config::read(settings).map_err(|error| errors.push(error));
             let bridge = bridge::Config::of(settings).map_err(|error| {
                 errors.extend(error.problems().iter().cloned().map(anyhow::Error::msg));

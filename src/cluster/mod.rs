@@ -6,7 +6,7 @@
 //!  shards ◄─ inboxes ─── cluster thread: Member ◄── tables, peers
 //! ```
 
-mod roster;
+pub(crate) mod roster;
 pub(crate) mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;

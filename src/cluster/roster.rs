@@ -56,7 +56,7 @@ impl RosterFile {
 }
 
 /// The names in a file, without blank lines and comments.
-fn read(path: &Path) -> anyhow::Result<Vec<String>> {
+pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     let shown = path.display();
     let text = read_commented(path, Comments::HashLines)
         .with_context(|| format!("cluster.roster-file: {shown} cannot be read"))?;

@@ -88,6 +88,7 @@ def test_a_node_that_can_find_no_cluster_is_told_what_to_add(tmp_path):
         ("cluster: {raft-bootstrap: true, peer-port: 7946}", "--gossip-port and --peer-port"),
         ("cluster: {raft-bootstrap: true, secret-file: short}", "shorter than 16 bytes"),
         ("{cluster: {raft-bootstrap: true}, shards: 65}", "64"),
+        ("cluster: {raft-bootstrap: true, roster-file: absent}", "cluster.roster-file: "),
         ("storage-path: short/store", "short is a file"),
         ("mqtt: {options: {capabilities: {maximum-packet-size: 4}}}", "less than any CONNECT"),
         ("mqtt: {limits: {memory-max: 512m}}", "this unit is ambiguous"),
