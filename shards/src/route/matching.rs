@@ -49,6 +49,12 @@ impl Shard {
         will: Option<NamedWill>,
         next: impl FnOnce() -> Next,
     ) -> Routed {
+        // The Raft index is read before the match, because other shards change the route index meanwhile. A newer one could
+        // lie beyond a hand-over's cut although the match lacks the session's new shard, and neither node would keep the message.
+        let index = match message.qos {
+            QoS::AtMostOnce => 0,
+            _ => self.fence.applied(),
+        };
         publisher.rng = self.router.random();
         let mut matches = self.router.take_matches();
         matches.groups_max = fan_out_step(message.size());
@@ -90,10 +96,7 @@ impl Shard {
             needs_commit: source == Source::Broker,
             is_move: source == Source::Broker,
             will: will.map_or(0, |will| will.name),
-            index: match message.qos {
-                QoS::AtMostOnce => 0,
-                _ => self.fence.applied(),
-            },
+            index,
             ..Routed::default()
         };
         let mut frame = self.router.take_frame();
