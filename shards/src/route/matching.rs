@@ -146,9 +146,9 @@ impl Shard {
         routed
     }
 
-    /// Whether a message without a publisher, such as a will, has too many local subscribers for one turn. It then gets an
-    /// intent record, and returns through the shard's stream to itself. The sessions are not checked for being stored,
-    /// because there may be hundreds of thousands.
+    /// Whether a message without a publisher, such as a will, has too many local subscribers for one turn and needs an intent
+    /// record for them. The message then returns through the shard's stream to itself. The sessions are not checked for being
+    /// stored, because there may be hundreds of thousands.
     fn needs_intent_for_self(
         &self,
         outgoing: &Outgoing<'_>,
@@ -183,7 +183,7 @@ impl Shard {
         }
     }
 
-    /// Routes a message to shared groups, other shards and peers. Every linked peer gets a retained message.
+    /// Routes a message to shared groups, other shards and peers. Every linked peer gets a retained message outside `$SYS`.
     fn route_to_groups_and_streams(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -342,7 +342,7 @@ impl Shard {
         left
     }
 
-    /// Publishes a will. Returns whether that has added anything to the store.
+    /// Publishes a will. Returns whether that has added anything to this shard's store batch so far.
     pub(crate) fn publish_will(&mut self, will: Will) -> bool {
         let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
@@ -356,7 +356,7 @@ impl Shard {
         )
     }
 
-    /// Publishes a message as the broker. Returns whether that has added anything to the store.
+    /// Publishes a message as the broker. Returns whether that has added anything to this shard's store batch so far.
     pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
         let mut routed = self.route(
             message.as_ref(),

@@ -18,10 +18,10 @@ use crate::slot::SessionSlot;
 
 pub(crate) struct Router {
     topics: Partition,
-    /// Finds the plain filters of other shards and peers. Without it, `topics` has those too.
+    /// Finds the plain filters of other shards and peers. `topics` has those that no route index covers.
     routes: Option<Box<RouteReader>>,
     changes: Vec<Interest>,
-    /// A reused buffer; `None` while a message is being routed with it.
+    /// A reused buffer; `None` at first, and while a message is being routed with it.
     matches: Option<Box<Matches>>,
     frame: Frame,
     resolved: Vec<(Waiter, bool)>,
@@ -191,7 +191,7 @@ impl Router {
         }
     }
 
-    /// Takes the reused buffer for matches. Routing one message may route another, such as a will, which gets a new buffer.
+    /// Takes the reused buffer for matches. Returns a new one if there is none.
     #[inline]
     pub(crate) fn take_matches(&mut self) -> Box<Matches> {
         self.matches.take().unwrap_or_default()

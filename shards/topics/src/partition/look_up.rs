@@ -42,11 +42,11 @@ pub(super) struct LookUp {
     pub(super) found: Vec<u32>,
     /// The topic that `found` is for; empty if no result is cached.
     topic: String,
-    /// Trie nodes that were visited for `topic`, and that [`Partition::find`] has not reported yet.
+    /// Trie nodes that the latest step visited, and that [`Partition::find`] has not reported yet.
     visited: usize,
     walk: Walk,
     long: Vec<Long>,
-    /// A patient asker is waiting for a slot in `long`, so a newly arriving one must not take the next free slot.
+    /// A patient asker has found no slot in `long`, so a new patient asker must not take the next free slot.
     is_crowded: bool,
     /// How many filters were added or removed so far. Serves as a logical clock.
     pub(super) changes: u64,
