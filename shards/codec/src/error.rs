@@ -16,7 +16,7 @@ pub enum ErrorKind {
     PacketType,
     /// Flags of the fixed header that must have another value.
     FixedHeaderFlags,
-    /// A field extends beyond the end of the packet.
+    /// A field is missing, or extends beyond the end of the packet or of its property block.
     Truncated,
     /// Bytes remain after the last field.
     TrailingBytes,

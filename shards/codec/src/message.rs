@@ -79,7 +79,7 @@ pub struct MessageId {
     /// How many times the broker had started on its store before. An adoption of the store by another node counts as a
     /// start.
     pub start: u32,
-    /// Counts the messages of `shard` since that start.
+    /// Counts the ids that `shard` has assigned since that start, from 1.
     pub number: u64,
     /// The shard that assigned the id; 0 if an adopting node did.
     pub shard: u8,

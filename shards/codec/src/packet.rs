@@ -133,7 +133,7 @@ pub struct ConnAck<'a> {
     pub properties: ConnAckProperties<'a>,
 }
 
-/// Properties of CONNACK; `None` or the default leaves the property out.
+/// Properties of CONNACK; `None` leaves a property out.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[allow(missing_docs, reason = "the names are those of section 3.2.2.3")]
 pub struct ConnAckProperties<'a> {

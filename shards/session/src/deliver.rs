@@ -499,7 +499,7 @@ impl Session {
 }
 
 /// While memory is full, a client counts as slow if more bytes than this wait for its socket. The shard already flushes an
-/// output at half this size.
+/// output at a little under half this size.
 const SLOW_READER_BYTES: usize = 256 * 1024;
 
 /// If the client reads too slowly to be sent more, the limit that its output has reached.

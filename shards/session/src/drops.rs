@@ -21,15 +21,15 @@ pub enum DropReason {
     QueueFullNew,
     /// The session's queue was full, and the new message was refused, to its publisher if that still waits.
     QueueFullRejected,
-    /// The node had reached `memory-max`: a QoS 0 message for a slow reader, or a message for a queue, which then counts as
-    /// full.
+    /// The node had reached `memory-max`: a QoS 0 message for a slow reader, a new message for a queue, or a queued message
+    /// that made room for a new one.
     MemoryMax,
-    /// The session ended with the message in its queue or in flight, or before the message reached it. Also a message whose
-    /// shared group had no member left.
+    /// The session ended while it held the message, or before the message reached it. Also a message whose shared group had
+    /// no member left. A clean session holds a message in flight only for a shared group.
     SessionEnded,
     /// The client answered PUBACK or PUBREC with an error.
     RefusedByClient,
-    /// The store had no room for the message.
+    /// The store had no room for the message, for its retained copy, or for the packet id of its QoS 2 publisher.
     StoreFull,
     /// The outbox for the subscriber's node was full. The message was refused, or was an old entry that made room.
     OutboxFull,

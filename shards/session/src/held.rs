@@ -25,8 +25,8 @@ thread_local! {
 }
 
 /// The memory that this thread's sessions hold: queued and in-flight messages, packet ids, wills, topic aliases, and
-/// anything else that is [`Counted`]. Large, reference-counted payloads are left out, because other threads may hold them
-/// too.
+/// anything else that is [`Counted`]. Large, reference-counted payloads of queued and in-flight messages are left out,
+/// because other threads may hold them too.
 #[must_use]
 pub fn held_bytes() -> usize {
     BYTES.get()
@@ -90,7 +90,7 @@ struct Stored {
     expires_at_ms: Option<u64>,
     qos: QoS,
     retain: bool,
-    /// What the message has added to [`held_bytes`].
+    /// What the message has added to [`held_bytes`], without the `ENTRY_BYTES` of each reference.
     bytes: usize,
 }
 

@@ -20,7 +20,7 @@ const PUBCOMP: u8 = 7;
 /// The packet type that [`Session::awaited`] reports for both SUBACK and UNSUBACK.
 const SUBACK: u8 = 9;
 
-/// A protocol violation by the client. The connection is closed, with a reason code in MQTT 5.
+/// The client broke a protocol rule or exceeded a quota. The connection is closed, with a reason code in MQTT 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The reason code for DISCONNECT.
@@ -249,7 +249,7 @@ impl Session {
             return Ok(Inbound::Route(topic));
         };
         // [MQTT5-3.3.4-7] By section 4.9, every PUBCOMP raises a client's send quota, even one for a message of an earlier
-        // connection. Allow that many more messages, up to twice our Receive Maximum.
+        // connection. Allow that many more messages, up to a total of twice our Receive Maximum.
         let maximum = limits.receive_maximum;
         let quota = maximum.saturating_add(self.received_credit.min(maximum));
         let full = self.received_unacked >= quota && self.version.is_v5();
@@ -513,8 +513,8 @@ impl Session {
         Some(waiting.ack.packet_type)
     }
 
-    /// The number of answers (from the store, shards or peers) that a PUBACK or PUBREC still waits for, and its reason code
-    /// so far.
+    /// The number of answers (from the store, shards or peers) that a PUBACK, PUBREC or PUBCOMP still waits for, and its
+    /// reason code so far.
     #[must_use]
     pub fn waiting_ack(&self, key: AckKey) -> Option<(u16, ReasonCode)> {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
@@ -565,7 +565,8 @@ impl Session {
         waiting.map_or(0, |waiting| waiting.pending)
     }
 
-    /// Makes a waiting PUBACK or PUBREC wait for `answers` more. Returns false if the acknowledgement no longer waits.
+    /// Makes a waiting PUBACK, PUBREC or PUBCOMP wait for `answers` more. Returns false if the acknowledgement no longer
+    /// waits.
     pub fn await_more(&mut self, key: AckKey, answers: u16) -> bool {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
         match self.acks.publishes.get_mut(index) {
@@ -690,7 +691,7 @@ fn write_suback(
     let ack = SubAck {
         // [MQTT-2.3.1-7] [MQTT-3.8.4-2] [MQTT-3.10.4-4] [MQTT5-2.2.1-6] [MQTT5-3.8.4-2] [MQTT5-3.10.4-5]
         packet_id: id,
-        // [MQTT5-3.9.2-1] [MQTT5-3.11.2-1] never sent, so it cannot exceed the client's Maximum Packet Size
+        // [MQTT5-3.9.2-1] [MQTT5-3.11.2-1] no Reason String, which could exceed the client's Maximum Packet Size
         reason_string: None,
         // [MQTT5-3.9.2-2] [MQTT5-3.11.2-2]
         user_properties: UserProperties::EMPTY,

@@ -34,7 +34,8 @@ pub enum Change {
         /// Chosen by the broker.
         packet_id: PacketId,
     },
-    /// PUBREC came, so only the message's packet id is still needed.
+    /// Only the message's packet id is still needed: PUBREC came, or a QoS 2 redelivery was dropped as too large or
+    /// forbidden.
     Released { seq: u64 },
     /// The message has left the session: acknowledged, expired, dropped, or given to another member of its shared group.
     Dequeued { seq: u64 },
@@ -83,7 +84,7 @@ pub type Changes = SmallVec<[Change; 1]>;
 pub(crate) struct Journal {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
-    /// Receipts of messages that were dropped before their client acknowledged them. Empty in a durable session.
+    /// Receipts of messages that were dropped from the queue. Empty in a durable session.
     pub(crate) unreceived: Vec<Receipt>,
 }
 

@@ -153,7 +153,7 @@ fn parse_v1(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
 
 /// The result of parsing the fields after `PROXY ` in a line of version 1.
 enum Fields {
-    /// The fields are incomplete, but valid so far.
+    /// The fields are incomplete, and no fault has been found yet.
     Begun,
     Whole(Option<SocketAddr>),
 }

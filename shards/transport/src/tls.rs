@@ -384,7 +384,7 @@ impl Tls {
         self.is_ended
     }
 
-    /// The memory held for incomplete records. rustls' own state is not counted.
+    /// The memory held for incomplete records and handshake messages. rustls' own state is not counted.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.partial.capacity()

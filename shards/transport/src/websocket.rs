@@ -14,7 +14,7 @@
 //!   frame (125 bytes) is buffered, and nothing between frames.
 //! * The result does not depend on how the bytes were split into reads, except that at most 16 pings of a read are answered,
 //!   the last ping included.
-//! * No extension is negotiated, so a message of several frames is treated as just frames.
+//! * No extension is negotiated, so the frames of a fragmented message are passed on without being joined.
 
 use std::sync::Arc;
 
