@@ -36,7 +36,7 @@ pub(crate) enum Table {
     Bans,
     /// By peer and message id: messages that other nodes have yet to receive.
     Outbox,
-    /// By stream: the number of the last message received from a peer, for deduplication.
+    /// By stream: the number of the last message received from a peer, for deduplication. A will's row has number 0.
     Watermarks,
     /// By client id and Raft index: which late messages to forward for sessions that have moved.
     ForwardingRecords,

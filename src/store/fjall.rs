@@ -25,7 +25,7 @@ const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// The most table files that fjall keeps open. The process reserves 512 descriptors for everything but clients.
+/// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
 /// One thread flushes while the other compacts.
 const WORKERS: usize = 2;
@@ -80,9 +80,9 @@ pub(crate) struct Fjall {
 
 /// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
 struct Reclaiming {
-    /// Rows may have changed since the current round of compactions began.
+    /// Rows outside the meta table may have changed since the last round of compactions began.
     is_behind: bool,
-    /// The tables that this round has yet to compact, the largest last.
+    /// The tables that this round has yet to compact. The largest is at the end, and is compacted first.
     left: Vec<Table>,
     /// Compacts one table in the background, and returns how long that took.
     thread: Option<JoinHandle<Duration>>,

@@ -140,7 +140,7 @@ impl WriteBatch {
 /// Facts about the committed rows, held in memory so that a commit need not read them.
 #[derive(Debug, Default)]
 pub(crate) struct StoreIndex {
-    /// For each message body, the number of queue rows that refer to it. No count is 0.
+    /// For each message body, the number of queue rows that refer to it, or more if a batch was applied twice. Never 0.
     references: ByMessage<u32>,
     /// The time of the newest stamp that any retained message has had.
     pub(crate) newest_stamp: u64,

@@ -360,7 +360,7 @@ pub(crate) struct Opened {
     /// A cluster node leaves expired sessions for its shards to end: if the client had begun a new session elsewhere
     /// before the expiry, which only the cluster knows, the queued messages are forwarded.
     is_of_cluster: bool,
-    /// The number of earlier starts on this store.
+    /// The number of earlier starts on this store. An adoption by another node counts as a start too.
     pub(crate) start: u32,
     /// Seeds the hash that assigns client ids to shards. It never changes, because intent records name shards.
     pub(crate) hash_seed: u64,
@@ -702,7 +702,8 @@ impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
     }
 }
 
-/// The client id or topic whose hash picks the shard for a restored operation; empty if it has neither.
+/// The client id or topic whose hash picks the shard for a restored operation; empty for intent records, outbox
+/// entries and watermarks.
 fn owner_key(op: &Op) -> &str {
     match op {
         Op::Session { client_id, .. }

@@ -253,7 +253,7 @@ fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
     Ok(())
 }
 
-/// The client id whose session a row belongs to; `None` for the session's own row.
+/// The client id whose session a row belongs to; `None` for the session's own row, and for rows of no session.
 fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
     match table {
         Table::Wills => Some(key),
@@ -265,7 +265,7 @@ fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Reads every row, and prints each table's row count and each problem. Returns the number of problems: rows that
-/// cannot be decoded, and broken references.
+/// cannot be decoded, broken references, and message bodies that no queue refers to.
 pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let mut problems = 0;
     let mut bodies: HashMap<MessageId, u32> = HashMap::new();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The rows that only a cluster node writes: outbox entries, deduplication watermarks and forwarding records.
+//! The tables that only a cluster node writes: outbox entries, deduplication watermarks and forwarding records.
 
 use std::sync::Arc;
 

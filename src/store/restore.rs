@@ -44,7 +44,9 @@ pub(crate) type OpSink<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
 /// Counts what a restore removed or replayed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RestoreCounts {
+    /// Expired sessions, except those left for their shards to end.
     pub(crate) sessions: u64,
+    /// Queue rows removed because their message had expired, not those removed with their session.
     pub(crate) messages: u64,
     /// Queue rows whose message body was missing.
     pub(crate) lost: u64,

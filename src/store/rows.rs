@@ -366,7 +366,8 @@ pub(crate) struct IntentRow<'a> {
     of: u8,
     #[serde(borrow)]
     groups: Vec<(&'a str, u8)>,
-    /// For a message to retain, the time and origin of its stamp. Stays set after the topic's shard has left `shards`.
+    /// For a message to retain, the time and origin of its stamp. Stays set after the topic's shard has left `shards`,
+    /// but a later removal of the topic's retained message clears it.
     retained: Option<(u64, u64)>,
     index: u64,
     #[serde(borrow)]

@@ -1190,13 +1190,13 @@ struct FakeEngine(Arc<(Mutex<EngineState>, Condvar)>);
 #[derive(Default)]
 struct EngineState {
     tables: BTreeMap<(Table, Vec<u8>), Vec<u8>>,
-    /// For each commit, the number of rows outside the meta table, and its `durable` flag.
+    /// For each successful commit, the number of rows outside the meta table, and its `durable` flag.
     commits: Vec<(usize, bool)>,
     syncs: usize,
     always_syncs: bool,
     /// Commits block while this is set.
     holds: bool,
-    /// Commits attempted, including those that failed.
+    /// Commits attempted while the engine was open, including those that failed.
     begun: usize,
     /// Calls of `ready` while the engine was unreachable.
     tries: usize,

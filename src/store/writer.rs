@@ -43,7 +43,7 @@ const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the size of a changing store is measured. Writes that may reach `store-bytes` cause an earlier check.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// While a store is above `store-bytes`, it is asked to reclaim space once per this many size checks.
+/// While a store counts as full by `store-bytes`, it is asked to reclaim space once per this many size checks.
 const CHECKS_PER_RECLAIM: u32 = 5;
 /// A store that has reached `store-bytes` counts as full until it is below this percentage of the limit.
 const ROOM_PERCENT: u64 = 95;
@@ -99,7 +99,7 @@ impl Store for Handle {
 /// Delivers an answer to one shard.
 pub(crate) type AnswerSender = Box<dyn Fn(Answer) + Send>;
 
-/// The store's metrics since start. Only the store thread writes them.
+/// The store's metrics since start, without the restore's commits. Only the store thread writes them.
 #[derive(Debug, Default)]
 pub(crate) struct StoreMetrics {
     pub(crate) commits: AtomicU64,
@@ -116,7 +116,7 @@ pub(crate) struct StoreMetrics {
     /// A histogram of commit durations: one bucket per bound of [`Histogram::BOUNDS_NS`], and one above the last bound.
     pub(crate) commits_by_ns: [AtomicU64; Histogram::BOUNDS_NS.len() + 1],
     pub(crate) commit_max_ns: AtomicU64,
-    /// Operations that wait for the next commit.
+    /// Operations that the thread's last turn left uncommitted. Those still in its mailbox are not counted.
     pub(crate) backlog: AtomicU64,
     /// The store's size on disk; for Redis, that of its keys and values. Measured about once a second while commits
     /// succeed.
@@ -127,7 +127,7 @@ pub(crate) struct StoreMetrics {
     pub(crate) full: AtomicU64,
     /// 1 while the engine cannot be reached.
     pub(crate) unreachable: AtomicU64,
-    /// What the restore found expired.
+    /// What the restore removed as expired; see `RestoreCounts` for what is left out.
     pub(crate) expired_sessions: AtomicU64,
     pub(crate) expired_messages: AtomicU64,
     pub(crate) expired_retained: AtomicU64,

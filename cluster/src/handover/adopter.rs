@@ -35,7 +35,7 @@ use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 
-/// How many sessions are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
+/// The most sessions that are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
 const ROUND_SESSIONS: usize = 1024;
 
 /// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
@@ -244,7 +244,7 @@ pub(super) struct Adopter {
     /// `None` while a blocking thread uses the store, and after an error.
     store: Mutex<Option<Box<dyn OrphanedStore>>>,
     has_failed: AtomicBool,
-    /// The clients whose sessions have been deleted from the orphaned store.
+    /// The clients whose sessions have been deleted from the orphaned store, or are being deleted.
     released: Mutex<BTreeSet<CompactString>>,
 }
 

@@ -37,7 +37,7 @@ pub(super) struct Bypass {
     /// For each member, the index of the last bypass for which this node has reissued wills. Locked while wills are
     /// reissued.
     reissued: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
-    /// The holders that have bypassed this node, until it has caught up with them.
+    /// The holders that have bypassed this node, until it has caught up with them or stops waiting for them.
     catching_up: Mutex<BTreeSet<NodeId>>,
 }
 

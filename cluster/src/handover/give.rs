@@ -17,7 +17,8 @@ use crate::threads::lock;
 
 /// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
-/// No further copy of a session is encoded while the copies in transit take more than this many bytes.
+/// No further copy of a session is encoded while the encoded filters and copies of all running hand-overs take more
+/// than this many bytes.
 const COPIES_BYTES_MAX: usize = 64 << 20;
 /// The polling period while a hand-over waits for a lease, or for the copies in transit to shrink.
 const ROOM_PERIOD: Duration = Duration::from_millis(20);

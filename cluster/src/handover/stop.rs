@@ -96,8 +96,8 @@ impl HandOvers {
         peers
     }
 
-    /// Offers the sessions of `clients` to the peers, and removes each client from the list once its session has moved. A
-    /// peer that fails to take a session is not asked again, unless a log entry has ended that hand-over.
+    /// Offers the sessions of `clients` to the peers, and removes each client from the list once its session has moved or
+    /// ended. A peer that fails to take a session is not asked again, unless a log entry has ended that hand-over.
     async fn give_each(&self, clients: &mut Vec<CompactString>, unfit: &Mutex<BTreeSet<NodeId>>) {
         let me = self.proposer.me();
         while !clients.is_empty() {

@@ -304,7 +304,7 @@ fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
     }
 }
 
-/// Drops committed entries from memory, unless a later append has replaced them meanwhile.
+/// Drops from memory the entries that `ops` wrote to disk, unless a later append has replaced them meanwhile.
 fn forget(tail: &mut Tail, ops: &[Op]) {
     for op in ops {
         let Op::Append(append, entries, _) = op else {

@@ -160,7 +160,7 @@ impl RaftNode {
         }
     }
 
-    /// The voters and the learners.
+    /// The voters (both old and new during a membership change) and the learners.
     #[must_use]
     pub fn members(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let status = self.consensus.standing();

@@ -29,13 +29,13 @@ pub struct Agreed {
     pub answer: Answer,
 }
 
-/// Why a proposal or membership change failed.
+/// Why a request to Raft failed, such as a proposal or a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RaftFailure {
     /// No leader is known or reachable, or none has got a quorum's answer in time.
     NoLeader,
-    /// This node does not lead. Holds the probable leader.
+    /// The node that was asked does not lead. Holds the probable leader.
     NotLeader(Option<NodeId>),
     /// Another membership change is under way, or this change is invalid.
     Members(String),

@@ -238,7 +238,7 @@ impl Redis {
         }
     }
 
-    /// The stores of other node names, if this node has none yet.
+    /// The stores of other node names that a bounded search finds, if this node's store is still empty.
     pub(super) fn others_if_new(&self) -> Vec<OtherStore> {
         if self.used_bytes.get() > 0 {
             return Vec::new();
