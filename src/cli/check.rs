@@ -22,7 +22,8 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     report_extended(&read.clone().map(Into::into))
 }
 
-/// Like [`report`], and also shows the listener options and access warnings that only [`ExtendedSettings`] has.
+/// Like [`report`], and also covers what only [`ExtendedSettings`] has: the roster file, listener options and access
+/// warnings.
 #[must_use]
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {

@@ -157,7 +157,7 @@ fn push(line: &mut String, escape: Escape, shown: impl fmt::Display) {
 struct Escaped<'a> {
     line: &'a mut String,
     escape: Escape,
-    /// Characters that may still be written.
+    /// Characters that may still be written, counted before escaping.
     left: usize,
 }
 

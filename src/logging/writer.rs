@@ -48,7 +48,7 @@ enum Entry {
 
 #[derive(Default)]
 struct Shared {
-    /// Lines dropped since the start.
+    /// Lines dropped at the queue since the start, plus the console's lost lines that were reported.
     dropped: AtomicU64,
     reopen: AtomicBool,
 }
@@ -122,7 +122,8 @@ impl LogHandle {
         let _ = self.sender.try_send(Entry::Wake);
     }
 
-    /// Lines that were dropped since the start, because the queue was full or the console was blocked.
+    /// Lines that were dropped since the start, because the queue was full or the console was blocked. The console's lost
+    /// lines count only once its buffer has room again.
     #[must_use]
     pub fn lines_dropped(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)

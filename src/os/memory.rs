@@ -48,7 +48,7 @@ pub(crate) fn trim() {
     }
 }
 
-/// The resident anonymous memory of this process, which excludes mapped files. 0 if `/proc` does not report it.
+/// The resident anonymous memory of this process (bytes), which excludes mapped files. 0 if `/proc` does not report it.
 #[must_use]
 pub(crate) fn taken() -> u64 {
     // the file stays open, so that it can be read when the process has no file descriptor left

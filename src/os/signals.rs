@@ -57,7 +57,7 @@ impl Signals {
                     }
                 };
                 if let Some(since) = draining {
-                    // ignore repeated signals: two may arrive together, and a service manager may repeat SIGTERM
+                    // a drain ignores other signals: two may arrive together, and a service manager may repeat SIGTERM
                     if signal == Signal::SIGINT && since.elapsed() >= FORCE_EXIT_AFTER {
                         log::warn!(signal = signal.as_str(); "server stopped before it had drained");
                         log.shutdown();

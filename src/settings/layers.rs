@@ -554,7 +554,7 @@ impl Values {
         }
     }
 
-    /// A listener's address; None when it is off, or has neither value nor default.
+    /// An address; None when the setting is off, or has neither value nor default.
     pub(super) fn address(&self, name: &str) -> Option<Address> {
         match self.value(name) {
             Value::Address(address) => Some(address),

@@ -101,7 +101,7 @@ pub struct Settings {
     /// Always empty: every build has every feature.
     #[expect(deprecated, reason = "a public field cannot be removed")]
     pub missing: Vec<Missing>,
-    /// The settings that were set explicitly, in the order of the table, with secrets masked.
+    /// The settings that were set explicitly outside `mqtt.listeners`, in the order of the table, with secrets masked.
     pub named: Vec<NamedSetting>,
     /// The effective settings in the shape of the YAML file, with secrets masked.
     pub in_force: serde_json::Value,
@@ -236,7 +236,7 @@ pub struct SharedSettings {
 /// Limits of the whole node and of each client; None is no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitSettings {
-    /// Derived: RLIMIT_NOFILE less 512 or more; half of that with a QUIC listener.
+    /// Derived: RLIMIT_NOFILE minus a reserve of at least 512; half of that with a QUIC listener.
     pub connections: Limit,
     pub connections_per_ip: Option<u64>,
     pub connects_per_sec: Option<u64>,

@@ -322,7 +322,7 @@ impl<'a> Field<'a> {
         pairs.map(entry).collect()
     }
 
-    /// The items of a list, without the empty ones.
+    /// The items of a list, without those that are null or `""`.
     #[must_use]
     pub fn items(self) -> Vec<Self> {
         let items = match self.node.content {

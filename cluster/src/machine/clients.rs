@@ -219,8 +219,8 @@ impl Machine {
         self.update_due(&client_id, goes_on);
     }
 
-    /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long,
-    /// or begins another incarnation.
+    /// Records that `node` must close a client's connection, unless `node` has begun a later incarnation. The record stays
+    /// until the node confirms, which may take long, or begins another incarnation.
     fn take_over_connection(
         &mut self,
         node: NodeId,

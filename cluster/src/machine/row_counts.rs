@@ -15,7 +15,7 @@ pub struct MemberRowCounts {
     pub sessions: usize,
     /// Filters that the member has subscribers for.
     pub routes: usize,
-    /// Unpublished wills of the member's clients, due or not.
+    /// Wills of the member's clients that have a row, due or not.
     pub wills: usize,
 }
 

@@ -43,7 +43,8 @@ impl Machine {
             .collect()
     }
 
-    /// Nodes that have not confirmed the end of a connection that was taken over. Its will may not be a row yet.
+    /// Nodes that have not confirmed the end of a connection of this client that was taken over. That connection's will may
+    /// not be a row yet.
     pub(crate) fn closing_nodes(&self, client_id: &str) -> Vec<NodeId> {
         let nodes = self.state.nodes.iter();
         let closing = nodes.filter(|(_, row)| row.taken.get(client_id).is_some());
@@ -86,7 +87,7 @@ impl Machine {
         wills.filter_map(|will| publisher(will.stage)).collect()
     }
 
-    /// Whether the tables know that a later connection of the client has had its CONNACK.
+    /// Whether the tables remember that a connection after that of the will `name` has had its CONNACK.
     pub(crate) fn is_superseded(&self, client_id: &str, name: u64) -> bool {
         self.state.recent_wills.is_superseded(client_id, name)
     }

@@ -12,7 +12,7 @@ use crate::machine::{ClientRow, Kind};
 /// The most claims that may wait for a verdict. Further clients that need a claim are refused.
 const OPEN_MAX: usize = 50_000;
 
-/// A session that this node holds.
+/// A persistent session that this node holds.
 #[derive(Clone, Debug)]
 struct Held {
     user: Option<CompactString>,
@@ -50,7 +50,7 @@ pub enum ConnectDecision {
 #[derive(Debug, Default)]
 pub struct OwnClients {
     incarnation: Option<Incarnation>,
-    /// The number of the last connection in this process.
+    /// The last connection number that this process has used, even for a client that was then refused.
     number: u64,
     /// The number of the last claim in this incarnation.
     claim: u64,
