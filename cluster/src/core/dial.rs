@@ -62,7 +62,7 @@ struct Dialled {
     called: Arc<Notify>,
 }
 
-/// When each peer last showed a sign of life.
+/// When each peer last showed a sign of life. A link counts as such a sign until it ends.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard(Arc<Mutex<BTreeMap<NodeId, Instant>>>);
 

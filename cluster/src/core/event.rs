@@ -11,9 +11,9 @@ use crate::raft::Applied;
 /// All rows of this node at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct OwnRows {
-    /// The persistent sessions in this node's store: client id, login key and expiry interval (s).
+    /// The persistent sessions that this node holds: client id, login key and expiry interval (s).
     pub sessions: Vec<(CompactString, Option<CompactString>, u32)>,
-    /// Routes, wills, and clients that connected before the node had joined.
+    /// Routes, wills, and the clients that connected before the node had joined and are still connected.
     pub deltas: Vec<Delta>,
 }
 

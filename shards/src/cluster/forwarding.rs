@@ -91,7 +91,7 @@ impl ForwardingRecords {
     }
 
     /// Removes the records for which nothing can come: those whose indexes have all `arrived`, and those of a former
-    /// cluster, which lie beyond what this one has `applied`. Returns them with their stand-ins.
+    /// cluster, which lie beyond what this one has `applied`. Returns their keys and stand-ins.
     pub(super) fn remove_finished(
         &mut self,
         arrived: &Range<u64>,

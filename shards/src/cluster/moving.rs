@@ -27,7 +27,7 @@ struct Moving {
 }
 
 impl Moving {
-    /// Whether a message was matched at or after the Raft index `cut`, and so belongs to the new holder.
+    /// Whether a message is in `taken` and was matched at or after the Raft index `cut`, and so belongs to the new holder.
     fn is_from(&self, cut: u64, message: &TransferredMessage) -> bool {
         let found = self
             .taken
@@ -78,7 +78,8 @@ impl HandOvers {
         std::mem::take(&mut self.moving.entry(session).or_default().filters)
     }
 
-    /// Whether a queued message was matched at or after the Raft index `cut`, and so belongs to the new holder.
+    /// Whether a message that a non-shared subscription queued during the hand-over was matched at or after the Raft index
+    /// `cut`, and so belongs to the new holder.
     pub(super) fn is_from(
         &self,
         session: SessionSlot,

@@ -35,7 +35,7 @@ const WINDOW_BYTES: u64 = 8 << 20;
 const STEP_ENTRIES: usize = 1024;
 /// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
-/// The fill levels of an outbox at which a warning is logged (percent).
+/// A warning is logged when the backlogs of all shards for one peer together reach these percentages of `outbox-bytes`.
 const WARNED_AT: [u64; 2] = [50, 80];
 
 /// The outboxes of a shard.
@@ -132,7 +132,7 @@ impl Outboxes {
         self.peers.get(&peer)?.indexes.0.keys().next().copied()
     }
 
-    /// Bytes that wait for room on that peer's stream. 0 while the peer's store is full.
+    /// Bytes of that peer's unsent entries, with `ENTRY_BYTES` for each. 0 while the peer's store is full.
     pub(crate) fn unsent_bytes(&self, peer: u64) -> u64 {
         let outbox = self.peers.get(&peer).filter(|outbox| !outbox.is_paused);
         outbox.map_or(0, |outbox| outbox.bytes - outbox.sent_bytes)

@@ -31,7 +31,7 @@ enum Goodbye {
     Sent,
 }
 
-/// Bytes in the layers' buffers.
+/// Bytes of memory that the layers' buffers take, including unused capacity.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LayerBytes {
     pub(crate) all: usize,

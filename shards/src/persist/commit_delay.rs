@@ -67,7 +67,8 @@ pub(super) struct CommitDelay {
     interval_ends_ms: u64,
     /// When the acknowledgements in the batch are due (monotonic ms).
     acks_due_ms: u64,
-    /// The batch's length when the current interval began. Messages below this position are late at the interval's end.
+    /// The batch's next position when the current interval began. Messages below this position are late at the interval's
+    /// end.
     old_positions: usize,
     /// How many messages below `old_positions` are still in flight.
     old_in_flight: usize,

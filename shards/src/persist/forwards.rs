@@ -14,10 +14,10 @@ use crate::route::waiter::Waiter;
 #[derive(Debug)]
 pub(crate) struct Forward {
     pub(crate) intent: IntentRecord,
-    /// The PUBREC or peer's item that waits for each receiving shard's ack. `None` for a message that this shard sends on
-    /// its own account, such as a will or one that moves to another group member.
+    /// The PUBREC or peer's item that waits for the ack of each shard with subscribers. `None` for a message that this shard
+    /// sends on its own account, such as a will or one that moves to another group member.
     pub(crate) waiter: Option<Waiter>,
-    /// `intent` is written to the store, so each receiving shard has to take itself off the record.
+    /// `intent` is written to the store, so each shard in `intent.shards` has to take itself off the record.
     pub(crate) recorded: bool,
     /// The message's timestamp, if it is retained.
     pub(crate) retained: Option<Stamp>,
@@ -29,7 +29,7 @@ pub(crate) struct Forward {
 pub(crate) struct Forwards {
     /// Each with the token of the commit that it waits for, ascending.
     queue: VecDeque<(Token, Forward)>,
-    /// How many messages in `queue` each shard is to receive.
+    /// For each shard, how many messages in `queue` are for its subscribers. Those that it only retains do not count.
     by_shard: Vec<u32>,
 }
 

@@ -11,7 +11,7 @@ const PAUSE_MAX_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct LongBatch {
     is_pausing: bool,
-    /// When the pause ends at the latest (monotonic ms). 0 until the open batch becomes long, so each batch pauses once.
+    /// When the pause ends at the latest (monotonic ms). 0 until the open batch starts a pause, so each batch pauses once.
     ends_ms: u64,
 }
 

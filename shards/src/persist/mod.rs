@@ -2,7 +2,7 @@
 //! The shard's side of the store: batches, commits and the restore at start.
 //!
 //! Three terms recur. The *open batch* collects operations for the next commit. A *token* is the number of a batch. A
-//! *receipt* counts the sessions that have yet to acknowledge a QoS 1 message, or the messages of one stream batch.
+//! *receipt* counts the unacknowledged copies of a QoS 1 message, or of the messages of one stream batch.
 
 pub(crate) mod ack_wait;
 pub(crate) mod backlog;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Counts the sessions that have not acknowledged a message yet.
+//! Counts the copies of messages that their sessions have not acknowledged yet.
 
 use corqtt_session::Receipt;
 
@@ -48,14 +48,14 @@ impl Receipts {
         receipt
     }
 
-    /// Counts one more session that has to acknowledge.
+    /// Counts one more copy that a session has to acknowledge.
     pub(crate) fn expect(&mut self, receipt: Receipt) {
         if let Some((_, expected)) = self.find(receipt) {
             expected.sessions += 1;
         }
     }
 
-    /// Sets the waiter that the last session releases. Returns false if the receipt is closed.
+    /// Sets the waiter that the last acknowledgement releases. Returns false if the receipt is closed.
     pub(super) fn set_waiter(&mut self, receipt: Receipt, waiter: Waiter) -> bool {
         let Some((_, expected)) = self.find(receipt) else {
             return false;
@@ -83,7 +83,7 @@ impl Receipts {
         waiter
     }
 
-    /// Counts one session's acknowledgement. After the last one, closes a receipt that has a waiter and returns the waiter.
+    /// Counts one copy as acknowledged. After the last one, closes a receipt that has a waiter and returns the waiter.
     pub(super) fn done(&mut self, receipt: Receipt) -> Option<Waiter> {
         let (_, expected) = self.find(receipt)?;
         expected.sessions = expected.sessions.saturating_sub(1);
