@@ -149,7 +149,7 @@ impl Access {
         self.checks_connect
     }
 
-    /// Whether the auth provider is asked about each PUBLISH.
+    /// Whether the auth provider wants to be asked about each PUBLISH.
     #[inline]
     pub(crate) const fn asks_publish(&self) -> bool {
         self.checks_publish
@@ -290,7 +290,7 @@ impl Access {
         is_allowed
     }
 
-    /// How often rules allowed, or denied, by what was judged.
+    /// How often rules allowed, or denied, by what was judged. The auth provider's verdicts on wills count too.
     pub(crate) fn decisions(&self, is_allowed: bool) -> ByReason {
         let counts = self.decisions.map(|each| each[usize::from(is_allowed)]);
         JUDGED_NAMES.into_iter().zip(counts).collect()

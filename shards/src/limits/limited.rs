@@ -13,7 +13,7 @@ pub enum Limited {
     ConnectionsPerIp,
     /// A CONNECT was refused by `connect-rate`, or a QUIC connection because too many have not opened a stream yet.
     ConnectRate,
-    /// A connection was closed: it did not complete its handshake and CONNECT within `connect-timeout`.
+    /// A connection was closed: its handshake and CONNECT, including the answer, took longer than `connect-timeout`.
     ConnectTimeout,
     /// A listener paused, or a QUIC stream was refused, usually because the process has no file descriptors left.
     Descriptors,
@@ -37,7 +37,8 @@ pub enum Limited {
     Lease,
     /// A PUBLISH with QoS 1 or 2 was matched without a lease, as `minority-publish` allows.
     LeasePublish,
-    /// A clean session got its SUBACK while this node is cut off from its cluster, so other nodes may not know its filters.
+    /// A clean session's SUBACK or UNSUBACK did not wait for the routes, because this node is cut off from its cluster.
+    /// Other nodes may not know of the change.
     LeaseSubscribe,
     /// A CONNECT was refused: too many of this node's changes wait to be proposed to the cluster.
     ClusterBehind,

@@ -7,7 +7,8 @@ use crate::limits::limited::Limited;
 
 /// The shortest time between two log lines about the same limit (ms).
 const LINE_MS: u64 = 1000;
-/// The most refused connections, and the most disconnected clients, that get a log line of their own within `LINE_MS`.
+/// The most refused connections, and the most disconnected clients, that get a line of their own at level info within
+/// `LINE_MS`.
 const REFUSED_LINES_MAX: u64 = 10;
 
 /// The state of the rate-limited log lines, shared by all shards. Refusals come by the thousand, and get one line with a

@@ -11,7 +11,7 @@ use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 /// A shard reports its memory to the others when it has changed by this many bytes, or by 1/`GRAIN_PART` of a small limit.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
-/// How often a shard may ask the kernel for the process's memory (ms): normally, and while memory is full.
+/// How often the shards together may ask the kernel for the process's memory (ms): normally, and while memory is full.
 const LOOK_MS: u64 = 100;
 const LOOK_FULL_MS: u64 = 10;
 /// 1/`MARGIN_PART` of `memory-max` is left free.
@@ -115,7 +115,7 @@ impl Memory {
         self.maximum
     }
 
-    /// Bytes in the large buffers that this shard has made and that are still referenced.
+    /// Bytes in the buffers of large payloads and waiting packets that this shard has counted and that are still referenced.
     pub(super) fn large_bytes(&self) -> usize {
         self.large_bytes.load(Ordering::Relaxed)
     }

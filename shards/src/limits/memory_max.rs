@@ -160,7 +160,7 @@ impl Shard {
         }
     }
 
-    /// Bytes in connections' buffers, and in large payloads that are not retained.
+    /// Bytes in connections' buffers, in waiting packets, and in large payloads that are not retained.
     fn buffered_bytes(&self) -> usize {
         let large = self.limits.memory().large_bytes();
         self.connections.held_bytes() + large.saturating_sub(self.retained.large_bytes())

@@ -45,7 +45,7 @@ pub(crate) type Needs = SmallVec<[(Destination, u64); 2]>;
 pub(crate) struct Load {
     pub(crate) queued: u64,
     pub(crate) limit: u64,
-    /// All that has left the queue since the start.
+    /// All that has left the queue since the start; always 0 for the store's next commit, which leaves at once.
     pub(crate) drained: u64,
 }
 

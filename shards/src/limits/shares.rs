@@ -12,7 +12,8 @@ pub(crate) struct Shares {
     /// Only a share's own shard uses it.
     shares: Box<[Share]>,
     total: Share,
-    /// The process's excess over the shards' counts. Written by whichever shard has measured last.
+    /// The process's excess over the shards' counts, as far as it counts against `memory-max`. Written by whichever shard
+    /// has measured last.
     uncounted_bytes: AtomicU64,
     /// When a shard last measured the process (monotonic ms).
     measured_ms: AtomicU64,
@@ -28,12 +29,12 @@ struct Share {
     memory_bytes: AtomicU64,
 }
 
-/// Retained messages and their bytes.
+/// Retained messages and their bytes, without those below `$SYS/`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RetainedTotals {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// An estimate of their memory, including overhead.
+    /// An estimate of the memory of all retained messages, including `$SYS/` and overhead.
     pub(crate) memory_bytes: u64,
 }
 

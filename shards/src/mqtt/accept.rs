@@ -24,8 +24,8 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The numbers wrap, and
 /// connections live for years.
 const LATE_MAX: u32 = 1 << 20;
-/// A new connection waits for the rest of its client's old connection only if it is younger than this (ms). A large CONNECT
-/// does not wait.
+/// Only a connection younger than this (ms) waits for the rest of its client's old connection. A large CONNECT does not
+/// wait.
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 

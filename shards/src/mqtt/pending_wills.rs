@@ -24,7 +24,7 @@ pub(crate) struct Wills {
     /// The wills that wait for the auth provider's verdict, by the number in their question.
     waiting: HashMap<u32, (Identity, Will)>,
     next: u32,
-    /// (client id, Raft index of the match) of the published wills that wait for a commit, oldest first.
+    /// (client id, Raft index of the match) of the published replicated wills that wait for a commit, oldest first.
     undurable: VecDeque<(Arc<str>, u64)>,
     /// By client id, for each client with a pending will that has a row in the cluster state.
     withheld: BTreeMap<Arc<str>, Withheld>,
@@ -62,7 +62,8 @@ impl Wills {
         }
     }
 
-    /// The lowest Raft index at which a will was matched that went into the store and is not reported as durable yet.
+    /// The lowest Raft index at which a replicated will was matched that went into the store and is not reported as durable
+    /// yet.
     pub(crate) fn floor(&self) -> Option<u64> {
         let undurable = self.undurable.front().map(|(_, index)| index);
         self.durable.values().chain(undurable).min().copied()

@@ -23,7 +23,7 @@ pub(crate) struct SessionEntry {
     begun: u64,
     /// Slot of its connection, or `NONE`.
     pub(crate) connection: ConnectionSlot,
-    /// The number of its last connection on this cluster node; 0 if it had none, or without a cluster.
+    /// The number of the last connection that claimed it on this cluster node; 0 if none did, or without a cluster.
     pub(crate) number: u64,
     /// The cluster knows this node as the session's holder.
     pub(crate) is_held: bool,
@@ -80,7 +80,7 @@ pub(crate) struct Sessions {
     free: Vec<SessionSlot>,
     /// Slots that are neither used nor free.
     retired: usize,
-    /// The number of sessions that have ever begun on this shard.
+    /// The number of sessions that have ever begun on this shard. Each call of `add_retired` counts as one.
     begun: u64,
     by_client: Index,
     hasher: NameHasher,
@@ -252,7 +252,7 @@ impl Sessions {
         entries.map(|(index, entry)| (SessionSlot::new(index), entry))
     }
 
-    /// How many sessions have begun on this shard.
+    /// How many sessions have begun on this shard. Each call of `add_retired` counts as one.
     pub(crate) const fn begun(&self) -> u64 {
         self.begun
     }

@@ -37,8 +37,8 @@ const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
 enum Progress {
     /// The connection is closing.
     Ended,
-    /// The acknowledgement is sent or queued. It has a `key` if it waits for answers. `awaits_first_pages`: it waits for
-    /// other shards' first retained pages.
+    /// The acknowledgement is sent or queued. It has a `key` if it is queued, for answers or behind an earlier one.
+    /// `awaits_first_pages`: it waits for other shards' first retained pages.
     Acknowledged {
         key: Option<AckKey>,
         awaits_first_pages: bool,

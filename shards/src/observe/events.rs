@@ -227,7 +227,7 @@ impl Shard {
         self.push_bridge_entry(session, cause.len(), Action::Disconnect { cause: &cause });
     }
 
-    /// Reports the granted filters of a SUBSCRIBE to the observers.
+    /// Reports the granted filters of one part of a SUBSCRIBE to the observers.
     pub(crate) fn report_subscribed(
         &mut self,
         session: SessionSlot,
@@ -251,7 +251,7 @@ impl Shard {
         });
     }
 
-    /// Reports the filters of an UNSUBSCRIBE to the observers.
+    /// Reports the filters of one part of an UNSUBSCRIBE to the observers.
     pub(crate) fn report_unsubscribed(
         &mut self,
         session: SessionSlot,
@@ -349,8 +349,8 @@ impl Shard {
         (taken.iter().map(|filter| filter.len()).sum(), taken)
     }
 
-    /// Adds an entry that is no publish, behind all publishes of the session, if there is room; `bytes` are those of its
-    /// texts.
+    /// Adds an entry that is no publish, behind all publishes of the session, if there is room; `bytes` are those of the
+    /// texts in `action`.
     fn push_bridge_entry(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
         let Some(feed) = self.observers.bridge() else {
             return;

@@ -114,8 +114,8 @@ impl Feed {
         self.port.acks_wait
     }
 
-    /// Looks for room for an entry with `bytes` of topics and payload, and counts it if there is none.
-    /// `topic` is that of a publish. `is_acknowledged`: it is a QoS 1 or 2 publish.
+    /// Looks for room for an entry with `bytes` beside its client's names, and counts the entry if there is none. `topic` is
+    /// that of a publish. `is_acknowledged`: the publisher can be told of a refusal, as with QoS 1 or 2.
     pub(super) fn admit(
         &self,
         client: Client<'_>,

@@ -6,7 +6,7 @@ use corqtt_port::inspect::{
 };
 use corqtt_topics::{Partition, Retained, RouteIndex, StreamSet, is_system};
 
-/// One step of a listing stops at this [`Cost`]. Looking at a short row costs 1 or 2, and a unit is some 20 to 100
+/// One step of a listing stops at this [`Cost`]. Looking at a short row costs 1 to 3, and a unit is some 20 to 100
 /// nanoseconds.
 const STEP_COST_MAX: usize = 4096;
 /// The cost of copying a short row, or of counting its subscribers.

@@ -112,7 +112,7 @@ pub(crate) struct Metrics {
     /// Sessions that other nodes handed over.
     sessions_adopted: u64,
     drops: Drops,
-    /// Messages dropped because a stream was full.
+    /// Copies of messages for a shard or peer that were dropped because its stream had no room.
     stream_full: u64,
     limited: LimitCounts,
 }

@@ -15,7 +15,7 @@ pub(crate) struct PageTable {
     parked: HashMap<SessionSlot, Pages>,
     /// Connections that may have room for their next page.
     ready: VecDeque<ConnectionSlot>,
-    /// The number of the last subscription that began paging.
+    /// The last number that was allocated to a subscription that wants retained messages.
     last_number: u64,
     /// Requests and pages that wait for deferred batches of other shards or peers.
     late: Vec<Late>,
@@ -83,7 +83,7 @@ impl PageTable {
         self.ready.len()
     }
 
-    /// Takes the first entry off the ready list. `None` also if its connection has ended.
+    /// Takes the first entry off the ready list. `None` also if its connection has ended or gets no more pages.
     pub(super) fn pop_ready(&mut self) -> Option<ConnectionSlot> {
         let slot = self.ready.pop_front()?;
         self.connected.get_mut(&slot)?.listed = false;

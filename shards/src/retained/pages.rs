@@ -27,7 +27,7 @@ pub(crate) struct Pages {
     pub(super) rest: VecDeque<Rest>,
     /// Subscriptions that wait in `rest`.
     pub(super) waiting: usize,
-    /// Bytes of the filters in `rest`.
+    /// Bytes of the packets' filters in `rest`, including the filters that do not wait.
     pub(super) waiting_bytes: usize,
     /// The valid entries of `queue`, by filter. A repeated subscription gets its retained messages again, and an ended one
     /// no more.
@@ -118,7 +118,7 @@ pub(super) struct Rest {
     pub(super) version: Version,
     /// The filters that get retained messages.
     pub(super) wanted_filters: Wanting,
-    /// How many of `wanted_filters` have left for the queue.
+    /// How many of `wanted_filters` have been queued or skipped.
     pub(super) done: usize,
     /// The number of the [`Paging`] for the first of `wanted_filters`. The others follow consecutively.
     pub(super) number: u64,

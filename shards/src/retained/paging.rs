@@ -377,7 +377,7 @@ impl Shard {
         }
     }
 
-    /// Whether the connection has fetched messages, and no SUBACK waits for first pages.
+    /// Whether the connection's first subscription has fetched messages, and no SUBACK waits for first pages.
     fn has_page(&self, slot: ConnectionSlot) -> bool {
         let pages = self.pages.get(slot).filter(|pages| pages.first.is_none());
         let first = pages.and_then(|pages| pages.queue.front());

@@ -84,7 +84,7 @@ pub struct Ports {
     pub shards: Vec<Sender<ToShard>>,
     /// As `shards`, for cumulative acks.
     pub marks: Vec<Sender<ToShard>>,
-    /// The node-wide limits on connections, shared by all shards.
+    /// The node-wide limits, such as on connections and memory, shared by all shards.
     pub admission: Arc<Admission>,
     /// Connected clients of the whole process.
     pub clients: Arc<Clients>,

@@ -80,7 +80,7 @@ pub(crate) struct Poller {
     /// The driver was told to wait for an event or the timer.
     is_waiting: bool,
     listeners: Vec<Listening>,
-    /// Sockets that this turn may still accept.
+    /// Calls of accept(2) that this turn may still make, successful or not.
     accepts_left: usize,
 }
 

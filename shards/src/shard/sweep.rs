@@ -9,8 +9,8 @@ use crate::shard::wheel::{TICK_MS, Timer};
 pub(super) const SWEEP_MS: u64 = 1000;
 /// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
-/// The most retained messages, and the most sessions, that one sweep examines. It removes no further retained message once
-/// it has removed `SWEEP_BYTES`.
+/// The most retained messages, and the most session slots, that one sweep examines. It removes no further retained message
+/// once it has removed `SWEEP_BYTES`.
 const SWEEP_ENTRIES: usize = 2000;
 const SWEEP_BYTES: usize = 4 << 20;
 

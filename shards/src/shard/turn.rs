@@ -12,8 +12,8 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_MAX;
 use crate::shard::poller::Ready;
 
-/// The least units of work budget for reading connected clients in a turn, however busy. Resuming held publishers and
-/// sending retained messages each get as many.
+/// The least units of work budget for reading connections in a turn, however busy, apart from TLS handshakes and large
+/// packets. Resuming held publishers and sending retained messages each get as many.
 const SERVED_WORK: i64 = 500;
 /// The least units of work that a turn has for packets that arrive as a TLS handshake ends: CONNECT, and others in its record.
 const HANDSHAKES_WORK: i64 = 500;
