@@ -89,9 +89,9 @@ pub struct ShardMetrics {
     pub messages_received_by_qos: [u64; 3],
     /// PUBLISH packets to clients.
     pub messages_sent: u64,
-    /// Late messages that were forwarded to a session after it had moved to another node.
+    /// Messages that were forwarded to a session after it had moved, or begun anew on another node.
     pub messages_relayed: u64,
-    /// Sessions that this shard took over from other nodes.
+    /// Sessions that were copied to this shard from other nodes, even if the hand-over was then aborted.
     pub sessions_adopted: u64,
     pub dropped: ByReason,
     /// How often each limit was reached, by the limit's name.
@@ -100,8 +100,8 @@ pub struct ShardMetrics {
     pub refused: ByReason,
     /// Connected clients whose connection ended.
     pub closed: ByReason,
-    /// PUBLISH packets that were refused for their topic, by authorization, or during shutdown. A full queue or store does
-    /// not count here.
+    /// PUBLISH packets that were refused for a `$SYS` topic, by authorization, or during shutdown. A full queue or store
+    /// does not count here.
     pub publishes_refused: ByReason,
     /// Subscription filters that were refused, or ended by new ACL rules. Some refusals by a limit count only in `limited`.
     pub subscriptions_refused: ByReason,
@@ -119,9 +119,10 @@ pub struct ShardMetrics {
     pub subscriptions: u64,
     /// Retained messages, without those below `$SYS/`.
     pub retained: u64,
-    /// Size of the retained messages: topics, properties and payloads.
+    /// Size of the messages in `retained`: topics, properties and payloads.
     pub retained_bytes: u64,
-    /// In a cluster, a checksum of the retained messages. Nodes that retain the same messages have the same total.
+    /// In a cluster, a checksum of the shard's retained messages. Nodes that retain the same messages have the same total
+    /// over their shards.
     pub retained_digest: u64,
     /// Bytes that clients make the shard hold; they count against `memory-max`.
     pub held_bytes: u64,

@@ -117,7 +117,7 @@ pub enum Action {
     },
     /// To subscribe to filters (without their `$share/GROUP/`), each with its requested QoS.
     Subscribe(Vec<(Box<str>, QoS)>),
-    /// To publish to a topic. Also asked for a will, if the shard does not have the rules of the will's connection.
+    /// To publish to a topic. Also asked for a will, if the rules of the will's connection are unknown or have lapsed.
     Publish(Box<str>),
     /// To stay connected when the client's [`Permissions`] are due for renewal. [`Verdict::Renew`] accepts. After a refusal
     /// with 0x88 (Server unavailable) or 0x89 (Server busy) the shard asks again soon; any other refusal ends the

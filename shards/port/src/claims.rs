@@ -89,8 +89,7 @@ pub struct Claim {
 }
 
 /// Shard to cluster thread, in order. Claims are bounded: one per connection, which is not read until the verdict. Most
-/// other
-/// messages are bounded by connection events. If a claim were dropped, its CONNECT would end at `connect-timeout`. If
+/// other messages are bounded by connection events. If a claim were dropped, its CONNECT would end at `connect-timeout`. If
 /// another message were dropped, the client's row in the cluster state could be stale until the client connects again.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToCluster {
@@ -143,8 +142,8 @@ pub enum ToCluster {
         /// The number of the connection that ended.
         number: u64,
     },
-    /// The results of publishing a will are durable, and the preceding message withdraws or replaces the will in the cluster
-    /// state.
+    /// The results of publishing a will are durable. Follows the messages that waited for this, such as the one that
+    /// withdraws the will from the cluster state.
     WillKept {
         /// The Raft log index at which the will was matched; for several wills of one client, that of the first.
         index: u64,

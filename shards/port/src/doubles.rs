@@ -96,8 +96,9 @@ pub fn delaying<T: Send + 'static>(to: Sender<T>, seed: u64, in_order: bool) -> 
 /// An auth double that allows everything except a wrong proof in AUTH, but has the shard ask about every action and answers
 /// late.
 ///
-/// It supports the authentication method [`METHOD`]. A CONNECT with that method and the data `again` get the challenge
-/// `who?`, the data `me` is accepted with `welcome`, and any other data is refused. The client id [`PANIC`] makes it panic.
+/// It supports the authentication method [`METHOD`]. A CONNECT with that method gets the challenge `who?`. In AUTH, the data
+/// `again` repeats the challenge, `me` is accepted with `welcome`, and any other data is refused. The client id [`PANIC`]
+/// makes it panic.
 #[derive(Debug)]
 pub struct LateAuth<T> {
     to: Sender<T>,

@@ -13,7 +13,7 @@ pub enum Event {
     Connected {
         client_id: Arc<str>,
         username: Option<Arc<str>>,
-        /// The client's `ip:port`.
+        /// The client's `ip:port`, or `unix`.
         remote: Arc<str>,
         version: Version,
         /// The Clean Start flag.
@@ -35,7 +35,7 @@ pub enum Event {
         /// Including any `$share/GROUP/`.
         filters: Vec<Box<str>>,
     },
-    /// A client unsubscribed from filters.
+    /// A client's UNSUBSCRIBE named these filters, whether or not it had subscribed to them.
     Unsubscribed {
         client_id: Arc<str>,
         /// Including any `$share/GROUP/`.

@@ -72,7 +72,7 @@ pub enum Response {
         messages: Vec<RetainedMessage>,
         /// Where the scan goes on; `None` at the end.
         next: Option<Box<str>>,
-        /// How many retained messages this shard has in all, without `$SYS`.
+        /// How many retained messages this shard has in all, without `$SYS`. Expired ones count until they are removed.
         total: u64,
     },
     /// A slice of the topic tree.
@@ -80,7 +80,7 @@ pub enum Response {
     /// Recent disconnects and refusals, newest first.
     Disconnects(Vec<Arc<Disconnect>>),
     /// Answers [`Request::ReadTap`]: the messages, each with the Unix time of its arrival in milliseconds, and the number of
-    /// messages that the tap dropped.
+    /// messages that the tap dropped since the last read.
     Tapped(Vec<(Arc<Message>, u64)>, u64),
 }
 
@@ -172,7 +172,7 @@ pub struct ClientDetails {
     pub shard: u8,
     /// Whether the client is connected.
     pub online: bool,
-    /// `ip:port`; empty if the client has not connected since the session was restored or moved here.
+    /// `ip:port` or `unix`; empty if the client has not connected since the session was restored or moved here.
     pub remote: String,
     /// The session's filters with their QoS. A very long list is truncated.
     pub subscriptions: Vec<(Box<str>, QoS)>,
@@ -180,14 +180,15 @@ pub struct ClientDetails {
     pub subscription_count: usize,
     /// 3 for MQTT 3.1, 4 for 3.1.1, 5 for 5.0.
     pub protocol_version: u8,
-    /// Clean Session, or Clean Start.
+    /// Clean Session, or Clean Start; false if `connected_at_ms` is 0.
     pub is_clean: bool,
     pub will: Option<Message>,
     /// Messages in flight to the client.
     pub inflight: usize,
     /// Messages in the session's queue.
     pub queued: usize,
-    /// Messages that were dropped during deliveries to the session.
+    /// New or queued messages that the session dropped when a message arrived. Drops by ACL rules, by a full store, or while
+    /// the queue is being sent do not count.
     pub dropped: u64,
     /// Unix time in milliseconds; 0 if the client has not connected since the session was restored or moved here.
     pub connected_at_ms: u64,
@@ -207,7 +208,7 @@ pub struct Disconnect {
     pub id: Box<str>,
     /// Empty if the client gave no user name, or was refused before it had a session.
     pub username: Box<str>,
-    /// The client's `ip:port`.
+    /// The client's `ip:port`, or `unix`.
     pub remote: String,
     /// Who ended the connection, and why.
     pub reason: String,
@@ -268,7 +269,7 @@ impl TreeEntry {
 pub struct TreeSlice {
     /// A key is the path below the root with [`LEVEL_SEPARATOR`] before each level, so the root's own key is empty.
     pub entries: Vec<(Box<str>, TreeEntry)>,
-    /// Subscriptions under the root that this step saw, also outside of the window.
+    /// Subscriptions at or below the root that this step saw, also outside of the window.
     pub subscribers: u64,
     /// Where the scan continues; `None` at the end.
     pub next: Option<TreeCursor>,

@@ -20,7 +20,7 @@ pub struct ReplicaState {
     origin: u64,
     /// The peers that get a copy of every retained message.
     linked: SharedSet,
-    /// The peers that missed a copy since the last [`Self::take_missed`].
+    /// The peers that may have missed a copy since the last [`Self::take_missed`].
     missed: SharedSet,
     /// Every member knows of all deletions of retained messages up to this time (ns).
     passed: AtomicU64,
@@ -141,14 +141,14 @@ impl ReplicaState {
         }
     }
 
-    /// Records that the linked peer behind `stream` missed a retained message, so the next comparison of digests is due.
+    /// Records that the peer behind `stream` may have missed a retained message, so the next comparison of digests is due.
     pub fn missed(&self, stream: ShardId) {
         self.missed
             .word(stream)
             .fetch_or(stream.bit(), Ordering::Relaxed);
     }
 
-    /// Whether the peer behind `stream` missed a retained message since the last call.
+    /// Whether the peer behind `stream` may have missed a retained message since the last call.
     pub fn take_missed(&self, stream: ShardId) -> bool {
         let word = self.missed.word(stream);
         word.fetch_and(!stream.bit(), Ordering::Relaxed) & stream.bit() != 0

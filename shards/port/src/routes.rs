@@ -67,14 +67,14 @@ pub struct Publish {
     pub retain: bool,
     /// Calendar time at which the message expires.
     pub expires_at_ms: Option<u64>,
-    /// Hash of the publisher's client id, for the hash-client strategy.
+    /// Hash of the publisher's client id, for the hash-client strategy; 0 if the message counts as the broker's own.
     pub publisher: u64,
     /// Whether the message is for the receiver's non-shared subscriptions.
     pub plain: bool,
     /// Full filters of the shared groups that the receiver was chosen for, each ended by a NUL, as a range of
     /// [`Batch::names`].
     pub groups: Range<u32>,
-    /// The id under which the store holds the message; `None` if the message has no id.
+    /// The id under which durable sessions store the message; `None` if the message has no id.
     pub id: Option<MessageId>,
     /// An intent record covers this delivery. The receiver normally settles that record in the commit that holds the
     /// message's effects.
@@ -106,7 +106,7 @@ pub struct Label {
 }
 
 impl Label {
-    /// The will's id, if the message is a will.
+    /// The will's id, if the message has the serial of a will.
     #[inline]
     #[must_use]
     pub fn will(&self) -> Option<u64> {
@@ -172,7 +172,7 @@ impl Publish {
             .filter(|serial| self.plain || !serial.is_of_will())
     }
 
-    /// The will's id, if the message is a will.
+    /// The will's id, if the message has the serial of a will.
     #[inline]
     #[must_use]
     pub fn will(&self) -> Option<u64> {

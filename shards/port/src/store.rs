@@ -131,7 +131,7 @@ pub struct Terms {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Will {
     pub message: Arc<Message>,
-    /// Will Delay Interval, seconds.
+    /// Will Delay Interval, seconds. A will that is announced to the cluster has at most the Session Expiry Interval here.
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,

@@ -146,7 +146,8 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// Identifies an acknowledgement that may be sent once every session that got a message has finished with it; 0: none.
+/// Identifies a waiter, such as an acknowledgement, that is released once the sessions have finished with every copy that
+/// was delivered with this receipt; 0: none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt(pub u64);
 

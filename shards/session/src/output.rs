@@ -184,7 +184,7 @@ impl Output {
         self.large.shrink_to(LARGE_CAPACITY_MIN);
     }
 
-    /// Bytes of memory that the buffer holds.
+    /// The capacity of the buffer in bytes, without shared payloads.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()

@@ -58,9 +58,10 @@ pub struct Session {
 
     // broker to client
     pub(crate) next_packet_id: PacketId,
-    /// Messages sent on this connection and not acknowledged, `<= min(receive_maximum, inflight_max)`.
+    /// QoS 1 and 2 messages sent on this connection and not fully acknowledged, `<= min(receive_maximum, inflight_max)`.
     pub(crate) unacked: u16,
-    /// How many slots at the end of `outbound` have not been sent on this connection. The queue waits until this is 0.
+    /// How many slots at the end of `outbound`, holes included, this connection has yet to go through. No message is sent
+    /// from the queue until this is 0.
     pub(crate) resend: usize,
     /// Whether the `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
@@ -299,7 +300,7 @@ impl Session {
         self.queue_bytes
     }
 
-    /// Messages in flight to the client.
+    /// Messages in flight to the client: all that hold a packet id, even if not sent yet.
     #[inline]
     #[must_use]
     pub fn inflight_len(&self) -> usize {
@@ -540,7 +541,7 @@ impl Session {
     }
 
     /// Takes three lists: the changes since the last call, the effects that wait until those are durable
-    /// ([`Session::apply`]), and, if the session is not durable, the receipts of messages that were dropped unacknowledged.
+    /// ([`Session::apply`]), and, if the session is not durable, the receipts of messages that were dropped from the queue.
     #[inline]
     pub fn take_changes(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
         match self.journal.take() {

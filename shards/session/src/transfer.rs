@@ -42,7 +42,7 @@ impl Session {
         self.inbound.iter().map(|(id, _)| id)
     }
 
-    /// The sequence number of the last message that the session accepted; 0 if there was none.
+    /// The highest sequence number that the session has assigned or restored; 0 if there was none.
     #[must_use]
     pub const fn last_seq(&self) -> u64 {
         self.next_seq - 1

@@ -62,7 +62,8 @@ impl Shard {
         }
     }
 
-    /// Applies a ban or unban that the cluster has agreed on. The Raft log stores it.
+    /// Applies the cluster's ban state of a client id, which the Raft log stores. The state is unchanged if an operator's
+    /// order was not committed in time.
     pub(crate) fn handle_agreed_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         if banned != self.access.bans().contains(client_id) {
             self.change_ban(client_id, banned);

@@ -51,7 +51,7 @@ pub enum Action<'a> {
     Unsubscribe {
         /// The packet id of the UNSUBSCRIBE; 0 when the session ended.
         packet_id: u16,
-        /// The filters that the bridge's rules take, as the client sent them.
+        /// The filters that the bridge's rules take, as the client sent them, even those that it had not subscribed to.
         #[serde(borrow)]
         filters: Vec<&'a str>,
     },
