@@ -30,7 +30,7 @@ pub trait Carrier: Send + Sync + 'static {
     /// Called every half second while the link to a peer is up, to detect a stall.
     fn watch(&self, peer: NodeId, now: Instant);
 
-    /// Whether a linked peer has missed a retained message since the last call.
+    /// Whether a linked peer may have missed a retained message since this last returned true.
     fn has_missed(&self, peer: NodeId) -> bool;
 
     /// The number of the last entry of each stream to a peer.

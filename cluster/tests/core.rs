@@ -130,7 +130,7 @@ type Arrived = (Incoming, Vec<Bytes>);
 struct Post {
     out: Mutex<BTreeMap<NodeId, Arc<Stream>>>,
     came: Arc<Mutex<BTreeMap<NodeId, Arrived>>>,
-    /// Each peer's last cumulative ack.
+    /// The last entry that each peer has acknowledged as durable.
     acks: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -737,7 +737,7 @@ fn a_name_that_is_taken_and_another_secret_are_refused() {
     assert_eq!(stranger.proposer().status().cluster, None);
 }
 
-/// The warnings logged by all tests: each message, and the node that it names.
+/// The warnings and errors logged by all tests: each message, and the node that it names.
 static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
 
 struct Warnings(Mutex<Vec<(String, Option<String>)>>);

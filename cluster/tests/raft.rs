@@ -38,7 +38,7 @@ struct Reported {
     bans: Vec<String>,
 }
 
-/// Counts and delays a node's incoming requests that are larger than any heartbeat.
+/// Counts and delays a node's incoming requests of at least `LARGE_BYTES`, which no heartbeat reaches.
 #[derive(Debug, Default)]
 struct LargeRequests {
     /// The delay that each large request gets.

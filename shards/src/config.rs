@@ -173,7 +173,7 @@ impl Default for Capabilities {
 /// comqtt's options for deviating from the specification.
 #[derive(Clone, Debug, Default)]
 pub struct Compatibilities {
-    /// Answer "not authorized" with an unspecific reason.
+    /// Answer "not authorized" and a wrong password with an unspecific reason.
     pub obscure_not_authorized: bool,
 }
 
@@ -210,7 +210,7 @@ pub struct Limits {
     /// A message that has waited this long for a peer's durable ack is stored in that peer's outbox, and acknowledged. Should
     /// exceed [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
     pub link_stall: Duration,
-    /// The size of each peer's outbox, over all shards. `memory_bytes_max` may lower it.
+    /// The size at which a peer's outbox is full, over all shards. `memory_bytes_max` may lower it.
     pub outbox_bytes_max: u64,
     /// A full outbox drops old stored messages, where it can, instead of refusing the new one.
     pub outbox_drops_oldest: bool,

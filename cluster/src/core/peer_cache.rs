@@ -12,7 +12,7 @@ use corqtt_port::atomic_file::{self, Durability, Ownership};
 
 use crate::entry::NodeId;
 
-/// The gossip address of each member.
+/// The last known gossip address of each other member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerCache {
     path: PathBuf,

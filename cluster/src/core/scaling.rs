@@ -45,7 +45,7 @@ impl Proposer {
 /// What the stopping node does.
 impl Shared {
     /// Declares this incarnation dead, and goes on voting until the others have a majority without it. Does nothing if the
-    /// store is not empty, the roster lists this node, and the roster's first node is stopping too.
+    /// store is not empty, the roster lists this node, and `is_first_running` is false.
     pub(super) async fn step_down(&self, incarnation: Incarnation, plan: StepDown) {
         let deadline = plan.deadline.max(Instant::now() + STEP_DOWN_MIN);
         if !plan.is_empty && !self.is_scaled_away() && !self.is_first_running().await {
@@ -54,7 +54,7 @@ impl Shared {
         let stepping_down = async {
             self.declare_dead(incarnation, plan.is_empty).await;
             loop {
-                // if the roster's first node is stopping, assume a restart of all nodes: listed nodes keep their votes
+                // unless the roster's first node is a running peer, assume that all restart: listed nodes keep their votes
                 let is_over = match self.is_first_running().await {
                     true => self.is_released().await,
                     false => !self.is_scaled_away(),

@@ -12,7 +12,7 @@ use crate::threads::lock;
 
 /// A refused address is logged again after this long.
 const AGAIN: Duration = Duration::from_secs(3600);
-/// How many refused addresses are remembered. Further ones are not logged.
+/// How many pairs of refused IP address and listener are remembered. Further ones are not logged.
 const LOGGED_MAX: usize = 256;
 
 /// The listener that refused a caller.

@@ -67,8 +67,8 @@ impl Exchange {
         }
     }
 
-    /// Sends the shards the route changes among `outputs`, which come from the entries up to `index`. Returns the index up
-    /// to which all shards have applied every change.
+    /// Passes the route changes among `outputs`, which come from the entries up to `index`, to the route index or else to
+    /// the shards. Returns the index up to which all shards have applied every change.
     pub fn apply(&self, index: u64, outputs: &[Output]) -> u64 {
         let mut state = self.state();
         state.index = index;

@@ -49,7 +49,7 @@ pub(super) struct Inbound {
     pub(super) merge: Merge<Origin>,
     /// How many items from the tables (route changes and barriers) the stream has carried.
     pub(super) of_tables: u64,
-    /// Batches of route changes that the shard has not handled: (number of the batch's last change, log index), ascending.
+    /// Batches from the tables that the shard has not handled: (`of_tables` after the batch, log index), ascending.
     pub(super) applying: VecDeque<(u64, u64)>,
     pub(super) held_acks: HeldAcks,
 }
@@ -66,7 +66,8 @@ pub(super) struct Node {
     pub(super) before: Vec<u64>,
     /// The id of the streams to this peer, by which the peer resumes them on a new link.
     pub(super) number: u64,
-    /// The peer was removed from the cluster. Items for it are acknowledged at once, so that nothing waits for ever.
+    /// The peer was removed from the cluster, or is a silent node that is no member. Items for it are acknowledged at once,
+    /// so that nothing waits for ever.
     pub(super) is_removed: bool,
     pub(super) link: LinkState,
 }
@@ -82,20 +83,20 @@ impl Node {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) slots: BTreeMap<NodeId, u8>,
-    /// How many peers have been given a slot so far.
+    /// How many times a slot has been assigned. A peer that returns after its removal counts again.
     pub(super) slots_assigned: u64,
     pub(super) nodes: Vec<Option<Node>>,
     pub(super) sources: Vec<Arc<Source>>,
-    /// For each shard of each peer, the source that belongs to the peer's current process.
+    /// For each shard of each peer, the source that was created last.
     pub(super) newest_sources: BTreeMap<(NodeId, u8), Arc<Source>>,
     pub(super) own: OwnRoutes,
     pub(super) groups: GroupRoutes,
-    /// For each shard, its batches of interest that are not settled yet: (last item, ticket of the last delta), ascending.
+    /// For each shard, its batches of interest that are not settled yet: (last item, `ticket` after the batch), ascending.
     pub(super) settling: Vec<VecDeque<(u64, u64)>>,
     pub(super) ticket: u64,
     /// The deltas up to this ticket are settled.
     pub(super) settled: u64,
-    /// For each log index, how many batches of route changes the shards have not handled.
+    /// For each log index, how many batches from the tables (route changes or a barrier) the shards have not handled.
     pub(super) applying: BTreeMap<u64, u32>,
     /// The index of the last applied entry.
     pub(super) index: u64,

@@ -58,8 +58,8 @@ const INDEX: u16 = 1 << 12;
 const SERIAL: u16 = 1 << 13;
 const ONLY: u16 = 1 << 14;
 const ACCEPTED: u16 = 1 << 15;
-/// The flags that announce no field. An entry with no others has only its payload, as most have that follow one of the same
-/// publisher.
+/// The flags that need no field and no label. An entry with no other flags has only its payload, which is usual after an
+/// entry of the same publisher and topic.
 const FIELDLESS: u16 = QOS | RETAIN | PLAIN | PASSED_ON;
 const _: () = assert!(PASSED_ON_MAX as u16 <= PASSED_ON >> PASSED_ON.trailing_zeros());
 
