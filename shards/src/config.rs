@@ -280,8 +280,8 @@ pub struct Config {
     pub strategy: Strategy,
     /// The groups with another strategy, by name.
     pub group_strategies: Vec<(String, Strategy)>,
-    /// The key of the hash that assigns client ids to shards, so that a client cannot aim at a shard. Drawn at start, or
-    /// kept by the store.
+    /// The key of the hash that assigns client ids and retained topics to shards, so that a client cannot aim at a shard.
+    /// Drawn at start, or kept by the store.
     pub hash_seed: u64,
     /// How often the broker has started on its store before.
     pub start: u32,
