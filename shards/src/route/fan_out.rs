@@ -11,15 +11,16 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most deliveries of one message in one step of a fan-out. The rest follow in later turns.
+/// The most plain subscribers, and the most shared groups, that get a message in one step of a fan-out. The rest follow in
+/// later turns.
 const FAN_OUT_INLINE: usize = 4096;
-/// The most bytes that one step of a fan-out delivers, which bounds the time for copying and TLS. A step still makes at
-/// least two deliveries.
+/// The most bytes that one step of a fan-out delivers to plain subscribers, and again to shared groups. This bounds the time
+/// for copying and TLS. A step may still make two deliveries of any size.
 const FAN_OUT_BYTES: usize = 2 << 20;
 // the receiving shard handles all groups of a stream item in one step
 const _: () = assert!(GROUPS_AT_ONCE <= FAN_OUT_INLINE);
 
-/// How many clients get a message of this size in one step.
+/// The most plain subscribers, and the most shared groups, that get a message of this size in one step.
 #[inline]
 pub(crate) fn fan_out_step(message_bytes: usize) -> usize {
     if message_bytes <= FAN_OUT_BYTES / FAN_OUT_INLINE {

@@ -314,7 +314,8 @@ impl Shard {
         outgoing
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(self.forwarded_id(publish, is_node));
-        // a plain message may be acknowledged through its batch's receipt; any other waits for the commit
+        // a message with an intent record waits for the commit, and so does a peer's with a label, a retained timestamp or a
+        // group; any other may be acknowledged through its batch's receipt
         let is_plain = label.is_none() && publish.retained.is_none() && groups.is_empty();
         let needs_commit = publish.is_owed || is_node && !is_plain;
         let receipt = self.inbound.writes(from).receipt();

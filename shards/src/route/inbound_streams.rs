@@ -51,7 +51,7 @@ struct Stream {
     refused: Vec<u64>,
     /// The writes of the batch that is being handled.
     writes: BatchWrites,
-    /// A peer's items that are not durable yet, ascending.
+    /// A peer's items that wait for confirmations, ascending. A confirmed item stays until all before it are confirmed.
     pending: VecDeque<PendingItem>,
     /// Batches that wait, each with the position of its next item.
     deferred: VecDeque<(Batch, usize)>,

@@ -61,8 +61,8 @@ pub(crate) struct Routed {
     pub(crate) retained_copies: StreamSet,
     /// The message has added operations to the store, which the publisher waits for.
     pub(crate) stored: bool,
-    /// Counts the stored sessions that got the message with QoS 1. If all of them acknowledge it, their copies need no
-    /// commit.
+    /// Counts the QoS 1 copies that stored sessions got of a QoS 1 message; the messages of a stream's batch share one
+    /// receipt. If all copies are acknowledged, they need no commit.
     pub(crate) receipt: Option<Receipt>,
     /// The receipt does not cover every operation, so the publisher waits for the commit in any case.
     pub(crate) needs_commit: bool,

@@ -13,11 +13,11 @@ use corqtt_topics::{Interest, ShardId, Stamp};
 use crate::route::waiter::Waiter;
 use crate::shard::message::ToShard;
 
-/// The most items that a shard has not handled, or a peer has not made durable. Above this limit the stream is full: QoS 0
+/// The most items that a shard has not handled, or a peer has not made durable. At this limit the stream is full: QoS 0
 /// messages are dropped, and so are all for a peer that is down, except relayed ones and those in an outbox. A full stream to
 /// a shard stops the reading of connections.
 const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
-/// The stream is also full above this many outstanding bytes.
+/// The stream is also full above this many outstanding bytes, not counting the unsent batch.
 const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
 /// The stream to a live peer takes this multiple of its limits for QoS 1 and 2 messages whose source cannot be slowed, such
 /// as wills.
@@ -87,7 +87,7 @@ pub(crate) struct Stream {
     awaiting: VecDeque<Awaited>,
     /// Entries of `awaiting` that have no waiter any more.
     given_up: usize,
-    /// (last item, bytes, lowest Raft index) of each batch that is not [released](Self::released), ascending.
+    /// (last item, bytes, lowest Raft index) of each sent batch that is not [released](Self::released), ascending.
     held: VecDeque<(u64, usize, u64)>,
     /// The lowest Raft index at which a message of the unsent batch was matched.
     batch_floor: u64,
@@ -168,14 +168,14 @@ impl Stream {
             || self.held_bytes > OUTSTANDING_BYTES_MAX / 2
     }
 
-    /// Whether the unreleased items exceed a limit.
+    /// Whether the unreleased items have used up a limit.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.next - self.released() > OUTSTANDING_ITEMS_MAX
             || self.held_bytes > OUTSTANDING_BYTES_MAX
     }
 
-    /// Whether the unreleased items exceed [`OVERFULL_TIMES`] times a limit.
+    /// Whether the unreleased items have used up [`OVERFULL_TIMES`] times a limit.
     pub(crate) fn is_overfull(&self) -> bool {
         self.next - self.released() > OVERFULL_TIMES * OUTSTANDING_ITEMS_MAX
             || self.held_bytes as u64 > OVERFULL_TIMES * OUTSTANDING_BYTES_MAX as u64
@@ -384,7 +384,8 @@ impl Stream {
         }
     }
 
-    /// The lowest Raft index at which a message that is not [released](Self::released) was matched.
+    /// The lowest Raft index at which a message that is not [released](Self::released) was matched. Index 0 does not count;
+    /// neither do outbox entries. `u64::MAX` if no message counts.
     pub(crate) fn floor(&self) -> u64 {
         let held = self.held.iter().map(|(.., floor)| *floor);
         held.fold(self.batch_floor, u64::min)

@@ -23,7 +23,7 @@ pub(crate) enum Waiter {
     StreamAck(ShardId),
     /// An item of a peer's stream, which waits for the store or for the shards that it was forwarded to.
     Item { from: ShardId, item: u64 },
-    /// Stands for the waiter of a receipt (a count of sessions that have yet to acknowledge), unless the receipt has closed.
+    /// Stands for the waiter of a receipt (a count of unacknowledged copies), unless the receipt has closed.
     Receipt(Receipt),
     /// A shared group's message moves to another member. Unless it is refused, the message `seq` is then removed from this
     /// session.

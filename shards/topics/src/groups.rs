@@ -74,7 +74,7 @@ pub(crate) struct Group {
     /// The members on this shard: the connected ones in `0..online`, then the others.
     members: SubscriberList,
     online: u32,
-    /// How many members are persistent sessions with QoS above 0, for which a publisher must wait.
+    /// How many members on this shard are persistent sessions with QoS above 0, for which a publisher must wait.
     persistent: u32,
     /// Sorted by shard. Shards without members are left out.
     remotes: Vec<Remote>,

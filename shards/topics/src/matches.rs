@@ -31,7 +31,7 @@ impl Publisher {
     }
 }
 
-/// A local client that gets the message, once however many of its filters match `[MQTT5-3.3.4-2]`.
+/// A local client that gets the message, once however many of its non-shared filters match `[MQTT5-3.3.4-2]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hit {
     pub client: ClientKey,
@@ -78,7 +78,7 @@ pub enum Choice {
 /// The receivers of a message, filled by calls such as [`crate::Partition::matches`]. Reuse the value to save allocations.
 #[derive(Debug, Default)]
 pub struct Matches {
-    /// Local clients, each once.
+    /// Local clients with matching non-shared subscriptions, each once.
     pub hits: Vec<Hit>,
     /// One bit for each other shard or node with non-shared subscribers, up to stream 63. See [`Self::streams`].
     pub shards: u64,
@@ -110,7 +110,7 @@ impl Matches {
         Self::default()
     }
 
-    /// The identifiers of all subscriptions of this client that match `[MQTT5-3.3.4-3] [MQTT5-3.3.4-4]`.
+    /// The identifiers of this client's matching non-shared subscriptions `[MQTT5-3.3.4-3] [MQTT5-3.3.4-4]`.
     #[inline]
     #[must_use]
     pub fn subscription_ids(&self, hit: &Hit) -> &[u32] {

@@ -10,7 +10,7 @@ use crate::stream_set::StreamSet;
 /// The index of the empty set.
 pub(crate) const EMPTY: u32 = 0;
 
-/// The shards that subscribe to a filter, and the subset with a persistent subscriber.
+/// The other shards and nodes that subscribe to a filter, and the subset with a persistent subscriber of QoS above 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardSet {
     pub(crate) shards: StreamSet,

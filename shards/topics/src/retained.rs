@@ -58,7 +58,7 @@ pub struct Retained {
     removed: Removed,
     /// The node's digests, for comparison with peers; `None` outside a cluster.
     digests: Option<Arc<Digests>>,
-    /// The sum of the digests that this shard has added to `digests`.
+    /// This shard's part of `digests`: the sum over its current messages, without `$SYS`.
     digest: u64,
 }
 
@@ -464,7 +464,7 @@ impl Retained {
         expired
     }
 
-    /// The number of retained messages.
+    /// The number of retained messages, including expired ones that are not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.messages.len()

@@ -6,7 +6,7 @@ use corqtt_codec::{TopicFilter, TopicName};
 use super::Partition;
 use crate::trie::Walk;
 
-/// How many trie nodes one step visits: 100 to 300 microseconds if none of them is in the CPU cache.
+/// The most trie nodes that one step visits: 100 to 300 microseconds if none of them is in the CPU cache.
 const LOOK_UP_NODES: usize = if cfg!(test) { 5 } else { 4096 };
 
 /// How many multi-step look-ups of [patient](Asker::is_patient) askers may be in progress at once.

@@ -780,7 +780,7 @@ fn a_group_can_have_its_own_strategy() {
 }
 
 impl Shard {
-    /// Who gets the next message for `$share/g/a` that another node sent to this one, which has shards A and B.
+    /// The shard that gets the next message for `$share/g/a` that another node sent to this one, which has shards A and B.
     fn chosen_for_node(&mut self) -> char {
         let (here, publisher) = (StreamSet::from_iter([A, B]), Publisher::default());
         let chosen = self
