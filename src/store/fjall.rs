@@ -225,7 +225,7 @@ impl Engine for Fjall {
             }
             let directory = self.directory.join(DIRECTORY);
             forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
-            // not `synced`: a failed write may have left several bad batches, none of them acknowledged
+            // `false`: the journal is cut at its first bad batch; a failed write may have left several, none acknowledged
             self.open = Some(open(&self.directory, false, self.budget)?);
             self.reclaiming.is_behind = true;
         }

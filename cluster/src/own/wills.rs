@@ -85,7 +85,7 @@ impl OwnWills {
         };
     }
 
-    /// Notes that the deltas up to `ticket` are in the tables.
+    /// Notes that the deltas up to `ticket` are in the tables, or were replaced by a new incarnation's rows.
     pub fn handle_settled(&mut self, ticket: u64) {
         self.settled = ticket;
         while self

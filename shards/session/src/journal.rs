@@ -84,7 +84,8 @@ pub type Changes = SmallVec<[Change; 1]>;
 pub(crate) struct Journal {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
-    /// Receipts of messages that were dropped from the queue. Empty in a durable session.
+    /// Receipts of messages that were dropped from the queue, whose waiters the shard must resolve. Empty in a durable
+    /// session, where the store's commit resolves them.
     pub(crate) unreceived: Vec<Receipt>,
 }
 

@@ -30,8 +30,8 @@ impl Shard {
         self.fence.begin_turn(self.now.mono_ms);
     }
 
-    /// Postpones a session's expiry while the node has no lease and shortly after, and returns whether it did. If the client
-    /// reached another node in time, the session still has messages to hand on.
+    /// Postpones a session's expiry while the node has no lease and shortly after, and returns whether it did. The client
+    /// may have reconnected to another node before the expiry, and that node still needs the session's messages.
     pub(crate) fn puts_off_expiry(&mut self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
         let is_put_off = self.now.mono_ms < self.fence.expires_from_ms()

@@ -70,8 +70,9 @@ impl Shard {
         self.acknowledge_segment(slot);
     }
 
-    /// Sends a TCP ACK at once for a few PUBACKs and PUBCOMPs, unless output is about to carry it. They get no reply, so the
-    /// kernel would delay the ACK by 40 ms, and a client without TCP_NODELAY would hold its next message as long.
+    /// Sends a TCP ACK at once if the read held 1 to `ACKED_MAX` PUBACKs or PUBCOMPs and no output is pending. These packets
+    /// get no reply, so the kernel would delay the ACK by 40 ms, and a client without TCP_NODELAY would hold its next message
+    /// as long.
     fn acknowledge_segment(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))

@@ -137,8 +137,8 @@ impl Shard {
                         continue;
                     };
                     let mut connection = slot.connection;
-                    // before 5.0, the only way to refuse is to close without an acknowledgement; a muted acknowledgement
-                    // belongs to an earlier connection, which is closed already
+                    // before 5.0, the only way to refuse is to close without an acknowledgement; but not if the
+                    // acknowledgement was owed to an earlier connection (`is_muted`)
                     if refused
                         && !slot.session.version().is_v5()
                         && connection != ConnectionSlot::NONE

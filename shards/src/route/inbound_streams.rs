@@ -171,7 +171,7 @@ impl InboundStreams {
         self.streams[usize::from(from.0)].handled >= item
     }
 
-    /// The writes of the stream's batch that is being handled.
+    /// What the current batch from `from` has added to the store so far.
     #[inline]
     pub(crate) fn writes(&mut self, from: ShardId) -> &mut BatchWrites {
         &mut self.stream(from).writes

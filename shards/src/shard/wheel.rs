@@ -4,8 +4,8 @@
 //! There are four levels of 64 slots. A tick is 100 ms, so the levels span 6.4 s, 7 min, 7 h and 19 days. A later entry
 //! waits in the last level and is inserted again.
 //!
-//! Entries are never cancelled. When one fires, its owner, a connection or session, checks its own deadline and adds a new
-//! entry if that is still ahead. The owner remembers its earliest entry ([`Earliest`]) and ignores the others, so the
+//! Entries are never cancelled. When the entry of a connection or session fires, that owner checks its deadline and adds a
+//! new entry if it is still ahead. The owner remembers its earliest entry ([`Earliest`]) and ignores the others, so the
 //! entries of a slot's former owners die out.
 
 use crate::slot::{ConnectionSlot, SessionSlot};

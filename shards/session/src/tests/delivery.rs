@@ -350,7 +350,7 @@ fn the_expiry_interval_is_what_is_left_of_it() {
 
 #[test]
 fn what_would_need_a_larger_packet_than_there_is_is_dropped() {
-    // section 2.1.4 of 5.0: the packet of a 3.1.1 publisher has no property length
+    // 5.0 adds a byte for the property length, so the largest PUBLISH of 3.1.1 exceeds the maximum Remaining Length
     let topic_and_lengths = 1 + 4 + 2 + 1;
     let payload = vec![0; corqtt_codec::PACKET_BYTES_MAX as usize - topic_and_lengths];
     let largest = message("t", &payload, AtMostOnce);

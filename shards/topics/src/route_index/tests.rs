@@ -178,7 +178,7 @@ fn skipping_the_walk_loses_no_receiver() {
             };
             let parsed = TopicFilter::parse(&filter).expect("a filter");
             let (interest, mut changes) = (plain(&filter, any, false), Vec::new());
-            // a partition may also have a filter that the index covers, while the end of its fallback is on its way
+            // a filter that once did not fit the index stays in the partitions until its removal arrives, so both may have it
             let is_told =
                 from == OTHER && (!index.apply(OTHER, &interest) || !any || step % 4 == 0);
             for partition in &mut both {
