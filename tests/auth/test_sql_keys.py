@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Key columns whose type or collation takes several spellings for one key."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
@@ -109,6 +111,24 @@ def test_a_rule_under_another_spelling_belongs_to_the_user_of_that_spelling(open
     api.delete(f"{USERS}/ann/acl/a/KEY")
     api.delete(f"{USERS}/ANN")
     assert verdicts(site, ("ann", "pw")) == [True, False, False]
+
+
+@pytest.mark.parametrize("name", each("mariadb", "mysql"))
+def test_a_user_deleted_during_a_lookup_leaves_no_rule_to_another_spelling(open_site, sources, name):
+    source = sources(name)
+    server, (users, rules, keys) = source.server, source.own_tables(IGNORES_CASE)
+    server.sql(f"""
+        INSERT INTO {users} VALUES ('ann', 'pw', 1), ('ANN', 'other', 1);
+        INSERT INTO {rules} VALUES ('ann', 'a', '3'), ('ANN', 'b', '3');
+    """)
+    site = open_site(source, {**keys, "auth-mode": 0})
+    waiting = f"SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting%' AND info LIKE '%{users}%'"
+    with ThreadPoolExecutor(1) as pool:
+        with server.holding(f"{server.LOCK.format(users)}; DELETE FROM {users} WHERE password = 'other'"):
+            connecting = pool.submit(site.connect, ("ann", ""))
+            eventually(lambda: server.sql(waiting), "the broker has read the rules, and asks whose they are")
+            server.sql(f"DELETE FROM {rules} WHERE topic = 'b'")
+        assert [may_publish(connecting.result(), topic) for topic in ("a", "b")] == [True, False]
 
 
 @pytest.mark.parametrize("count", [5_000, pytest.param(300_000, marks=pytest.mark.full)])

@@ -13,7 +13,7 @@ mod edit;
 mod pool;
 mod tls;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,14 +129,40 @@ impl<D: Database> Sql<D> {
         })
     }
 
-    /// A rule under another spelling of `key` belongs to the user whom the users table finds for that spelling.
+    /// Rows under another spelling are read again after their owners. If their user was deleted between the two queries,
+    /// the users table would give that spelling, and so its rules, to `key`.
     async fn find_rules(&self, key: &str, deadline: Instant) -> Result<RuleRows, Failure> {
+        let mut rows = self.rows(&self.rules, key, deadline).await?;
+        loop {
+            let found = self.sort_by_owner(key, &rows, deadline).await?;
+            if rows.iter().all(|row| spelling(row) == Some(key)) {
+                return Ok(found);
+            }
+            let again = self.rows(&self.rules, key, deadline).await?;
+            if BTreeSet::from_iter(&again) == BTreeSet::from_iter(&rows) {
+                return Ok(found);
+            }
+            if Instant::now() >= deadline {
+                let text = "a user's rules changed during every lookup until the timeout";
+                return Err(Failure::new(text.to_owned()));
+            }
+            rows = again;
+        }
+    }
+
+    /// A rule under another spelling of `key` belongs to the user whom the users table finds for that spelling.
+    async fn sort_by_owner(
+        &self,
+        key: &str,
+        rows: &[Row],
+        deadline: Instant,
+    ) -> Result<RuleRows, Failure> {
         let own: Arc<str> = key.into();
         let mut owners = HashMap::from([(own.clone(), Some(own))]);
         let mut found = RuleRows::default();
-        for row in self.rows(&self.rules, key, deadline).await? {
+        for row in rows {
             let rule = stored_rules::of_bytes(row[1].as_deref(), row[2].as_deref());
-            let Some(spelling) = spelling(&row).map(Arc::<str>::from) else {
+            let Some(spelling) = spelling(row).map(Arc::<str>::from) else {
                 found.unowned.push(rule);
                 continue;
             };
