@@ -189,7 +189,9 @@ def test_connection_limit(spawn):
 
 
 def test_the_connection_limit_leaves_room_for_the_descriptors_of_many_shards(spawn):
-    broker = spawn(shards=64, flags={"ws": "127.0.0.1:0"}, prefix=["prlimit", "--nofile=2048:2048"])
+    # Over TCP, because the shards share a Unix socket and would leave more room.
+    flags = {"tcp": "127.0.0.1:0", "ws": "127.0.0.1:0"}
+    broker = spawn(shards=64, listeners=[], flags=flags, prefix=["prlimit", "--nofile=2048:2048"])
     in_use = len(os.listdir(f"/proc/{broker.process.pid}/fd"))
     assert 128 < 2048 - in_use - broker.metric("corqtt_connections_max") <= 256
 
