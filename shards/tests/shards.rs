@@ -210,6 +210,7 @@ impl Broker {
         while all.len() < self.inboxes.len() {
             replies.wait(&mut all, Some(DEADLINE));
         }
+        all.sort_by_key(|reply| reply.id);
         all.into_iter()
             .map(|reply| match reply.answer {
                 Answer::Numbers(metrics) => *metrics,
