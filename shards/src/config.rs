@@ -170,7 +170,7 @@ impl Default for Capabilities {
     }
 }
 
-/// comqtt's options for deviating from the specification.
+/// Options for deviating from the specification, taken from the comqtt broker.
 #[derive(Clone, Debug, Default)]
 pub struct Compatibilities {
     /// Answer "not authorized" and a wrong password with an unspecific reason.
@@ -207,8 +207,8 @@ pub struct Limits {
     pub fence_timeout: Duration,
     /// A node that is cut off from its cluster still matches QoS 1 and 2 messages, against its last known routes.
     pub publishes_without_lease: bool,
-    /// A message that has waited this long for a peer's durable ack is stored in that peer's outbox, and acknowledged. Should
-    /// exceed [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
+    /// An outbox message that has waited this long for a peer's durable ack is written to this node's store, and then
+    /// acknowledged. Should exceed [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
     pub link_stall: Duration,
     /// The size at which a peer's outbox is full, over all shards. `memory_bytes_max` may lower it.
     pub outbox_bytes_max: u64,
@@ -303,7 +303,7 @@ impl Config {
         }
     }
 
-    /// The stream that carries a shard's interest to the cluster state; `None` without a cluster.
+    /// The stream that carries a shard's subscribed filters to the cluster state; `None` without a cluster.
     pub(crate) fn routes_stream(&self) -> Option<ShardId> {
         (self.nodes > 0).then_some(ShardId(self.shards))
     }

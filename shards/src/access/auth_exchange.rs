@@ -72,7 +72,7 @@ impl Shard {
         fits
     }
 
-    /// Handles a packet between CONNECT and CONNACK, which may only be AUTH or DISCONNECT `[MQTT5-3.1.2-30]`.
+    /// Handles a packet during the AUTH exchange before CONNACK. Only AUTH and DISCONNECT are allowed `[MQTT5-3.1.2-30]`.
     pub(crate) fn handle_exchange(&mut self, slot: ConnectionSlot, frame: Frame<'_>) {
         let auth = match decode(frame, Version::V5) {
             Ok(Packet::Auth(auth)) => auth,
@@ -130,7 +130,7 @@ impl Shard {
 
     /// AUTH on a live connection: the client authenticates anew.
     pub(crate) fn handle_auth(&mut self, slot: ConnectionSlot, auth: &Auth<'_>) {
-        // [MQTT5-4.12.0-7] a CONNECT without a method leaves none here
+        // [MQTT5-4.12.0-7] a client may send AUTH only if its CONNECT named a method
         let Some(method) = self.access.method(slot) else {
             let what = "AUTH after a CONNECT without an authentication method";
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, what);
@@ -140,7 +140,7 @@ impl Shard {
             let what = "AUTH without the authentication method of its CONNECT";
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, what);
         }
-        // [MQTT5-4.12.0-3] 0x18 goes on; [MQTT5-4.12.1-1] 0x19 begins
+        // [MQTT5-4.12.0-3] 0x18 continues an exchange; [MQTT5-4.12.1-1] 0x19 begins a re-authentication
         let in_turn = if method.under_way {
             ReasonCode::CONTINUE_AUTHENTICATION
         } else {

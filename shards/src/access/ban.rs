@@ -62,8 +62,8 @@ impl Shard {
         }
     }
 
-    /// Applies the cluster's ban state of a client id, which the Raft log stores. The state is unchanged if an operator's
-    /// order was not committed in time.
+    /// Applies the cluster's ban state of a client id, which the Raft log stores. If the proposal of an operator's order has
+    /// failed or timed out, the cluster reports the unchanged state.
     pub(crate) fn handle_agreed_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         if banned != self.access.bans().contains(client_id) {
             self.change_ban(client_id, banned);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The client ids that operators have banned, and the requests that wait until such a change is durable.
 //!
-//! A ban is on the shard that the client's sessions belong to.
+//! Each ban is kept by the shard that its client id belongs to.
 
 use corqtt_port::admin::Answer;
 use std::collections::VecDeque;
@@ -78,7 +78,7 @@ impl Bans {
     pub(crate) fn handle_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
         let is_due = |order: &mut Order| order.client_id == *client_id;
         for order in self.agreeing.extract_if(.., is_due) {
-            // an order for the opposite state gets no answer: it was overruled, or not committed in time
+            // an order for the opposite state gets no answer: another order overruled it, or its proposal failed
             if order.banned == banned {
                 let (id, answer) = (order.id, Answer::Done);
                 order.reply.push(Reply { id, answer });

@@ -83,7 +83,7 @@ impl Shard {
         if self.cluster.is_on() {
             admitted.replacing = Replacing::ClaimingAs(deleted);
         } else {
-            // a clean session has ended with its connection
+            // look the session up again, because a clean one has just ended with its connection
             if let Some(session) = self.sessions.find(client_id)
                 && self.login_key(session) == Some(&deleted)
             {

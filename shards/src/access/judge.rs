@@ -13,11 +13,11 @@ use crate::slot::SessionSlot;
 
 /// Checking this many ACL rules costs one unit of the turn's work budget.
 const RULES_PER_WORK: usize = 4;
-/// If a session's subscriptions times its new rules exceed this, each delivery is judged instead. Shared subscriptions are
-/// still judged.
+/// The most comparisons (subscriptions times rules) spent to prove that a session's new rules allow all its deliveries. A
+/// session that needs more has each delivery judged. Its shared subscriptions are judged regardless of this limit.
 const COMPARISONS_MAX: usize = 4096;
 
-/// The rule that decided, for the log.
+/// What decided an access check, for the log: a rule, or that the session's rules were not renewed by their deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ruling<'a> {
     Of(Decision<'a>),

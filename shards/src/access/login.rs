@@ -156,7 +156,7 @@ impl Shard {
         }
     }
 
-    /// Why the CONNECT is refused because the client's rules forbid its will, if it is.
+    /// The cause for refusing a CONNECT whose will is forbidden by the client's rules; `None` if no will stands in the way.
     fn forbidden_will(&mut self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Box<str>> {
         let acl = admitted.granted.as_ref()?.terms.as_ref()?.acl.as_ref()?;
         let topic = will_of(connect)?.topic.as_str();
@@ -197,7 +197,7 @@ impl Shard {
         }
     }
 
-    /// The login key that a session belongs to; `None`: whoever comes with its client id gets it.
+    /// The login key, such as the user name, that a client needs to take this session; `None`: the client id is enough.
     pub(crate) fn login_key(&self, session: SessionSlot) -> Option<&str> {
         let client_id = self.sessions[session].session.client_id();
         self.owner(session).key(client_id)
@@ -211,7 +211,7 @@ impl Shard {
         };
         self.access.set_expiry(session, granted.expires_at_ms);
         self.apply_terms(session, terms);
-        // the verdict may predate a reload whose renewal pass has missed this session, so renew now
+        // a recent reload renewed the rules of connected sessions only, and this verdict may be older, so renew now
         let connecting_ms = 2 * self.config.limits.connect_timeout.as_millis() as u64;
         let asked_ms = self.now.mono_ms.saturating_sub(connecting_ms);
         if self.access.has_renewed_all_since(asked_ms) {

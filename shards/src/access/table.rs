@@ -16,7 +16,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The most renewals of rules that a shard has asked the auth provider for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
-/// The connection slot in the question of a renewal. No connection and no will has it.
+/// The connection slot that marks a question to the auth provider as a renewal. No other question uses this slot.
 const RENEWAL_SLOT: u32 = u32::MAX - 1;
 /// A time that never comes (monotonic ms).
 const NEVER: u64 = u64::MAX;
@@ -40,7 +40,7 @@ pub(crate) enum Rules {
     /// The session may do everything.
     Unrestricted,
     Acl(Arc<Acl>),
-    /// These rules could not be renewed in time. Nothing is allowed until they are.
+    /// These rules were not renewed by their deadline. Nothing is allowed until a renewal succeeds.
     Lapsed(Arc<Acl>),
 }
 
@@ -49,7 +49,7 @@ pub(crate) enum Rules {
 pub(crate) enum Reading {
     Allowed,
     Denied,
-    /// The session's rules have lapsed, so the message waits in its queue.
+    /// The session's rules are overdue for renewal, so a QoS 1 or 2 message waits in the queue.
     Postponed,
 }
 
@@ -143,7 +143,7 @@ impl Access {
         }
     }
 
-    /// Clients are authenticated, and sessions belong to their login keys.
+    /// Whether clients are authenticated. A session then belongs to a login key, such as a user name.
     #[inline]
     pub(crate) const fn is_on(&self) -> bool {
         self.checks_connect
@@ -356,7 +356,8 @@ impl Access {
         (renewals.pass.is_some() || !renewals.due.is_empty()) && renewals.asked.len() < RENEWALS_MAX
     }
 
-    /// Takes the next session that is due, and gives its question a key. `None` also for one that needs no renewal.
+    /// Takes the next session whose rules are to be renewed, and makes a key for the question. Returns `None` if there is no
+    /// such session or it has no rules; more may follow.
     pub(super) fn poll_renewal(&mut self) -> Option<(SessionSlot, ConnectionKey)> {
         let renewals = &mut self.renewals;
         let session = match renewals.due.pop_front() {

@@ -243,8 +243,8 @@ impl Shard {
         }
     }
 
-    /// Whether another claim fits before the CONNECT's deadline, and the client is still there or has sent more than
-    /// CONNECT. A claim for a client that has given up would end that client's next connection.
+    /// Whether a claim is worth repeating: there is time before `connect-timeout`, and the client is still there or has sent
+    /// more than CONNECT. A claim for a client that has given up would end that client's next connection.
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;

@@ -30,7 +30,7 @@ pub(crate) struct Fence {
     held_answers: Vec<Answer>,
     /// Connections of persistent sessions that are neither read nor written.
     fenced: HashSet<ConnectionKey>,
-    /// How many connection slots were searched for idle persistent sessions since the node lost its lease.
+    /// How many connection slots were searched for persistent sessions to close since the node lost its lease.
     swept: usize,
     /// A `Timer::Lease` is pending.
     has_timer: bool,

@@ -90,8 +90,9 @@ impl ForwardingRecords {
             .collect()
     }
 
-    /// Removes the records for which nothing can come: those whose indexes have all `arrived`, and those of a former
-    /// cluster, which lie beyond what this one has `applied`. Returns their keys and stand-ins.
+    /// Removes the records for which no message can come any more, and returns their keys and stand-in slots. These are up
+    /// to `ENDED_MAX` records whose Raft indexes lie within `arrived`, and all that end beyond the index `applied`, which
+    /// must be from a former cluster.
     pub(super) fn remove_finished(
         &mut self,
         arrived: &Range<u64>,

@@ -139,7 +139,7 @@ impl Shard {
     }
 
     fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
-        // the client may have sent DISCONNECT before it went to the other node
+        // unread input may hold a DISCONNECT that the client sent before it went to the other node
         if self.unread_input(client_id).is_some() {
             return Reply::NotYet;
         }
@@ -174,8 +174,8 @@ impl Shard {
         Reply::Filters(filters.collect())
     }
 
-    /// Whether this shard accepts sessions from other nodes. A node that an operator has drained does, because it may adopt
-    /// a dead node's store.
+    /// Whether this shard accepts sessions from other nodes: not while it is full or shutting down. A node that an operator
+    /// has drained still accepts them, because it may adopt a dead node's store.
     fn takes_sessions(&self) -> bool {
         let is_full = self.persistence.is_full()
             || self.persistence.batch().is_overfull()
@@ -189,7 +189,8 @@ impl Shard {
             return Reply::Refused;
         }
         let session = self.add_absent(Session::new(client_id, None));
-        // no shared subscriptions yet: a group's message goes to one node only, and this placeholder session is not stored
+        // no shared subscriptions yet: a group's message goes to one node only, and would be lost with this placeholder
+        // session, which is not stored
         for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
             self.router.subscribe(session, filter, of.subscription);
         }
@@ -206,8 +207,8 @@ impl Shard {
             generation,
         };
 
-        // the new node takes a repeated PUBLISH with a copied packet id for delivered, so the original has to be durable
-        // first
+        // the new node will not deliver a repeated QoS 2 PUBLISH whose packet id is in the copy, so the original has to be
+        // durable first
         let publishes = self.persistence.has_store() && state.acks_waiting() > 0;
         let has_earlier_fan_out = self
             .fan_outs

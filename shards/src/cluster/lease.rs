@@ -101,7 +101,7 @@ impl Shard {
         self.schedule_lease_check();
     }
 
-    /// Sends the waiting SUBACKs of clean sessions, because the cluster may not answer for a long time.
+    /// Sends the waiting SUBACKs and UNSUBACKs of clean sessions, because the cluster may not answer for a long time.
     fn release_clean_subacks(&mut self) {
         let Some(stream) = self.config.routes_stream() else {
             return;

@@ -11,7 +11,8 @@ use crate::slot::SessionSlot;
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
     moving: BTreeMap<SessionSlot, Moving>,
-    /// By ticket: a reply, and how many confirmations, such as the store's or another shard's, it still waits for.
+    /// By the ticket of the cluster thread's request: how many confirmations, such as the store's or another shard's, the
+    /// reply still waits for, and the reply.
     replies: BTreeMap<u64, (usize, Reply)>,
 }
 

@@ -7,7 +7,8 @@
 //!              └─ peer down, or `link-stall` ─► spilled to the store ─► its publisher is acknowledged
 //! ```
 //!
-//! * A peer's entries are sent in the order in which they were posted, so their serials ascend.
+//! * A peer's entries are sent in the order in which they were posted, so the *serials* that this shard assigns ascend.
+//!   The peer recognizes a repeated message by its serial.
 //! * A message that nobody would send again after a crash is stored at once, if the store has room. With QoS 2 it is sent
 //!   only after that commit, or the peer could get it under two serials.
 

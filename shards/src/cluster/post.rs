@@ -21,7 +21,7 @@ pub(crate) struct PeerMessage<'a> {
     pub(crate) publisher: Publisher,
     pub(crate) plain: bool,
     pub(crate) groups: &'a [&'a str],
-    /// The publisher waits until the message is durable, at the peer or in this node's store.
+    /// The message has to become durable, at the peer or in this node's store. Its publisher, if any, waits for that.
     pub(crate) waits: bool,
     pub(crate) retained: Option<Stamp>,
 }
@@ -113,7 +113,8 @@ impl Shard {
     }
 
     /// Makes room in the outboxes of these streams for a message that can be refused, or counts a drop and returns false.
-    /// Asked before any subscriber gets the message, because before 5.0 a refused publisher sends it again and again.
+    /// Called before any subscriber gets the message: a refused MQTT 3 publisher sends it again and again, and subscribers
+    /// would get it each time.
     pub(crate) fn outboxes_have_room(&mut self, streams: StreamSet) -> bool {
         let room = streams.iter().try_for_each(|stream| {
             let is_linked = self.cluster.replica().is_linked(stream);

@@ -236,7 +236,7 @@ impl Admission {
     /// Counts the address of a connection that was admitted without one.
     ///
     /// # Errors
-    /// The limit that it would exceed: the address was not counted.
+    /// `ConnectionsPerIp` if the address has too many connections. The address is not counted then.
     pub fn admit_address(&self, address: IpAddr) -> Result<(), Limited> {
         match &self.addresses {
             Some(addresses) if !addresses.take(address) => Err(Limited::ConnectionsPerIp),

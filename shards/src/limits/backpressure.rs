@@ -27,14 +27,15 @@ use crate::route::stream::Volume;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// What a shard queues for a peer before it holds publishers (bytes), unless the outbox limit is lower. This keeps the
-/// outbox's window full. Even with the reserve and a 16 MiB message on top, the stream is not full, so QoS 0 is not dropped.
+/// What a shard queues for a peer before it holds publishers (bytes), unless the outbox limit is lower. This is enough for
+/// the outbox to have as much in flight as it may. Even with the reserve for light publishers and a 16 MiB message on top,
+/// the stream is not full, so QoS 0 is not dropped.
 const PEER_BYTES_MAX: u64 = 12 << 20;
 /// Operations that all shards together collect for a commit before they hold publishers: a few tenths of a second of
 /// writing.
 const STORE_OPERATIONS_MAX: u64 = 1 << 16;
-/// Copies of broadcasts that all shards together leave unwritten before they hold publishers. Several copies for one session
-/// are written at the cost of one.
+/// Copies of broadcasts (messages with many subscribers) that all shards together leave unwritten before they hold
+/// publishers. Several copies for one session are written at the cost of one.
 const BROADCAST_COPIES_MAX: u64 = 1 << 19;
 /// `STORE_OPERATIONS_MAX` and `BROADCAST_COPIES_MAX` are divided by the number of shards, but by no more than this. More
 /// shards thus get more in all.

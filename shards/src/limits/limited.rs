@@ -29,7 +29,7 @@ pub enum Limited {
     /// A message was not retained: retained messages have used their share of `memory-max`, or it is large and memory is
     /// full.
     MemoryRetained,
-    /// A SUBSCRIBE got 0x97 for a filter because of `memory-max`: the filter was long, or the client had many.
+    /// A filter of a SUBSCRIBE was refused because of `memory-max`: the filter was long, or the client had many.
     MemorySubscriptions,
     /// A connection is not read for a moment: its client published too much in this second.
     PublishRate,
@@ -42,7 +42,7 @@ pub enum Limited {
     LeaseSubscribe,
     /// A CONNECT was refused: too many of this node's changes wait to be proposed to the cluster.
     ClusterBehind,
-    /// A SUBSCRIBE got 0x97 for a filter: the client has too many.
+    /// A filter of a SUBSCRIBE was refused: the client has too many subscriptions.
     Subscriptions,
     /// A message was not retained: there are too many.
     RetainedMessages,
