@@ -19,13 +19,13 @@ pub enum DropReason {
     QueueFullOldest,
     /// The session's queue was full, and the new message was dropped.
     QueueFullNew,
-    /// The session's queue was full, and the new message was refused, to its publisher if that still waits.
+    /// The session's queue was full, and the new message was refused. A publisher that still waits is told so.
     QueueFullRejected,
     /// The node had reached `memory-max`: a QoS 0 message for a slow reader, a new message for a queue, or a queued message
     /// that made room for a new one.
     MemoryMax,
     /// The session ended while it held the message, or before the message reached it. Also a message whose shared group had
-    /// no member left. A clean session holds a message in flight only for a shared group.
+    /// no member left. A clean session's messages in flight count only if they belong to a shared group.
     SessionEnded,
     /// The client answered PUBACK or PUBREC with an error.
     RefusedByClient,
@@ -33,17 +33,18 @@ pub enum DropReason {
     StoreFull,
     /// The outbox for the subscriber's node was full. The message was refused, or was an old entry that made room.
     OutboxFull,
-    /// The message was acknowledged from an outbox, and the receiving node then refused it, for example because a queue or
-    /// its store was full.
+    /// A peer refused a message from an outbox when no publisher waited for the message any more, for example because the
+    /// peer's store was full.
     OutboxRefused,
     /// The message was in the outbox for a node that is no longer a member.
     NodeRemoved,
     /// The message could not follow its session to another node: it was in flight with QoS 2, or has no subscriber now. Also
-    /// a message that a node matched before it was declared dead, and that is refused as too late.
+    /// a message that a peer routed before the peer was declared dead, and that arrived too late.
     Stranded,
-    /// The client's ACL rules forbid it to read the topic, or they have lapsed and the message has QoS 0.
+    /// The client's ACL rules forbid it to read the topic. Also a QoS 0 message for a client whose rules have expired and
+    /// could not be renewed.
     NotAuthorized,
-    /// A will came after its client had connected again.
+    /// A will was not published, because its client had connected again.
     WillSuperseded,
 }
 

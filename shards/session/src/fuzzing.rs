@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What must hold for any sequence of packets, deliveries and reconnects; the fuzz target and ordinary tests feed it.
+//! Checks what must hold for any sequence of packets, deliveries and reconnects. Used by the fuzz target and by tests.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io::IoSlice;

@@ -94,7 +94,7 @@ pub struct AckKey {
 pub struct AckRing {
     publishes: VecDeque<Waiting<PublishAck>>,
     first: u32,
-    /// An index of the waiting PUBRECs. Built on demand, as at a refusal, and dropped when no PUBREC waits.
+    /// An index of the waiting PUBRECs. Built at the first look-up by packet id, and dropped when no PUBREC waits.
     pubrecs: Option<Box<PubRecs>>,
     subscriptions: Option<Box<SubscriptionAcks>>,
 }
@@ -203,7 +203,7 @@ impl AckRing {
         sequence
     }
 
-    /// Removes the oldest acknowledgement, if all its answers have come.
+    /// Removes the oldest PUBACK, PUBREC or PUBCOMP, if it waits for no more confirmations.
     fn pop(&mut self) -> Option<Waiting<PublishAck>> {
         let done = self.publishes.pop_front_if(|first| first.pending == 0)?;
         if let Some(pubrecs) = &mut self.pubrecs {
@@ -234,7 +234,7 @@ impl Session {
     /// PUBLISH from the client: aliases, QoS 2 repeats, flow control. Does not acknowledge.
     ///
     /// # Errors
-    /// A rule was broken; the connection is to be closed.
+    /// The client broke a protocol rule or exceeded a quota; the connection is to be closed.
     #[inline(always)]
     pub fn handle_publish<'a>(
         &mut self,
@@ -268,7 +268,8 @@ impl Session {
         if full {
             return Err(RECEIVE_MAXIMUM);
         }
-        // in MQTT 3, only the range of packet ids limits the QoS 2 messages that wait for PUBREL
+        // an MQTT 3 client has no Receive Maximum and could leave 65,535 QoS 2 messages without PUBREL, so limit their
+        // number while memory is full
         if limits.memory_full && self.inbound.len() >= usize::from(maximum.max(FEW_RECEIVED)) {
             return Err(FEWER_RECEIVED);
         }
@@ -343,9 +344,9 @@ impl Session {
         }
     }
 
-    /// Acknowledges a routed PUBLISH: PUBACK or PUBREC is sent once `pending` answers have come ([`Session::release`])
-    /// `[MQTT-4.3.2-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]`. Returns the key for those answers; `None` if `pending` is 0 or the
-    /// QoS is 0.
+    /// Acknowledges a routed PUBLISH: PUBACK or PUBREC is sent once `pending` answers from the store, shards or peers have
+    /// come ([`Session::release`]) `[MQTT-4.3.2-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]`. Returns the key for those answers;
+    /// `None` if `pending` is 0 or the QoS is 0.
     #[inline]
     pub fn acknowledge(
         &mut self,
@@ -463,8 +464,8 @@ impl Session {
         );
     }
 
-    /// Sends SUBACK or UNSUBACK once `pending` answers have come ([`Session::release`]). `codes` has a reason code per
-    /// filter.
+    /// Sends SUBACK or UNSUBACK once `pending` answers from the store, shards or peers have come ([`Session::release`]).
+    /// `codes` has a reason code per filter. Returns the key for those answers; `None` if `pending` is 0.
     pub fn acknowledge_subscription(
         &mut self,
         id: PacketId,
@@ -565,8 +566,8 @@ impl Session {
         waiting.map_or(0, |waiting| waiting.pending)
     }
 
-    /// Makes a waiting PUBACK, PUBREC or PUBCOMP wait for `answers` more. Returns false if the acknowledgement no longer
-    /// waits.
+    /// Makes a waiting PUBACK, PUBREC or PUBCOMP wait for `answers` more confirmations. Returns false if the acknowledgement
+    /// no longer waits.
     pub fn await_more(&mut self, key: AckKey, answers: u16) -> bool {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
         match self.acks.publishes.get_mut(index) {
@@ -633,7 +634,7 @@ impl Session {
             // [MQTT-4.8.0-2] MQTT 3 has no negative acknowledgement; the caller closes the connection instead
             let muted = !self.version.is_v5();
             waiting.muted |= muted;
-            // act only on the first refusal: by a second shard's refusal, the client may have reused the packet id
+            // act only on the first refusal: by the time a second shard refuses, the client may have reused the packet id
             let is_known = waiting.ack.reason.is_error();
             waiting.ack.reason = error;
             if waiting.ack.is_pubrec() && !is_known {

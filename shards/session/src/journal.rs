@@ -84,8 +84,8 @@ pub type Changes = SmallVec<[Change; 1]>;
 pub(crate) struct Journal {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
-    /// Receipts of messages that were dropped from the queue, whose waiters the shard must resolve. Empty in a durable
-    /// session, where the store's commit resolves them.
+    /// The receipts of messages that were dropped from the queue. Acknowledgements may wait on these receipts, so the shard
+    /// must learn of the drops. Empty in a durable session, where the store's commit ends that wait.
     pub(crate) unreceived: Vec<Receipt>,
 }
 

@@ -10,7 +10,7 @@ pub(crate) trait Empty: Default + 'static {
     const EMPTY: &'static Self;
 }
 
-/// Reads as empty until the first mutable access, which allocates. Code that every session runs uses [`Lazy::if_used`].
+/// Reads as empty until the first mutable dereference, which allocates. [`Lazy::if_used`] avoids that allocation.
 #[derive(Debug)]
 pub(crate) struct Lazy<T>(Option<Box<T>>);
 

@@ -57,7 +57,7 @@ pub use will::Will;
 pub struct Now {
     /// Milliseconds of a clock that never goes back and counts suspended time (CLOCK_BOOTTIME).
     pub mono_ms: u64,
-    /// Calendar time: milliseconds since 1970, unaffected by later changes to the machine's clock.
+    /// Calendar time: milliseconds since 1970. Setting the machine's clock while the broker runs does not affect this time.
     pub wall_ms: u64,
 }
 

@@ -112,8 +112,9 @@ impl<'a> Outgoing<'a> {
         self.id
     }
 
-    /// Sets the receipt for all following deliveries. A session gives the receipt back at its client's PUBACK. A session
-    /// that is not durable also does so when it drops the message from its queue.
+    /// Sets the receipt, on which an acknowledgement waits, for all following deliveries. A session returns the receipt to
+    /// the shard at its client's PUBACK. A session that is not durable also does so when it drops the message from its
+    /// queue.
     #[inline]
     pub const fn set_receipt(&mut self, receipt: Receipt) {
         self.receipt = receipt;
@@ -146,8 +147,8 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// Identifies a waiter, such as an acknowledgement, that is released once the sessions have finished with every copy that
-/// was delivered with this receipt; 0: none.
+/// Links delivered copies of a message to a waiter, such as the publisher's acknowledgement; 0: none. The waiter is released
+/// once the sessions have finished with every copy or, for durable sessions, the store has committed the copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt(pub u64);
 
@@ -189,7 +190,7 @@ impl Frame {
         .encode(&mut self.bytes);
         self.packet_id_at = 0;
         if with_id {
-            // the topic is the first field behind the fixed header: 1 byte, 1 to 4 bytes of length
+            // the packet id follows the first byte, the Remaining Length (1 to 4 bytes), the topic's length and the topic
             let length_bytes = self.bytes[1..]
                 .iter()
                 .position(|byte| byte & 0x80 == 0)

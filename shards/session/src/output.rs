@@ -6,19 +6,19 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// Shared payloads from this size on are not copied but chained behind their header (bytes).
+/// An output holds a reference-counted payload of at least this many bytes by reference, instead of copying it.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
 
 /// Written bytes are cut off the front of the buffer when they are more than this.
 const WRITTEN_BYTES_MAX: usize = 256 * 1024;
 
-/// The capacity for large payloads that [`Output::reset`] leaves allocated.
+/// [`Output::reset`] leaves room for at most this many large payloads allocated.
 const LARGE_CAPACITY_MIN: usize = 16;
 
 /// Bytes waiting for the socket, oldest first.
 ///
-/// `bytes` holds headers and small packets. Each `(at, payload)` in `large` is to be written after `bytes[..at]`. Invariant:
-/// `written <= bytes.len()`, and every `at` is in `written..=bytes.len()`, ascending.
+/// `bytes` holds all but the shared payloads. Each `(at, payload)` in `large` is to be written after `bytes[..at]`.
+/// Invariant: `written <= bytes.len()`, and every `at` is in `written..=bytes.len()`, ascending.
 #[derive(Debug, Default)]
 pub struct Output {
     bytes: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct Output {
     messages: usize,
     /// The memory that [`Self::count_memory`] reported last.
     counted_bytes: usize,
-    /// Since when the socket has accepted no bytes, if the shard tracks that (monotonic ms).
+    /// Since when the socket has accepted no bytes (monotonic ms). The shard sets this only when many bytes wait.
     pub stalled_since_ms: Option<u64>,
     /// Packets added since the last [`Self::take_packets`].
     packets: u64,
@@ -92,7 +92,7 @@ impl Output {
         self.bytes.len() == self.written && self.large.is_empty()
     }
 
-    /// All unwritten bytes as one slice, for a plain `write`; `None` if there is a large payload among them.
+    /// All unwritten bytes as one slice, for a plain `write`; `None` if a large, shared payload is among them.
     #[inline]
     #[must_use]
     pub fn plain(&self) -> Option<&[u8]> {
@@ -103,7 +103,7 @@ impl Output {
         }
     }
 
-    /// The next slices to write, at most as many as fit `slices`; returns how many were filled.
+    /// Fills `slices` with the next bytes to write. Returns how many slices were filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let capacity = slices.len();
         let mut count = 0;
@@ -131,7 +131,7 @@ impl Output {
     /// Takes `count` written bytes off the front.
     ///
     /// # Panics
-    /// If more was written than was there.
+    /// If `count` exceeds the number of unwritten bytes.
     pub fn advance(&mut self, mut count: usize) {
         let before = self.len();
         if count < before {

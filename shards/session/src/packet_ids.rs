@@ -190,8 +190,8 @@ impl<T> PacketIds<T> {
     }
 
     /// The oldest live entry among the last `left` slots. Lowers `left` past any holes, so that this entry is the first of
-    /// those slots. Removals keep `left` valid, since slots leave only at the front. A push between two calls needs those
-    /// slots to be without holes, and `left` to be raised by one.
+    /// those slots. Removals keep `left` valid, since slots leave only at the front. A push may drop holes, so push between
+    /// two calls only if those slots have no holes, and then raise `left` by one.
     pub(crate) fn oldest_of_last(&mut self, left: &mut usize) -> Option<(PacketId, &mut T)> {
         let start = self.slots.len().saturating_sub(*left);
         let Some(holes) = self

@@ -60,8 +60,8 @@ pub struct Session {
     pub(crate) next_packet_id: PacketId,
     /// QoS 1 and 2 messages sent on this connection and not fully acknowledged, `<= min(receive_maximum, inflight_max)`.
     pub(crate) unacked: u16,
-    /// How many slots at the end of `outbound`, holes included, this connection has yet to go through. No message is sent
-    /// from the queue until this is 0.
+    /// How many slots at the end of `outbound` are still to be sent or skipped on this connection, including the empty slots
+    /// of removed messages. No message is sent from the queue until this is 0.
     pub(crate) resend: usize,
     /// Whether the `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
@@ -522,8 +522,8 @@ impl Session {
         }
     }
 
-    /// Records that a message was dropped before the client acknowledged it, and gives its receipt back unless the session
-    /// is durable.
+    /// Records that a message was dropped from the queue. Unless the session is durable, `take_changes` then returns the
+    /// message's receipt, on which an acknowledgement may wait.
     pub(crate) fn note_unreceived(&mut self, seq: u64, receipt: Receipt) {
         self.note_dequeued(seq);
         // for a durable session, the store's commit resolves the receipt instead
@@ -550,9 +550,9 @@ impl Session {
         }
     }
 
-    /// Starts restoring a session from a store or another node. Call [`Session::restore_message`] in the order of sequence
-    /// numbers, then [`Session::restore_received`] and [`Session::restore_left`]. [`Session::set_durable`] declares that
-    /// this node's store has the session.
+    /// Starts restoring a session from a store or another node. Add the messages with [`Session::restore_message`], in the
+    /// order of their sequence numbers, and the rest with [`Session::restore_received`] and [`Session::restore_left`].
+    /// [`Session::set_durable`] declares that this node's store has the session.
     #[must_use]
     pub fn restored(
         client_id: &str,
@@ -636,7 +636,7 @@ impl Session {
         let going = self.queue.iter().filter(|queued| goes(queued)).count();
         let mut shared = VecDeque::new();
         if going == self.queue.len() {
-            // usually the whole queue goes; moving it at once saves a second pass over up to 100,000 messages
+            // usually the whole queue goes; moving it at once saves a second pass over what may be a long queue
             shared = self.queue.take_all();
             self.queue_bytes = 0;
         } else if going > 0 {
@@ -672,7 +672,8 @@ impl Session {
         }
     }
 
-    /// Takes all undelivered messages out of a session that ends. Those with an [`Unsent::group`] may go to another member.
+    /// Takes the queued and in-flight messages out of a session that ends. Those with an [`Unsent::group`] may go to another
+    /// member of that shared group.
     pub fn into_unsent(&mut self) -> Leftover {
         self.queue_bytes = 0;
         self.resend = 0;
@@ -694,9 +695,10 @@ impl Session {
 pub struct Leftover {
     flights: VecDeque<(PacketId, Option<Flight>)>,
     queue: VecDeque<Queued>,
-    /// Messages that were offered and [put back](Self::put_back).
+    /// Messages that no other member of their shared group accepted, and that were [put back](Self::put_back).
     returned: VecDeque<Queued>,
-    /// The session was durable. The store's commits resolve its receipts, so the iterator leaves the receipts out.
+    /// The session was durable. An acknowledgement that waits on a message's receipt is then released by the store's commit,
+    /// so the iterator leaves the receipts out.
     durable: bool,
 }
 

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reuses the allocations of small messages that were copied for the store or an outbox, and acknowledged soon after.
 //!
-//! Thousands of them are freed and allocated in turns, which is more than the allocator's per-thread cache holds.
+//! Thousands of such messages are allocated and then freed at a time, which is more than the allocator's per-thread cache
+//! holds.
 
 use std::cell::RefCell;
 use std::sync::Arc;

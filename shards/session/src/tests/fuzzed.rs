@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The fuzz target's property over random commands, the same in every run.
+//! Runs the fuzz target's checks on pseudo-random commands, which are the same in every run.
 
 use super::Random;
 use crate::fuzzing::check;

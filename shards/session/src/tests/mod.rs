@@ -74,7 +74,7 @@ fn plain(qos: QoS) -> Grant<'static> {
     }
 }
 
-/// Fixed header (`first`) and packet id of a four-byte acknowledgement.
+/// A four-byte acknowledgement whose first byte is `first`.
 fn ack(first: u8, id: u16) -> Vec<u8> {
     vec![first, 2, (id >> 8) as u8, id as u8]
 }

@@ -216,7 +216,7 @@ struct World {
     outward: Bench,
     /// Publisher to broker, broker to publisher, broker to subscriber, subscriber to broker.
     wires: [Wire; 4],
-    /// Answers that acknowledgements of `inward` wait for.
+    /// The outstanding confirmations, as from a store, that the publisher's acknowledgements wait for.
     pending: BTreeMap<u32, AckKey>,
     next_pending: u32,
     cuts: usize,

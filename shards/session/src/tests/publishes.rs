@@ -165,7 +165,7 @@ fn the_count_of_receive_maximum_is_of_one_connection() {
 
 #[test]
 fn a_pubcomp_for_an_earlier_connection_may_be_taken_for_a_place() {
-    // section 4.9: the send quota grows with each PUBCOMP, and the client may have sent others before it came
+    // section 4.9: each PUBCOMP raises the client's send quota, even one for a message of an earlier connection
     let mut bench = Bench::persistent(Version::V5);
     bench.limits.receive_maximum = 1;
     bench.routed(ExactlyOnce, 1, 0);
