@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state behind a shard's limits: admission, memory, publish rates and backpressure.
 //!
-//! Sessions are given their limits from here, so they always know whether memory is full.
+//! The limits that are passed to sessions are kept here too, because they include whether memory is full.
 
 use std::sync::Arc;
 

@@ -21,9 +21,9 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// that have not logged in must not fill memory for all others.
 const LARGE_CONNECT_BYTES: usize = 128 * 1024;
 const LARGE_CONNECT_PERCENT: u64 = 75;
-/// Memory that the process has beyond what the shards count is capped at 1/`UNCOUNTED_PART` of `memory-max`, and at three
-/// quarters of what retained messages leave. Neither that excess nor retained messages shrink by themselves, and clients
-/// need the rest.
+/// The process's excess over what the shards count is added to their total, but at most 1/`UNCOUNTED_PART` of `memory-max`,
+/// and at most three quarters of the memory that retained messages leave. Neither that excess nor retained messages shrink
+/// by themselves, and clients need the rest.
 const UNCOUNTED_PART: u64 = 2;
 /// Connections' buffers count as a cause of full memory from 1/`BUFFERED_PART` on: of the shard's memory in `make_room`, and
 /// of the shard's part of the limit in `memory_for_connection`.
@@ -36,7 +36,8 @@ const STALLED_MS: u64 = 10_000;
 /// connections' buffers are a cause (see `BUFFERED_PART`).
 const ACCEPT_PERCENT: u64 = 110;
 /// The percentage of the usable `memory-max` that retained messages may fill before a large one is refused;
-/// `RETAINED_PERCENT` is for a small one. They stay until somebody clears them, and clients need the rest.
+/// `RETAINED_PERCENT` is for a small one. Retained messages stay until they expire or are cleared, and clients need the
+/// rest.
 const LARGE_RETAINED_PERCENT: u64 = 50;
 const RETAINED_PERCENT: u64 = 75;
 /// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.
@@ -57,7 +58,8 @@ impl Shard {
             + self.limits.memory().large_bytes()
     }
 
-    /// Called once per turn. Reports this shard's memory to the others, and acts if the node holds too much.
+    /// Called once per turn. Reports a noticeable change of this shard's memory to the other shards, and acts if the node
+    /// holds too much.
     pub(crate) fn watch_memory(&mut self) {
         if !self.limits.memory().is_limited() {
             return;
@@ -75,7 +77,7 @@ impl Shard {
         }
     }
 
-    /// Compares the total of all shards with `memory-max`, and frees memory if it is reached.
+    /// Compares the total of all shards with the usable part of `memory-max`, and tries to free memory if that is reached.
     pub(crate) fn check_memory(&mut self) {
         let maximum = self.limits.memory().maximum();
         if maximum == u64::MAX {
@@ -104,7 +106,7 @@ impl Shard {
         if !shares.should_measure(pause_ms, self.now.mono_ms) {
             return;
         }
-        // the full allowance for the process, even if a small `memory-max` sets less aside
+        // all of `PROCESS_BYTES` is expected for the process itself, even if a small `memory-max` sets less aside
         let known = shares.counted() + PROCESS_BYTES;
         let uncounted = taken_bytes().saturating_sub(known);
         let retained = shares.retained().memory_bytes;
@@ -113,8 +115,9 @@ impl Shard {
         shares.set_uncounted(uncounted.min(most).min(left - left / 4));
     }
 
-    /// Frees this shard's share of the excess. Closes connections with partial packets, largest first, if buffers are a
-    /// cause (see `BUFFERED_PART`), and then stalled clients. Queues and other output buffers shrink by their own rules.
+    /// Tries to free this shard's share of the bytes above the limit. Closes connections with partial packets, largest
+    /// first, if buffers are a cause (see `BUFFERED_PART`), and then stalled clients. Queues and other output buffers shrink
+    /// by their own rules.
     fn make_room(&mut self, total: u64) {
         // connections that are closing already have not freed their memory yet
         if self.connections.has_closing() {
@@ -188,8 +191,8 @@ impl Shard {
         }
     }
 
-    /// Whether there is memory to accept a connection and read its CONNECT. There always is if connections' buffers are not
-    /// what fills memory, so that clients can come and empty their queues.
+    /// Whether there is memory to accept a connection and read its CONNECT. Refuses only if connections' buffers are a cause
+    /// of full memory, so that clients can otherwise connect and empty their queues.
     pub(crate) fn memory_for_connection(&self) -> Result<(), Limited> {
         let connections = self.connections.held_bytes() as u64 * u64::from(self.config.shards);
         if connections < self.limits.memory().maximum() / BUFFERED_PART as u64 {

@@ -5,7 +5,7 @@
 //! * Above its limit it takes at most half of what it has drained, so it empties faster than it fills. One quarter goes to
 //!   the waiting publishers in turn. The other quarter refills a reserve for publishers that send little. The reserve starts
 //!   full, on top of that half.
-//! * Sizes are weights in bytes: a message counts with [`MESSAGE_BYTES`] more than it has.
+//! * Sizes are weights in bytes: a message weighs its own size plus [`MESSAGE_BYTES`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,7 +33,7 @@ pub(crate) enum Destination {
     Peer(ShardId),
     /// The store's next commit.
     Store,
-    /// The store's backlog of broadcasts.
+    /// The store's backlog of broadcasts, which are messages with many subscribers.
     Broadcasts,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Paths {
     halves_at_ms: u64,
     /// Connections whose waiting message has got its room, and has not been offered again yet.
     released: HashSet<ConnectionKey, foldhash::fast::RandomState>,
-    /// The connection that was released last: its further messages may use credit too.
+    /// The connection that was released last. Its next messages may use a path's `credit` too, until one has to wait.
     has_turn: Option<ConnectionKey>,
     /// The path that was served last, for the round-robin over paths.
     last_served: Option<Destination>,

@@ -21,7 +21,7 @@ pub(crate) struct PublishRates {
     left: HashMap<u64, u64>,
     /// The size of `left` at which its expired entries are swept out.
     left_max: usize,
-    /// Throttled connections, by the tick at which they continue.
+    /// Throttled connections, by the timer wheel's tick at which they continue.
     waiting: BTreeMap<u64, Vec<ConnectionKey>>,
 }
 

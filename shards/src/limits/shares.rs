@@ -93,13 +93,14 @@ impl Shares {
         }
     }
 
-    /// An unchanged count, as after most updates of a retained message, leaves the total's cache line with its readers.
+    /// Sets one of a shard's counts and adjusts the total. An unchanged count, as after most updates of a retained message,
+    /// writes nothing, so the total stays in the other cores' caches.
     fn set(&self, shard: usize, count: impl Fn(&Share) -> &AtomicU64, value: u64) {
         let own = count(&self.shares[shard]);
         let before = own.load(Ordering::Relaxed);
         if value != before {
             own.store(value, Ordering::Relaxed);
-            // a decrease wraps twice
+            // for a decrease, both the subtraction and the addition wrap, which gives the right total
             count(&self.total).fetch_add(value.wrapping_sub(before), Ordering::Relaxed);
         }
     }

@@ -21,11 +21,11 @@ use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The numbers wrap, and
-/// connections live for years.
+/// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The bound is needed because
+/// `connect_number` wraps, and connections live for years.
 const LATE_MAX: u32 = 1 << 20;
-/// Only a connection younger than this (ms) waits for the rest of its client's old connection. A large CONNECT does not
-/// wait.
+/// Only a connection younger than this (ms) waits for the unread input of its client's old connection. A CONNECT above
+/// `CARRY_BYTES` does not wait.
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 
@@ -84,7 +84,8 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        // the connection's start is not stored, but its deadline is `connect-timeout` later, or more for a late CONNECT
+        // the connection's start is not stored, so it is estimated from the CONNECT deadline, which is at least
+        // `connect-timeout` after the start
         let timeout = self.config.limits.connect_timeout;
         let deadline_ms = self.connections[slot].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
@@ -154,8 +155,8 @@ impl Shard {
     }
 
     /// Whether this CONNECT must not take over the client's other, open connection. That holds if this connection has no
-    /// layers, nothing follows its CONNECT, and either the other connection's CONNECT was read later, or this connection is
-    /// closed already.
+    /// layers (such as TLS), nothing follows its CONNECT, and either the other connection's CONNECT was read later, or the
+    /// client has already closed this connection.
     fn is_outdated(&mut self, slot: ConnectionSlot, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
@@ -210,8 +211,8 @@ impl Shard {
                 self.catch_up(existing);
             }
         }
-        // if the take-over's will waits for its intent record, CONNACK waits too, so the client's next messages follow the
-        // will
+        // the take-over may have published a will that is forwarded only after a commit; CONNACK then waits too, so that the
+        // client's next messages follow the will
         let will_waits = self.persistence.forwards().len() > forwards;
         let existing = self.sessions.find(client_id);
         if let Some(existing) = existing
@@ -286,8 +287,8 @@ impl Shard {
 
     /// Stores the session's settings and will from its CONNECT, if it is a stored session. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
-        // a client that never gets its CONNACK must find the session unchanged, so the longer expiry stays until CONNACK is
-        // sent
+        // a client that never gets its CONNACK must find the session unchanged, so the longer of the old and the new expiry
+        // is stored until CONNACK is sent
         let state = &self.sessions[session].session;
         let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
         if !self.store_terms(session, opening.version, expiry_secs, fresh) {

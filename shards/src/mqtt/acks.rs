@@ -48,7 +48,8 @@ impl Shard {
         4 * count
     }
 
-    /// Handles one PUBACK. The message's publisher may be waiting for it, through a receipt, instead of for a commit.
+    /// Handles one PUBACK. If the message has a receipt, its publisher's acknowledgement may be waiting for the subscribers'
+    /// PUBACKs instead of for a commit.
     #[inline(always)]
     fn handle_puback(
         &mut self,
@@ -66,8 +67,8 @@ impl Shard {
         Ok(())
     }
 
-    /// After acknowledgements, wakes the retained pages and, with `may_pump`, sends the queued messages that the in-flight
-    /// window has room for now.
+    /// Uses the room that acknowledgements have made in the in-flight window: for queued messages if `may_pump`, and for the
+    /// next page of retained messages. `before` is the earlier number of messages in flight.
     #[inline]
     fn acks_handled(
         &mut self,

@@ -153,7 +153,7 @@ impl Shard {
             let answer = match version {
                 Ok(version) => {
                     connection.version = version;
-                    // [MQTT-3.1.4-1] before 5.0 without an answer
+                    // [MQTT-3.1.4-1] a client before 5.0 gets no CONNACK
                     version.is_v5()
                 }
                 Err(unknown) => {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The filters of a SUBSCRIBE or UNSUBSCRIBE that is handled in parts, and how far that has come.
+//! The filters of a SUBSCRIBE or UNSUBSCRIBE that is handled in parts, and the progress through them.
 
 use std::ops::Deref;
 
@@ -28,7 +28,7 @@ pub(crate) struct Subscribing {
     pub(super) packet_id: PacketId,
     pub(super) unsubscribe: bool,
     pub(super) subscription_id: Option<u32>,
-    /// All filters of the packet in wire format. Empty until the packet has to wait for a later turn.
+    /// All filters of the packet in wire format. Set only while the packet waits for a later turn or for auth.
     pub(super) filters: Bytes,
     /// How much of `filters` is known to be well formed. No filter is applied before all are checked.
     pub(super) checked: Checked,

@@ -30,10 +30,10 @@ const UNSUBACK: u8 = 11;
 const PINGRESP: u8 = 13;
 
 impl Shard {
-    /// Handles a PUBLISH of `size` bytes from a client that has its CONNACK, and possibly the run behind it. Returns the
-    /// bytes that it has used. `rest` is all unhandled input, beginning with the packet. `whole` is the buffer of a large
-    /// packet. `seeks_run` is cleared by a packet without a run, so that a client that never repeats a topic pays for one
-    /// comparison per read.
+    /// Handles a PUBLISH of `size` bytes from a client that has its CONNACK, and possibly the run of PUBLISH packets with
+    /// the same topic and QoS behind it. Returns the bytes that it has used. `rest` is all unhandled input, beginning with
+    /// the packet. `whole` is the buffer of a large packet. `seeks_run` is cleared by a packet without a run, so that a
+    /// client that never repeats a topic pays for one comparison per read.
     #[inline]
     pub(crate) fn handle_publishes(
         &mut self,

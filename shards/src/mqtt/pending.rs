@@ -19,7 +19,7 @@ pub(crate) enum Pending {
         packet: Box<[u8]>,
         assigned: Option<Box<str>>,
     },
-    /// CONNECT waits until the rest of its client's old connection is read.
+    /// CONNECT waits until the remaining input of its client's old connection is read.
     Behind {
         packet: Box<[u8]>,
         admitted: Admitted,
@@ -30,7 +30,7 @@ pub(crate) enum Pending {
     Claim(Claiming),
     /// CONNACK waits for the store, or for an earlier will of its client to arrive.
     Open(Box<Terms>),
-    /// AUTH of a live connection waits for auth.
+    /// AUTH of a connected client waits for the auth provider's verdict.
     Auth,
     /// SUBSCRIBE or UNSUBSCRIBE waits for auth, or for the next turn.
     Subscribe(Subscribing),
@@ -87,7 +87,7 @@ pub(crate) struct Admitted {
     pub(crate) granted: Option<Box<Granted>>,
     /// The connection's number on this node, which the claim assigns; 0 before that, and without a cluster.
     pub(crate) number: u64,
-    /// Ids of the client's earlier wills, which must not follow its CONNACK.
+    /// Ids of the client's earlier wills, which must not be published after its CONNACK.
     pub(crate) earlier_wills: Vec<u64>,
     pub(crate) replacing: Replacing,
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Wills between the end of their connections and their subscribers.
 //!
-//! A will that has a row in the cluster state keeps that row until the will is refused, superseded or published. If
-//! publishing adds to a store that is not full, the row stays until the commit. Meanwhile, whatever would replace the row is
-//! withheld from the cluster.
+//! A replicated will has a *row*, its copy in the cluster state. The row stays until the will is refused, published or
+//! superseded by a later connection. If publishing adds to a store that is not full, the row stays until the commit.
+//! Meanwhile, whatever would replace the row is withheld from the cluster.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -62,8 +62,8 @@ impl Wills {
         }
     }
 
-    /// The lowest Raft index at which a replicated will was matched that went into the store and is not reported as durable
-    /// yet.
+    /// The lowest Raft index at which one of these wills was matched: the replicated wills that went into the store and are
+    /// not yet reported to the cluster as durable.
     pub(crate) fn floor(&self) -> Option<u64> {
         let undurable = self.undurable.front().map(|(_, index)| index);
         self.durable.values().chain(undurable).min().copied()
@@ -143,8 +143,8 @@ impl Wills {
         None
     }
 
-    /// Whether a replicated will of that client has yet to reach a shard or peer. If so, `waiter` is resolved when the will
-    /// has arrived or is overdue.
+    /// Whether a replicated will of that client may still be on its way to a shard or peer. If so, `waiter` is resolved when
+    /// the will has arrived or is overdue.
     pub(crate) fn await_arrival(&mut self, client_id: &str, waiter: Waiter) -> bool {
         let waits = self.is_pending(client_id) || self.in_transit.has(client_id);
         if waits {

@@ -144,7 +144,8 @@ impl Shard {
         }
     }
 
-    /// Refuses a PUBLISH that the client's rules forbid, or whose client's rules have lapsed.
+    /// Refuses a PUBLISH that the client's rules forbid, or whose client's rules have lapsed because the auth source is
+    /// failing.
     #[cold]
     fn deny_publish(&mut self, slot: ConnectionSlot, publish: &Publish<'_>, topic: TopicName<'_>) {
         let connection = &self.connections[slot];
@@ -312,7 +313,8 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
-        // the receipt is unused if the connection closes, or no stored session has taken the message
+        // a receipt lets the subscribers' acknowledgements stand in for the commit; it is not needed if the connection
+        // closes, or no stored session has taken the message
         if (is_closed || !routed.stored)
             && let Some(receipt) = routed.receipt.take()
         {
@@ -364,7 +366,8 @@ impl Shard {
         key.map(|key| self.sessions.waiter(session, key))
     }
 
-    /// Stores the intent record of a QoS 2 message if it is `recorded`, and forwards the message after the next commit.
+    /// Forwards a QoS 2 message after the next commit. With `recorded` (the publisher's packet id is stored), also stores
+    /// the intent record, which notes who has yet to receive the message.
     fn commit_intent(
         &mut self,
         session: SessionSlot,

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fast path for the PUBLISH packets that follow a routed one, and differ from it only in packet id and payload.
 //!
-//! Every check that depends only on the header has passed for the first packet. The fast path refuses nothing itself: it
-//! stops in front of a packet that has to wait or breaks a rule, and leaves that packet to [`Shard::handle_publishes`].
+//! Every check that depends only on the header has passed for the first packet. The fast path stops in front of a packet
+//! that has to wait or breaks a protocol rule, and leaves that packet to [`Shard::handle_publishes`].
 
 use corqtt_codec::{MessageRef, Payload, Publish, PublishRun, QoS, ReasonCode};
 use corqtt_topics::Publisher;
@@ -27,8 +27,8 @@ impl Shard {
             }
     }
 
-    /// Acknowledges `first`, whose `message` was just routed. Then routes and acknowledges the `packets` behind it, for at
-    /// most [`WORK_PER_LOOK`].
+    /// Acknowledges `first`, whose `message` was just routed. Then routes and acknowledges the `packets` behind it, until
+    /// about [`WORK_PER_LOOK`] units of work are spent.
     #[inline(never)]
     pub(super) fn continue_run(
         &mut self,
@@ -65,7 +65,8 @@ impl Shard {
                 if self.has_enough_waiting(session) {
                     break;
                 }
-                // a violation of Receive Maximum changes nothing in the session
+                // a violation of Receive Maximum changes nothing in the session, so the normal path can check the packet
+                // again
                 let state = &mut self.sessions[session].session;
                 if state
                     .handle_publish(&publish, self.limits.session())

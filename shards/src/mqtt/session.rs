@@ -11,7 +11,8 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Removing this many bytes of filters costs one unit of the turn's work budget.
 const FILTER_BYTES_PER_WORK: usize = 256;
-/// Shared groups that an ending session leaves at once. It leaves any further groups as its subscriptions are removed.
+/// The most shared groups that an ending session leaves at once. It leaves any further groups as its subscriptions are
+/// removed.
 const MEMBERSHIPS_MAX: usize = 512;
 /// The most subscriptions of an ended session that one step removes.
 const SUBSCRIPTIONS_ENDED_MAX: usize = 512;
@@ -147,7 +148,8 @@ impl Shard {
         if is_stored {
             self.persistence.end_session(slot.client_id(), slot.hash);
         }
-        // a redistribution that is still running has to be in one commit with the session's end
+        // a job may still be giving the session's shared messages to other group members; that has to be in one commit with
+        // the session's end
         let ended = FormerOwner::Ended {
             is_one_commit: is_stored,
         };

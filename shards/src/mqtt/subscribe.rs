@@ -25,7 +25,8 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Checking the syntax of this many filters costs one unit of the turn's work budget.
 const CHECKED_PER_WORK: usize = 4;
-/// If more filters than this get retained messages, SUBACK does not wait until the first ones are fetched from other shards.
+/// If more filters than this get retained messages, SUBACK does not wait for the first pages of retained messages from other
+/// shards.
 pub(crate) const LOOK_FIRST_MAX: usize = 16;
 /// The bytes before and after each filter on the wire.
 const FILTER_LENGTH_BYTES: usize = 2;
@@ -37,8 +38,8 @@ const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
 enum Progress {
     /// The connection is closing.
     Ended,
-    /// The acknowledgement is sent or queued. It has a `key` if it is queued, for answers or behind an earlier one.
-    /// `awaits_first_pages`: it waits for other shards' first retained pages.
+    /// The acknowledgement is sent or queued. It has a `key` if it is queued, because it waits for answers or behind an
+    /// earlier acknowledgement. `awaits_first_pages`: it waits for other shards' first retained pages.
     Acknowledged {
         key: Option<AckKey>,
         awaits_first_pages: bool,
@@ -182,7 +183,7 @@ impl Shard {
                 return Progress::NextTurn;
             }
         }
-        // [MQTT-3.8.4-1] [MQTT-3.8.4-2] [MQTT5-3.8.4-1] [MQTT5-3.8.4-2] and for UNSUBSCRIBE, also where nothing ended,
+        // [MQTT-3.8.4-1] [MQTT-3.8.4-2] [MQTT5-3.8.4-1] [MQTT5-3.8.4-2] and for UNSUBSCRIBE, even if no subscription ended,
         // [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT5-3.10.4-4] [MQTT5-3.10.4-5]
         let awaits_first_pages = self.awaits_first_pages(slot, under_way, filters);
         let key = self.acknowledge_subscription(slot, under_way, awaits_first_pages);
@@ -192,7 +193,7 @@ impl Shard {
         }
     }
 
-    /// Whether SUBACK waits for the first retained pages of other shards.
+    /// Whether SUBACK waits until other shards have sent their first pages of retained messages.
     fn awaits_first_pages(
         &self,
         slot: ConnectionSlot,
@@ -297,7 +298,7 @@ impl Shard {
                 // [MQTT5-3.3.1-11]
                 RetainHandling::DontSend => false,
             };
-            // section 4.8.2: none for shared subscriptions
+            // section 4.8.2: a shared subscription gets no retained messages
             let wants_retained = wants_retained && !filter.is_shared();
             let is_noted = self.record_subscription(session, filter, sub, wants_retained);
             if wants_retained {
@@ -455,7 +456,8 @@ impl Shard {
         Ok(filter)
     }
 
-    /// Stores a subscription of a stored session. Returns true if the row notes that retained messages are still due.
+    /// Stores a subscription of a stored session. Returns true if the stored subscription notes that retained messages are
+    /// still due.
     pub(crate) fn record_subscription(
         &mut self,
         session: SessionSlot,
@@ -497,7 +499,7 @@ impl Shard {
     ) -> Option<AckKey> {
         let session = self.connections[slot].session;
         let state = &self.sessions[session];
-        // the change is in the open batch, or in an earlier one that is not durable yet
+        // the change may be in the store's open batch, or in an earlier one that is not durable yet
         let stored = state.session.is_durable() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
         let mut interest = self.outbound.unconfirmed_interest();

@@ -127,7 +127,7 @@ impl Shard {
         }
     }
 
-    /// Publishes a will that is allowed, unless it is superseded.
+    /// Publishes an authorized will, unless a later connection of its client has superseded it.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_replicated, index) = (will.name != 0, self.fence.applied());
         let is_dropped = is_replicated && self.is_superseded(will.name);
@@ -209,7 +209,8 @@ impl Shard {
         is_superseded
     }
 
-    /// The client is connected elsewhere and may have published there: the will of its connection up to `number` is dropped.
+    /// Drops the client's will if its connection's number is at most `number`. The client has connected again and may have
+    /// published already, so the will would come too late.
     pub(crate) fn drop_late_will(&mut self, client_id: &str, number: u64) {
         if let Some(session) = self.sessions.find(client_id)
             && self.sessions[session].number <= number
@@ -221,9 +222,9 @@ impl Shard {
         }
     }
 
-    /// Without a lease, a will's client may be connected elsewhere since the lease ended. A replicated will is then retained
-    /// as of that time, or of its CONNACK if that is later, so that it loses to what the new connection has retained.
-    /// `None`: it is retained as of now.
+    /// The stamp for retaining a replicated will while this node has no lease; `None`: stamp it now. The client may have
+    /// connected elsewhere since the lease ended, and the will must lose to what it has retained there. The will is
+    /// therefore dated at the lease's end, or just after `retained_after_ns` if that is later.
     pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
         let until_ns = self
             .fence
@@ -260,7 +261,7 @@ impl Shard {
         let will = will
             .filter(|will| is_replicated(will, bytes_max))
             .map(stored_will);
-        // [MQTT5-3.1.3-9] when the session ends, if that comes first
+        // [MQTT5-3.1.3-9] the will is due when the session ends, if that is before the end of the will delay
         let expiry_secs = slot.session.session_expiry_secs();
         let will = will.map(|will| store::Will {
             delay_secs: will.delay_secs.min(expiry_secs),
@@ -303,7 +304,8 @@ impl Shard {
         self.cluster.is_on() && is_replicated(will, self.config.limits.will_row_bytes_max)
     }
 
-    /// Leaves a replicated will to the cluster, because this node sends the will's client away.
+    /// Leaves a replicated will to the cluster, because this node redirects the will's client. The cluster publishes the
+    /// will only if the client connects to no node within `drain-timeout`.
     pub(crate) fn defer_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if std::mem::take(&mut slot.will_is_announced) {
