@@ -12,7 +12,7 @@ use crate::outgoing::InvalidAck;
 
 /// The QUIC close code of a refusal. The close reason is the refusal's text.
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
-/// The close reason of a node that stops. It distinguishes a stop from other closes, which have the same code.
+/// The close reason of a node that stops. The close code cannot identify a stop, because all closes but refusals share it.
 pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
 /// Why a link could not be established, or why it ended.

@@ -6,7 +6,8 @@
 //!  ack    verdicts u32 | done u64 | durable u64 | (entry u64, code u8) for each verdict
 //! ```
 //!
-//! All numbers are little-endian. Entries are numbered from 1 over the whole life of a stream, across all its links.
+//! All numbers are little-endian. Entries are numbered from 1 over the whole life of a stream, across all its links. A
+//! verdict names an entry that the receiver refused, and a reason code.
 
 use std::fmt;
 

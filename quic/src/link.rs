@@ -476,7 +476,8 @@ impl PendingAck {
             is_awaited,
         } = next.take()?;
         if ack.verdicts.len() > VERDICTS_MAX {
-            // an ack must have the verdicts of all entries that it calls durable, so stop before the first deferred verdict
+            // an ack must have the verdicts of all entries that it calls durable, so `kept` stops before the first verdict
+            // that is left for the next ack
             let rest = ack.verdicts.split_off(VERDICTS_MAX);
             let upto = rest[0].0.saturating_sub(1);
             let rest = CumulativeAck {
@@ -509,7 +510,7 @@ impl AckSender {
     }
 
     /// As [`Self::ack`], if nothing at the sender waits for these entries and none is refused. On a busy stream the ack is
-    /// held for a few milliseconds, and covers the later ones.
+    /// held for a few milliseconds, and merged with the acks given meanwhile.
     pub fn ack_unawaited(&self, done: u64, durable: u64) {
         self.0.set(done, durable, &[], false);
     }

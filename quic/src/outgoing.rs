@@ -31,7 +31,7 @@ pub struct Outgoing {
     /// The applied Raft log index to report. `applied_sent` is the highest index reported on the current link.
     applied: u64,
     applied_sent: u64,
-    /// The total of bytes that links accepted while the oldest frame was the only one in `written`. See [`Self::progress`].
+    /// The total of bytes that links accepted while the oldest frame was the last one polled. See [`Self::progress`].
     oldest_written_bytes: u64,
 }
 
@@ -147,7 +147,7 @@ impl Outgoing {
         }
     }
 
-    /// Appends a frame of `count` entries, at least one, which were matched at the Raft log index `applied`. Returns the
+    /// Appends a frame of `count` entries, at least one, with the Raft log index that the sender has `applied`. Returns the
     /// number of the first entry. An empty stream accepts a frame even beyond its `bytes_max`.
     ///
     /// # Errors
@@ -189,8 +189,8 @@ impl Outgoing {
         })
     }
 
-    /// Gives the frame that begins at entry `first` another body with as many entries. A frame that was polled already goes
-    /// out with that body only if a later link resends it.
+    /// Gives the frame that begins at entry `first` another body with as many entries. If the frame was polled already, the
+    /// new body is sent only if a later link resends the frame.
     pub fn replace(&mut self, first: u64, body: Bytes) {
         if let Ok(at) = self.frames.binary_search_by_key(&first, |sent| sent.first) {
             let sent = &mut self.frames[at];
@@ -199,8 +199,8 @@ impl Outgoing {
         }
     }
 
-    /// Raises the applied Raft log index that the peer is told. Without a next frame, the index goes in a frame without
-    /// entries.
+    /// Raises the applied Raft log index that the peer is told. Unless a pushed frame reports at least this index, a frame
+    /// without entries reports it after the pushed frames.
     pub fn set_applied(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
     }

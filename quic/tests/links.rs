@@ -111,7 +111,7 @@ fn a_secret_is_changed_node_by_node() {
     });
 }
 
-/// An identity with a certificate from `issuer` that trusts `authority`.
+/// An identity that presents a certificate from `issuer`, and trusts `authority`.
 fn certified(
     issuer: &CertifiedIssuer<'_, KeyPair>,
     authority: &CertificateDer<'static>,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The encoding of what nodes exchange outside Raft: stream headers, publishes, wills and sessions.
+//! The encoding of what nodes exchange: stream headers, publishes, wills, sessions and digests of retained messages.
 //!
 //! ```text
 //!  header   version u8 | postcard of StreamHeader     once, when a link begins to carry a stream
@@ -30,7 +30,7 @@ pub use sessions::{decode_filters, decode_session, encode_filters, encode_sessio
 
 /// The format version of everything in this crate except wills. A stream's header gives the version of its publishes.
 const VERSION: u8 = 4;
-/// The format version of encoded wills, which the cluster's tables store.
+/// The format version of encoded wills, which the cluster state stores.
 const WILL_VERSION: u8 = 2;
 
 const QOS: u8 = 0b0000_0011;
@@ -44,7 +44,7 @@ pub struct StreamHeader {
     pub node: u64,
     /// A random id of the sending process.
     pub store: u64,
-    /// The id of the sender's streams to this peer, which `shard` tells apart. Never reused.
+    /// An id that all of the sender's streams to this peer share; `shard` tells the streams apart. Never reused.
     pub stream: u64,
     /// The sender's shard whose publishes the stream carries.
     pub shard: u8,
@@ -169,7 +169,7 @@ struct WillFields<'a> {
     payload: &'a [u8],
 }
 
-/// Encodes a will and its client's user name for the cluster's tables. The will's delay is not included.
+/// Encodes a will and its client's user name for the cluster state. The will's delay is not included.
 #[must_use]
 pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
     let message = &will.message;
@@ -187,7 +187,7 @@ pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
 }
 
 /// Flags an encoded will as deferred: its client was redirected, and the will is cancelled if the client reconnects to any
-/// node in time.
+/// node within `drain-timeout`.
 pub fn defer_will(bytes: &mut [u8]) {
     if let [WILL_VERSION, flags, ..] = bytes {
         *flags |= DEFERRED;
@@ -200,7 +200,8 @@ pub const fn is_deferred(bytes: &[u8]) -> bool {
     matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
 }
 
-/// The id that the copies of an encoded will carry; `None` if the bytes are malformed or have an unknown version.
+/// The id of an encoded will, by which nodes recognise a second copy; `None` if the bytes are malformed or have an unknown
+/// version.
 #[must_use]
 pub fn will_name(bytes: &[u8]) -> Option<u64> {
     let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will).ok()?;

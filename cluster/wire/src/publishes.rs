@@ -4,17 +4,17 @@
 //! ```text
 //!  body     awaited u8 | entry ...          one frame; the frame gives the number of entries, at least one
 //!  entry    flags u16                       QoS, retain, delivery flags, and which of the following fields are present
-//!           publisher u64                   a hash; if absent, that of the previous entry, as for the topic
+//!           publisher u64                   client id's hash; if absent, the previous entry's (likewise the topic)
 //!           expiry u64                      ms by the sender's calendar
 //!           stamp: time u64, origin u64     the timestamp of a retained message
-//!           index u64                       the log index of the match; if absent, that of the previous entry, or 0
-//!           serial: stream u64, number u64  identifies a repeat
+//!           index u64                       Raft log index when the sender routed it; if absent, the previous entry's, or 0
+//!           serial: stream u64, number u64  lets the receiver recognise a message that is sent twice
 //!           only                            length u32, bytes: the one client that a forwarded message is for
 //!           topic | properties | groups     each: length u32, bytes; a group is a full filter, ended by a NUL
 //!           payload                         length u32, bytes
 //! ```
 //!
-//! All numbers are little-endian.
+//! All numbers are little-endian. `awaited` is 1 if the sender waits for the ack, otherwise 0.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use corqtt_topics::{ShardId, Stamp};
 
 use crate::InvalidWire;
 
-/// A body ends after the entry that takes it to this size. Such a body fits a core's cache, and is too small for the
-/// allocator to map from the kernel.
+/// A body ends after the entry that takes it to this size. A body of about this size fits a core's cache, and is too small
+/// for the allocator to map from the kernel.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// A payload of at least this many bytes may share the buffer of its frame. Shorter payloads are copied.
 pub const ZERO_COPY_BYTES_MIN: usize = 512 << 10;
@@ -201,8 +201,8 @@ fn put_long(into: &mut Vec<u8>, bytes: &[u8]) {
     into.put_slice(bytes);
 }
 
-/// Decodes the body of a frame with `count` entries, at least one, that its stream numbers from `first`. The first `known`
-/// entries are repeats and are left out. `from` becomes the batch's sender. `ahead_ms` is how far the sender's calendar is
+/// Decodes the body of a frame with `count` entries, at least one, whose numbers begin at `first`. The first `known` entries
+/// were received before and are left out. `from` becomes the batch's sender. `ahead_ms` is how far the sender's calendar is
 /// ahead of this node's.
 ///
 /// # Errors
@@ -258,8 +258,8 @@ pub fn decode_publishes(
     }
 }
 
-/// Decodes up to `count_max` entries that have no field but a small payload, and so take the others from `before`. Returns
-/// their number. Any other entry, valid or not, is left to [`take_entry`].
+/// Decodes up to `count_max` entries whose only field is a small payload; they have the publisher, topic and index of
+/// `before`. Returns their number. Any other entry, valid or not, is left to [`take_entry`].
 #[inline(never)]
 fn take_payloads(
     rest: &mut &[u8],

@@ -80,13 +80,13 @@ pub struct Ports {
     pub events: Option<Sender<Event>>,
     /// This shard's mailbox.
     pub inbox: Receiver<ToShard>,
-    /// The receivers of this shard's streams, by stream number. The list includes this shard's own mailbox.
+    /// The mailbox that each of this shard's streams leads to, by stream number. The list includes this shard's own mailbox.
     pub shards: Vec<Sender<ToShard>>,
-    /// As `shards`, for cumulative acks.
+    /// Indexed like `shards`: where this shard sends the cumulative acks for each stream that it receives.
     pub marks: Vec<Sender<ToShard>>,
     /// The node-wide limits, such as on connections and memory, shared by all shards.
     pub admission: Arc<Admission>,
-    /// Connected clients of the whole process.
+    /// Counts the connected clients of the whole process.
     pub clients: Arc<Clients>,
     /// The stored state to restore. With `Some`, the shard listens only after [`ToShard::Listen`]; with `None`, at once.
     pub restored: Option<Restored>,

@@ -225,7 +225,7 @@ impl Poller {
                 // a client of a Unix socket has no address
                 let peer = peer
                     .and_then(|peer| SocketAddr::try_from(peer).ok())
-                    // 192.0.2.7 and not ::ffff:192.0.2.7, whatever the listener's address is
+                    // an IPv4 client of an IPv6 listener is 192.0.2.7, not ::ffff:192.0.2.7
                     .map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()))
                     .map_or(Peer::Unix, Peer::Ip);
                 Accepted::Socket {
@@ -279,8 +279,8 @@ impl Poller {
 
     pub(crate) fn close_listeners(&mut self) {
         for listener in self.listeners.drain(..) {
-            // main holds a Unix socket open too, so closing this descriptor would neither leave the epoll set nor stop new
-            // connections
+            // the main thread keeps its own descriptor of a Unix socket, so merely closing this descriptor would neither
+            // remove the socket from the epoll set nor stop new connections
             let _ = epoll::delete(&self.epoll, &listener.fd);
             let _ = rustix::net::shutdown(&listener.fd, rustix::net::Shutdown::Both);
         }

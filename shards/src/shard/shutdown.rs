@@ -50,7 +50,7 @@ impl Shard {
         !session.is_durable() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
     }
 
-    /// Closes each connection that has got its queued messages. The others follow later, or when no client reads any more.
+    /// Closes each connection that awaits no more messages, or every connection once no client has read anything for 10 s.
     fn close_drained_connections(&mut self) {
         let now_ms = self.now.mono_ms;
         let connections = &self.connections;

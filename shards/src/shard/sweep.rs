@@ -5,7 +5,7 @@
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer};
 
-/// How often the sweep runs (ms).
+/// The pause after a sweep that found no expired retained message (ms).
 pub(super) const SWEEP_MS: u64 = 1000;
 /// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
@@ -21,7 +21,7 @@ impl Shard {
         let expired = self
             .retained
             .expire_step(SWEEP_ENTRIES, SWEEP_BYTES, now_ms);
-        // a sweep is short, so the next one follows soon if this one found expired retained messages
+        // one sweep examines only some retained messages, so the next follows soon if this one found expired ones
         let pause_ms = if expired.is_empty() {
             SWEEP_MS
         } else {
@@ -41,7 +41,8 @@ impl Shard {
             .schedule(self.now.mono_ms + pause_ms, Timer::Sweep);
     }
 
-    /// Drops expired messages from the queues of the next sessions, so that they do not fill the queues of offline clients.
+    /// Drops expired messages from session queues, so that they do not fill the queues of offline clients. Each call
+    /// continues with the session after the last one examined.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
         for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {

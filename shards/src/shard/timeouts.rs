@@ -14,7 +14,7 @@ const SESSION_PAUSE_MS: u64 = 50;
 impl Shard {
     /// Fires the due timers, as far as the turn's budget allows. Returns whether any fired.
     pub(super) fn fire_timers(&mut self) -> bool {
-        // after a start, a due will has to wait until the shards know each other's subscribers
+        // after a start, timers wait until the shards know each other's subscribers, or a will message could miss some
         if !self.lifecycle.is_open() {
             return false;
         }

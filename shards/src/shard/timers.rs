@@ -5,7 +5,8 @@
 
 use crate::shard::wheel::{Earliest, Timer, Wheel};
 
-/// A turn that begins this late was not delayed by work: the process or the machine was stopped (ms).
+/// A turn that begins later than this was not delayed by work: the process or the machine was stopped (ms). Connection
+/// timeouts are then suspended for the same time.
 const STOPPED_MS: u64 = 1000;
 /// A connection's or session's entry in the timer wheel lies at most this far ahead (ms). Entries are never cancelled, so
 /// this bounds the stale entries that a reused slot collects.

@@ -12,10 +12,10 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_MAX;
 use crate::shard::poller::Ready;
 
-/// The least units of work budget for reading connections in a turn, however busy, apart from TLS handshakes and large
-/// packets. Resuming held publishers and sending retained messages each get as many.
+/// The units of work that even a busy turn grants to each of three steps: resuming held publishers, reading connections, and
+/// sending retained messages. TLS handshakes and large packets have their own shares.
 const SERVED_WORK: i64 = 500;
-/// The least units of work that a turn has for packets that arrive as a TLS handshake ends: CONNECT, and others in its record.
+/// The units of work that even a busy turn grants to packets, such as CONNECT, that arrive as a TLS handshake ends.
 const HANDSHAKES_WORK: i64 = 500;
 
 /// Reads the clocks, once per turn. Also returns the monotonic time in nanoseconds.
@@ -133,13 +133,13 @@ impl Shard {
         self.flush_dirty();
         self.close_connections();
         self.commit();
-        // for the wills and changes of interest of the connections that were just closed
+        // sends the wills and the removed filters of the connections that were just closed
         self.outbound.flush();
         self.router.end_turn(&self.outbound);
         self.inbound.wake_for_peers();
         self.flush_events();
         if self.limits.paths().is_active() {
-            // a batch that has left for the store makes room
+            // observed again, because a batch that this turn sent to the store may have made room for held publishers
             self.observe_paths();
         }
         self.watch_memory();

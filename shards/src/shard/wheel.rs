@@ -5,8 +5,8 @@
 //! waits in the last level and is inserted again.
 //!
 //! Entries are never cancelled. When the entry of a connection or session fires, that owner checks its deadline and adds a
-//! new entry if it is still ahead. The owner remembers its earliest entry ([`Earliest`]) and ignores the others, so the
-//! entries of a slot's former owners die out.
+//! new entry if the deadline is still ahead. The owner remembers its earliest entry ([`Earliest`]) and ignores the others,
+//! so the entries of earlier connections or sessions in the same table row die out.
 
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -21,7 +21,7 @@ pub(crate) enum Timer {
     Connection(ConnectionSlot),
     /// Session slot: expiry, will delay.
     Session(SessionSlot),
-    /// Session slot: renewal or lapse of its rules, expiry of its credentials.
+    /// Session slot: renewal or lapse of its access rules, expiry of its credentials.
     Access(SessionSlot),
     /// Resumes paused listeners.
     Accept,
@@ -49,7 +49,8 @@ impl Earliest {
         needs
     }
 
-    /// An entry of the owner has fired by the tick `now`. Returns false for a stale entry: the owner's own is still ahead.
+    /// Handles an entry that fired at the tick `now`. Returns false if the entry is stale, because the owner's noted tick is
+    /// still ahead.
     pub(crate) fn fires(&mut self, now: u64) -> bool {
         let counts = self.0 <= now;
         if counts {
@@ -82,7 +83,7 @@ impl Wheel {
         at_ms.div_ceil(TICK_MS)
     }
 
-    /// The tick whose entries have fired by `now_ms`.
+    /// The last tick that is due at `now_ms`.
     pub(crate) fn tick_now(now_ms: u64) -> u64 {
         now_ms / TICK_MS
     }
