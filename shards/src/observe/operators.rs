@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What operators have open on a shard: requests that wait for the store, other shards or other nodes, and taps.
+//! What operators have open on a shard: requests that wait for the store, other shards or other nodes, and subscriptions
+//! (taps).
 
 use std::sync::Arc;
 
@@ -41,11 +42,12 @@ impl Caller {
 pub(crate) struct Waiting {
     pub(crate) caller: Caller,
     pub(crate) is_refused: bool,
-    /// The Kafka bridge gets this message when nobody has refused it.
+    /// The message that the request publishes, if the Kafka bridge is to get it after the last confirmation. A refusal
+    /// cancels that.
     pub(crate) for_bridge: Option<Arc<Message>>,
 }
 
-/// An operator's subscription, which has no client. A retired session slot stands for it in the subscription trie.
+/// An operator's subscription, which has no client. It subscribes under a session slot that no client id leads to.
 #[derive(Debug)]
 pub(crate) struct Tap {
     id: u64,

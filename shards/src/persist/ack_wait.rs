@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides what an acknowledgement waits for: a receipt, a commit, or nothing.
+//! Decides what an acknowledgement waits for: a receipt (a count of the copies that subscribers have yet to acknowledge), a
+//! commit, or nothing.
 //!
 //! The same rule serves a publisher's PUBACK or PUBREC, and the cumulative acks to other shards and to peers.
 
@@ -33,7 +34,7 @@ pub(crate) enum ReceiptState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckWait {
     Nothing,
-    /// The PUBACK of the receipt's last session, or the commit if that comes first. The commit delay may hold the batch.
+    /// The PUBACK for the receipt's last copy, or the commit if that comes first. The commit delay may hold the batch.
     Receipt(Receipt),
     /// The commit of all operations so far, without a delay.
     Commit,

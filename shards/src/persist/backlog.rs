@@ -15,8 +15,8 @@ use crate::slot::SessionSlot;
 
 /// A message needs at least this many subscribers on one shard to be a broadcast.
 pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
-/// Operations that all shards together take from their backlogs for one commit. Each may touch a different page of the
-/// store.
+/// Operations that all shards together take from their backlogs for one commit; a shard's share is its *slice*. Each
+/// operation may touch a different page of the store.
 const SLICE_OPERATIONS: usize = 8192;
 /// A shard may take at least this many operations from its backlog for one commit, however many shards there are.
 const SLICE_OPERATIONS_MIN: usize = 1024;
@@ -71,8 +71,8 @@ impl StoreBacklog {
         self.written
     }
 
-    /// A session got a copy of a broadcast, and the open batch has `operations`. Returns false if the batch is still small
-    /// and the session is not in the backlog. The copy then goes straight into the batch.
+    /// Puts a session's copy of a broadcast into the backlog. Returns false instead if the open batch, which has
+    /// `operations`, is still small and the session is not in the backlog. The caller then adds the copy to the batch.
     pub(crate) fn defer(&mut self, session: SessionSlot, operations: usize) -> bool {
         let at = session.index();
         if self.by_session.get(at).is_none_or(|copies| *copies == 0) {
@@ -101,7 +101,7 @@ impl StoreBacklog {
         self.queue.front().is_some_and(fits)
     }
 
-    /// The next entry. Returns no more sessions once the open batch has its slice.
+    /// Takes the next entry. Returns no more sessions once the backlog has added `slice_max` operations to the open batch.
     pub(crate) fn poll(&mut self) -> Option<Entry> {
         if !self.has_due() {
             return None;
@@ -123,7 +123,7 @@ impl StoreBacklog {
         self.slice += operations;
     }
 
-    /// Starts the slice of a new open batch.
+    /// Resets the count of operations that the backlog has added, for a new open batch.
     pub(crate) const fn begin_slice(&mut self) {
         self.slice = 0;
     }

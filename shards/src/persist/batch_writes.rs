@@ -14,7 +14,7 @@ pub(crate) struct BatchWrites {
     stored: bool,
     needs_commit: bool,
     is_deferred: bool,
-    /// One receipt serves all messages of the stream batch.
+    /// Counts the unacknowledged copies of all messages of the stream batch.
     receipt: Option<Receipt>,
     /// The token of the store's open batch when the first item was handled.
     began_in: Token,
@@ -36,7 +36,7 @@ impl BatchWrites {
         self.is_deferred |= routed.is_deferred;
     }
 
-    /// Adds a retained message, which no receipt covers.
+    /// Adds a message to retain. No subscriber's acknowledgement cancels that write, so it needs a commit.
     pub(crate) const fn add_retained(&mut self) {
         (self.stored, self.needs_commit) = (true, true);
     }
@@ -57,7 +57,7 @@ impl BatchWrites {
 
     /// Ends the stream batch and returns its sum. `open` is the token of the store's open batch now.
     pub(crate) fn finish(&mut self, open: Token) -> Self {
-        // a receipt waits for one commit, but a stream batch that took several turns may be spread over more
+        // a receipt waits for one commit, but a stream batch that took several turns may be spread over several commits
         self.needs_commit |= self.stored && self.began_in != open;
         std::mem::take(self)
     }

@@ -76,7 +76,8 @@ impl Shard {
         }
     }
 
-    /// A session no longer needs a message of this receipt, usually because its client has acknowledged the message.
+    /// Counts down a receipt, usually because a client has acknowledged its copy. The last count resolves the receipt's
+    /// waiter.
     pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
         if let Some(waiter) = self.persistence.receipts_mut().done(receipt) {
             self.resolve_with(|_, resolved| resolved.push((waiter, false)));
@@ -232,8 +233,8 @@ impl Shard {
         crate::crash_point("forward");
         let receivers = intent.receivers();
         for ShardId(shard) in StreamSet::from_bits(intent.shards) {
-            // a shard that only retains the message gets the item too, to clear its part of the record, but nobody waits for
-            // that
+            // a shard that only retains the message gets the item too, so that it takes itself off the record, but nobody
+            // waits for that shard's ack
             let is_receiver = receivers & ShardId(shard).bit() != 0;
 
             let groups: smallvec::SmallVec<[&str; 4]> = intent

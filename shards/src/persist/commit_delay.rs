@@ -20,10 +20,10 @@ use crate::persist::in_flight::InFlight;
 use crate::slot::SessionSlot;
 
 /// The shortest interval between two checks for late messages (ms). Nearby clients acknowledge sooner, and a commit on an
-/// ordinary disk takes up to as long.
+/// ordinary disk can take this long too.
 const INTERVAL_MS: u64 = 16;
-/// Within its bounds, the interval is 1 ms per this many messages in flight. Writing them takes about half of that time, so
-/// a busy shard that shares its core with the store still catches up.
+/// Within its bounds, the interval is 1 ms per this many messages in flight. Writing the messages takes about half an
+/// interval, so a busy shard that shares its core with the store still catches up.
 const IN_FLIGHT_PER_MS: usize = 100;
 const INTERVAL_MAX_MS: u64 = 250;
 /// How long a client counts as slow after a late message, at most (ms).
@@ -104,7 +104,7 @@ impl CommitDelay {
         }
     }
 
-    /// Whether the session's client has recently had a late message, and has acknowledged none in time since.
+    /// Whether the session's client has recently had a late message, and has since acknowledged no message of an open batch.
     pub(super) fn is_slow(&self, session: SessionSlot, now_ms: u64) -> bool {
         !self.slow.is_empty() && self.slow.get(&session).is_some_and(|until| *until > now_ms)
     }
@@ -280,7 +280,8 @@ mod tests {
     fn no_message_is_held_longer_than_the_published_maximum() {
         for count in [20_000, 25_000, 40_000] {
             let messages = in_flight((0..count).map(|position| (0, position)));
-            // as many earlier messages are acknowledged in time, and these arrive right after the first poll
+            // `count` earlier messages are acknowledged within the first interval, and `count` more arrive right after the
+            // first poll
             let mut delay = CommitDelay::default();
             assert_eq!(delay.poll(1, count, &messages), Hold);
             (0..count).for_each(|position| delay.handle_cancelled(slot(0), position));

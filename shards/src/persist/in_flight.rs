@@ -2,8 +2,8 @@
 //! Finds the open batch's QoS 1 messages in flight (sent and unacknowledged), so that an acknowledgement can take its
 //! message out.
 //!
-//! A session's consecutive messages share an entry of the table. They come and go together, and one cache line serves them
-//! all.
+//! A session's consecutive messages share an entry of the table. Such messages are added and acknowledged at about the same
+//! time, so one cache line serves them all.
 
 use corqtt_port::store::Ops;
 use hashbrown::HashMap;

@@ -24,7 +24,7 @@ impl LongBatch {
         }
     }
 
-    /// The open batch has left, so the pause is [over](Self::is_over).
+    /// The open batch has left for the store, so the pause is [over](Self::is_over).
     pub(super) const fn begin_batch(&mut self) {
         self.ends_ms = 0;
     }

@@ -3,7 +3,7 @@
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
 //! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message or an acknowledgement ends the
-//! hold. So does a message for a slow client, and any wait for the commit except that of a receipt.
+//! hold. So does a message for a slow client, and any wait for the commit that subscribers' acknowledgements cannot end.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ const RETAINED_MAX: usize = 100_000;
 
 /// The token of a commit that something waits for.
 ///
-/// Every wait except a receipt's needs this type, and only [`OpenBatch::awaited`] makes one. No such wait can therefore
-/// leave the commit delay running.
+/// The queues for a commit require this type, and only [`OpenBatch::awaited`] makes one, so no wait can forget to end the
+/// commit delay. The exception is the wait of a receipt, which subscribers' acknowledgements can end too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Awaited(Token);
 
@@ -226,8 +226,8 @@ impl OpenBatch {
         self.close(ops)
     }
 
-    /// Takes the acknowledgements of stored messages, if there are any. The messages in flight move on to the next batch:
-    /// if they were written too, their acknowledgements would fill that batch, and so on for ever.
+    /// Takes the acknowledgements of stored messages, if there are any. The messages in flight move on to the next batch. If
+    /// they were written too, their acknowledgements would need another commit, and so on for ever.
     pub(super) fn take_acks(&mut self, now_ms: u64) -> Option<Batch> {
         let staying = self.in_flight.take_from(&mut self.ops);
         let acks = std::mem::replace(&mut self.ops, staying);

@@ -208,9 +208,9 @@ impl Persistence {
     }
 }
 
-/// Waiting for a commit.
+/// Waiting for a commit. "All operations so far" does not include the copies that are still in the backlog.
 impl Persistence {
-    /// Whether some operation so far is not durable yet.
+    /// Whether the open batch is in use, or an earlier batch is not durable yet.
     pub(crate) fn lags(&self) -> bool {
         !self.store.is_durable(self.batch.last_token())
     }
@@ -220,7 +220,8 @@ impl Persistence {
         self.waiting.push(self.batch.awaited(), waiter);
     }
 
-    /// Resolves `waiter` once all sessions of the receipt have acknowledged, or all operations so far are durable.
+    /// Resolves `waiter` once all copies that the receipt counts are acknowledged, or all operations so far are durable.
+    /// Drops `waiter` if the receipt is closed.
     pub(crate) fn wait_for_receipt(&mut self, receipt: Receipt, waiter: Waiter) {
         if self.receipts.set_waiter(receipt, waiter) {
             self.waiting
@@ -228,7 +229,7 @@ impl Persistence {
         }
     }
 
-    /// `waiter` has left the backlog: every session before it is in a batch now.
+    /// Makes a `waiter` that has left the backlog wait for the commit. Every session before it is in a batch now.
     pub(super) fn wait_for_slice(&mut self, waiter: Waiter) {
         if let Waiter::StreamAck(from) = waiter {
             self.stream_acks
@@ -321,8 +322,7 @@ impl Persistence {
 
 /// Committing.
 impl Persistence {
-    /// The next batch, if the commit delay releases one, no atomic change is incomplete, and the store has answered the
-    /// last.
+    /// The next batch, if the commit delay releases one, no atomic change is incomplete, and the previous batch is durable.
     pub(super) fn poll_batch(&mut self, now_ms: u64) -> Option<NextBatch> {
         if self.batch.is_unused() {
             return None;

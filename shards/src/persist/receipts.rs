@@ -15,13 +15,13 @@ pub(crate) struct Receipts {
 #[derive(Debug)]
 struct Expected {
     generation: u32,
-    /// Sessions that have yet to acknowledge. A session counts once for each of its copies.
+    /// Copies that their sessions have yet to acknowledge.
     sessions: u32,
     waiter: Option<Waiter>,
 }
 
 impl Receipts {
-    /// A new receipt without sessions or a waiter.
+    /// A new receipt without copies or a waiter.
     pub(crate) fn open(&mut self) -> Receipt {
         let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
         match self.slots.get_mut(slot as usize) {
@@ -39,8 +39,8 @@ impl Receipts {
         Receipt(u64::from(generation) << 32 | u64::from(slot + 1))
     }
 
-    /// A new receipt for a message that moves to another group member. The caller counts as its first session, so `waiter`
-    /// is not released before the caller is done too. The receipt is not queued for a commit of this shard.
+    /// A new receipt for a message that moves to another group member. Its count starts at 1 for the caller, so `waiter` is
+    /// not released before the caller is done too. No commit of this shard ends the wait.
     pub(crate) fn open_for_move(&mut self, waiter: Waiter) -> Receipt {
         let receipt = self.open();
         self.set_waiter(receipt, waiter);

@@ -192,7 +192,8 @@ impl Shard {
         }
     }
 
-    /// Completes the current session. Its expiry and will delay count from when its client left, including the downtime.
+    /// Completes the current session. Its expiry and will delay count from when its client left, including the downtime. If
+    /// the store has no such time, they count from now.
     fn finish_restoring(&mut self, restoring: &mut Restoring) {
         let Restoring {
             session: Some(session),

@@ -13,7 +13,8 @@ use crate::persist::receipts::Receipts;
 /// Stands for the token of an ack that waits behind the backlog, whose commit is not known yet.
 const BEHIND_BACKLOG: Token = Token(u64::MAX);
 
-/// Items up to `upto` are durable with the commit `token`, or once all sessions of the receipt have acknowledged.
+/// Items up to `upto` can be acknowledged after the commit `token`, or once subscribers have acknowledged all copies that
+/// `receipt` counts.
 #[derive(Clone, Debug)]
 struct PendingAck {
     token: Token,
@@ -106,7 +107,8 @@ impl StreamAcks {
         upto
     }
 
-    /// The messages in flight have moved from the batch `from` to the batch `to`, and their acks follow.
+    /// The messages in flight have moved from the batch `from` to the batch `to`, so the acks that waited for `from` now
+    /// wait for `to`.
     pub(super) fn move_receipts(&mut self, from: Token, to: Token) {
         for ack in self
             .pending

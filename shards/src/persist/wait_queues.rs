@@ -36,7 +36,8 @@ impl WaitQueues {
         self.waiters.push_back((commit.token(), waiter));
     }
 
-    /// Queues a receipt for the commit `token`. This is the only wait that lets the commit delay hold the batch.
+    /// Queues a receipt (a count of unacknowledged copies) for the commit `token`. This is the only wait that lets the
+    /// commit delay hold the batch.
     pub(super) fn push_receipt(&mut self, token: Token, receipt: Receipt, receipts: &Receipts) {
         // sessions acknowledge messages roughly in order, so most closed receipts are at the front
         while let Some((_, Waiter::Receipt(first))) = self.waiters.front()

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Bounds the number of dedup watermarks that the store keeps for wills. Each will has one of its own.
+//! Bounds the number of dedup watermarks that the store keeps for wills. Each replicated will needs a watermark of its own.
 
 use std::collections::BTreeSet;
 

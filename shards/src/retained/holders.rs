@@ -24,7 +24,7 @@ const LEVELS_MAX: usize = 6;
 #[derive(Debug)]
 pub(crate) struct Holders {
     hasher: FixedState,
-    /// A bit for each shard that was ever given something to retain.
+    /// A bit for each shard that was ever given something to retain, apart from this node's `$SYS` messages.
     retaining: AtomicU64,
     /// By shard; allocated with its first message. Empty if there is only one shard, which has nobody to ask.
     prefixes: Box<[OnceLock<Box<[AtomicU64]>>]>,
@@ -52,7 +52,7 @@ impl Holders {
         }
     }
 
-    /// The shards that were ever given something to retain.
+    /// The shards that were ever given something to retain, apart from this node's `$SYS` messages.
     pub(crate) fn all(&self) -> StreamSet {
         StreamSet::from_bits(self.retaining.load(Ordering::Relaxed))
     }

@@ -11,13 +11,13 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 #[derive(Debug, Default)]
 pub(crate) struct PageTable {
     connected: HashMap<ConnectionSlot, Pages>,
-    /// What sessions without a connection have yet to get.
+    /// The subscriptions of disconnected sessions that have yet to get retained messages.
     parked: HashMap<SessionSlot, Pages>,
     /// Connections that may have room for their next page.
     ready: VecDeque<ConnectionSlot>,
     /// The last number that was allocated to a subscription that wants retained messages.
     last_number: u64,
-    /// Requests and pages that wait for deferred batches of other shards or peers.
+    /// Requests for pages, and pages, that wait until earlier batches from other shards or peers are handled.
     late: Vec<Late>,
 }
 

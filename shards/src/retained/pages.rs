@@ -14,7 +14,8 @@ use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// The filter bytes that may wait in [`Pages::rest`], per subscription that may wait there. The last packet does not count.
+/// The average filter length (bytes) that the limit on [`Pages::rest`] allows for each waiting subscription. The newest
+/// packet's bytes do not count.
 const WAITING_BYTES: usize = 64;
 
 /// The subscriptions of one connection that still get retained messages.
@@ -29,10 +30,11 @@ pub(crate) struct Pages {
     pub(super) waiting: usize,
     /// Bytes of the packets' filters in `rest`, including the filters that do not wait.
     pub(super) waiting_bytes: usize,
-    /// The valid entries of `queue`, by filter. A repeated subscription gets its retained messages again, and an ended one
-    /// no more.
+    /// For each filter, the range of entries in `queue` that are still to be served. A repeated SUBSCRIBE extends the range,
+    /// and UNSUBSCRIBE removes it.
     pub(super) counting: HashMap<Arc<str>, Counting>,
-    /// Retained messages that came live meanwhile, by the hash of the topic, since a topic can have 64 KiB.
+    /// Retained messages that the client got as ordinary (live) deliveries while it was getting pages. The key is the
+    /// topic's hash, since a topic can have 64 KiB.
     pub(super) seen: HashMap<u64, Seen>,
     pub(super) seen_bytes: Counted,
     /// A SUBACK that waits for the first pages.
@@ -41,8 +43,8 @@ pub(crate) struct Pages {
     pub(super) listed: bool,
 }
 
-/// The newest retained message of a topic that was delivered live. The pagings of that time skip the topic unless they find
-/// a newer message, whose publisher did not know of the subscription yet.
+/// The newest retained message of a topic that was delivered live. The pagings that had begun by then skip the topic, unless
+/// they find a newer message: its publisher's shard or node may not have known the subscription yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
     pub(super) stamp: Stamp,
@@ -61,7 +63,7 @@ pub(super) struct Counting {
 /// published after the SUBACK then follows what was retained before `[MQTT-4.6.0-6] [MQTT5-4.6.0-6]`.
 #[derive(Debug)]
 pub(super) struct First {
-    /// The SUBACK, which waits for one answer from the paging.
+    /// The SUBACK. The first pages together count as one of the answers that it waits for.
     pub(super) ack: AckKey,
     pub(super) session: SessionSlot,
     pub(super) generation: u32,
@@ -186,8 +188,8 @@ impl Pages {
         paging.is_noted.then_some(paging.filter)
     }
 
-    /// Discards the unsent messages when the connection ends. The next connection looks them up again, since newer ones may
-    /// come.
+    /// Discards the fetched but unsent messages when the connection ends. The next connection looks their topics up again,
+    /// since newer messages may be retained by then.
     pub(super) fn rewind(&mut self, shard_of: impl Fn(&str) -> usize) {
         self.listed = false;
         self.seen = HashMap::new();

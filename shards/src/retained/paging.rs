@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Retained messages on their way to new subscriptions: page by page, from every shard that may have some.
 //!
-//! A connection's subscriptions are served one after the other, and only while its client has room; so what waits
-//! costs nothing until the socket is empty, an acknowledgement comes, or a page arrives. When the connection ends, the
-//! session keeps what is left for the next one.
+//! A connection's subscriptions are served one after the other, and only while its client has room. A waiting connection
+//! costs no work until something wakes it, such as an emptied socket, an acknowledgement or a page. When the connection
+//! ends, the session keeps what is left for the next one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ const SEEN_BYTES: usize = 2 * size_of::<(u64, Seen)>();
 const SEEN_FEW: usize = 1024;
 /// While a connection's queue has this many subscriptions, further ones wait in [`Pages::rest`] until the queue is empty.
 const QUEUE_MAX: usize = 256;
-/// A client is closed if more subscriptions wait for retained messages than this, plus four times the number that it has. It
-/// then keeps subscribing again without reading its retained messages.
+/// A client is closed if more subscriptions wait for retained messages than this, plus four times its number of
+/// subscriptions. Only a client that keeps subscribing without reading its retained messages gets that far.
 const WAITING_MAX: usize = 65_536;
 
 /// Units of work for one page: a scan for a filter with wildcards, or else a look-up of one topic.
@@ -54,8 +54,8 @@ pub(super) fn page_work(filter: TopicFilter<'_>) -> i64 {
 }
 
 impl Shard {
-    /// Starts the retained messages of a SUBSCRIBE, behind those that the connection still gets for earlier ones. `filters`
-    /// is in wire format, and `after` is the SUBACK, unless it has been sent.
+    /// Starts sending the retained messages for a SUBSCRIBE, behind those that the connection still gets for earlier ones.
+    /// `filters` is in wire format, and `after` is the SUBACK, unless it has been sent.
     pub(crate) fn send_retained(
         &mut self,
         slot: ConnectionSlot,
@@ -66,9 +66,11 @@ impl Shard {
         let version = self.connections[slot].version;
         let number = self.pages.allocate_numbers(wanted_filters.len());
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
-        // until SUBACK is sent, a message can be retained elsewhere that does not come live, so an empty result is not final
+        // until all shards and nodes know the subscription, a message can be retained elsewhere without being delivered to
+        // it, so an empty result is not final
         let may_come = self.config.nodes > 0 || after.is_some() && self.config.shards > 1;
-        // many filters stay in their wire form until then, since most turn out to need no entry in the queue
+        // a long list of filters stays in wire format until the result is final, since most turn out to need no entry in the
+        // queue
         let stays = may_come && wanted_filters.len() > LOOK_FIRST_MAX;
         let mut done = 0;
         if !stays && self.pages.get(slot).is_none_or(has_room) {
@@ -361,7 +363,8 @@ impl Shard {
                 continue;
             };
             let mut before = self.budget.left();
-            // fetched messages follow their SUBACK even in a late turn, so that they precede what the client publishes next
+            // fetched messages follow their SUBACK even if the turn's time is spent, so that they precede what the client
+            // publishes next
             while !self.budget.is_spent() && (!late || self.has_page(slot)) && self.page_step(slot)
             {
                 steps += 1;
@@ -572,7 +575,7 @@ impl Shard {
             ids: id.as_slice(),
             group: None,
         };
-        // no publisher waits for it, and it is not remembered as a live copy
+        // `needs_commit`: no publisher waits for this copy, so it needs no receipt (a count of unacknowledged copies)
         let mut routed = Routed {
             needs_commit: true,
             ..Routed::default()

@@ -11,7 +11,7 @@ use crate::shard::Shard;
 use crate::shard::message::ToShard;
 
 impl Shard {
-    /// Whether batches of other shards or peers are deferred, and with them any messages that they retain here.
+    /// Whether batches from other shards or peers still wait to be handled. They may carry messages to retain here.
     pub(super) fn is_behind(&self) -> bool {
         // the shard's stream to itself carries nothing to retain
         self.inbound
@@ -82,14 +82,15 @@ impl Shard {
         if reply_to == self.me {
             self.take_page(page);
         } else {
-            // the flush makes live messages arrive before the page that has them too, so that they are skipped there
+            // the flush makes live messages arrive before a page that has them too, so that the asking shard skips the
+            // page's copies
             self.outbound.flush();
             self.outbound[reply_to].send(ToShard::RetainedPage(page));
         }
     }
 
-    /// Takes another shard's page, after the stream items that arrived before it. The page may have those messages, or newer
-    /// ones.
+    /// Takes another shard's page, after the stream items that arrived before it. The page may repeat the messages of those
+    /// items, or have newer ones for their topics.
     pub(crate) fn handle_retained_page(&mut self, page: RetainedPage) {
         if self.is_behind() {
             self.set_aside(AskOrPage::Page(page));

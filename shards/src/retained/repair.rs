@@ -18,7 +18,7 @@ const LOOK_WORK: i64 = 512;
 const COPY_WORK: i64 = 4;
 
 impl Shard {
-    /// Starts sending a peer this shard's retained messages in the parts whose digests differ.
+    /// Starts sending a peer this shard's retained messages in the hash buckets whose digests differ.
     pub(crate) fn begin_repair(&mut self, difference: Difference) {
         self.jobs.push(Job::Repair(Repair {
             survey: Survey::new(difference.tells_removals),
@@ -53,8 +53,7 @@ impl Shard {
         }
     }
 
-    /// Sends a peer a message only to retain. Its subscribers have had the message live, or get it with their retained
-    /// pages.
+    /// Sends a peer a message only to retain. The peer does not route it to its current subscribers.
     fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
         let stream = &mut self.outbound[to];
         stream.push_publish(
@@ -69,8 +68,8 @@ impl Shard {
         stream.retain_last(*stamp);
     }
 
-    /// A peer's link is down or stalled. Stops its repairs and the waits for its copies; a new repair follows when it
-    /// returns.
+    /// A peer's link is down or stalled. Stops the peer's repairs, and publishers no longer wait for its copies of retained
+    /// messages. A new repair follows when the peer returns.
     pub(crate) fn handle_unlinked(&mut self, stream: ShardId) {
         self.jobs.cancel_repairs(stream);
         self.resolve_with(|shard, resolved| shard.outbound[stream].give_up_copies(resolved));

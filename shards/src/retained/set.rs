@@ -71,9 +71,8 @@ impl Shard {
             if qos > QoS::AtMostOnce {
                 routed.awaited.push((shard as u8, item));
             }
-            // The copy has gone at once, so that new subscribers get it. After a crash, nobody retains a repeated QoS 2
-            // message or a will again, so the intent record lists the retained copy too, until that shard confirms the
-            // record.
+            // The copy was sent at once, so that new subscribers get it. But a crash may lose it, and nobody would retain a
+            // repeated QoS 2 message or a will again. The intent record therefore lists the retaining shard too.
             let is_moved = routed.is_move && !is_system && !self.persistence.is_full();
             if self.persistence.has_store()
                 && (is_moved || self.needs_intent(qos, publisher, routed))

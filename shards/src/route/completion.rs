@@ -21,7 +21,8 @@ pub(crate) const REFUSED: &str =
 const RESOLVED_PER_WORK: usize = 4;
 
 impl Shard {
-    /// Makes a publisher's acknowledgement wait for the streams, outboxes and store writes that `routed` lists.
+    /// Makes `waiter`, such as a publisher's acknowledgement, wait for the streams, outboxes and store writes that `routed`
+    /// lists.
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
         let mut copies = routed.retained_copies;
         for (shard, item) in &routed.awaited {
@@ -122,7 +123,8 @@ impl Shard {
             let waiter = match waiter {
                 Waiter::Receipt(receipt) => match self.persistence.receipts_mut().close(receipt) {
                     Some(waiter) => waiter,
-                    // the receipt has closed earlier, usually because all its sessions acknowledged before the commit
+                    // the receipt has closed earlier, usually because subscribers acknowledged all its copies before the
+                    // commit
                     None => continue,
                 },
                 waiter => waiter,
@@ -137,8 +139,8 @@ impl Shard {
                         continue;
                     };
                     let mut connection = slot.connection;
-                    // before 5.0, the only way to refuse is to close without an acknowledgement; but not if the
-                    // acknowledgement was owed to an earlier connection (`is_muted`)
+                    // before 5.0, the only way to refuse is to close without an acknowledgement. The connection stays open
+                    // if the acknowledgement was owed to an earlier one (`is_muted`).
                     if refused
                         && !slot.session.version().is_v5()
                         && connection != ConnectionSlot::NONE
@@ -202,7 +204,8 @@ impl Shard {
         }
     }
 
-    /// Records the session's changes after an answer. A refusal that `frees` a packet id is sent only after that is durable.
+    /// Records the session's changes after an answer. `frees`: a refusal has freed a QoS 2 packet id, so `waiter` also waits
+    /// until that change is durable.
     fn freed_by_refusal(&mut self, session: SessionSlot, frees: bool, waiter: Waiter) {
         self.record_changes(session);
         if frees {
