@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Replicated wills, until every reachable shard and peer has handled them or the wait times out. Their clients' next
-//! connections wait for that.
+//! Tracks wills that were replicated through the cluster and then published, until every reachable shard and peer has
+//! handled them or the wait times out. The next connection of a will's client waits until then.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl WillsInTransit {
             .push(waiter);
     }
 
-    /// All wills so far are on their streams, at or before these items.
+    /// Notes that all wills added so far are on their streams, at or before `items`.
     pub(crate) fn handle_sent(&mut self, items: &Unconfirmed) {
         for will in self
             .wills

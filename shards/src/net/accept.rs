@@ -93,8 +93,8 @@ impl Shard {
         }
     }
 
-    /// Whether the limits allow an accepted connection. A refusal is counted, and the caller closes the socket by dropping
-    /// it.
+    /// Counts an accepted connection against the limits. Returns false if a limit refuses it; the refusal is counted, and
+    /// the caller closes the socket by dropping it.
     pub(crate) fn admit(
         &mut self,
         listener: u16,

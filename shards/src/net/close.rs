@@ -71,7 +71,7 @@ impl Shard {
         self.close(slot, &close);
     }
 
-    /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes or lingers.
+    /// Ends a connection. The socket closes or lingers, and the session, if there is one, is detached from it.
     pub(crate) fn close(&mut self, slot: ConnectionSlot, close: &Close) {
         let connection = &mut self.connections[slot];
         connection.closing = false;
@@ -95,8 +95,8 @@ impl Shard {
             // a limit has been logged already
             self.connection_refused(self.client_of(slot), peer, &close.why);
         }
-        // an admitted client's connection lingers, unless the client has ended it or the socket has failed: the client may
-        // still be writing, and closing now would cause a reset that discards what it has not read yet
+        // an admitted client that has not ended the connection may still be writing, so a working socket lingers: closing
+        // now would cause a reset that discards what the client has not read yet
         let mut goodbye = was_live
             && !matches!(
                 close.why,

@@ -57,8 +57,8 @@ pub(crate) struct Connection {
     pub(crate) fanning_out: bool,
     /// Decoding waits for `publish-rate`, or for the node's lease.
     pub(crate) throttled: bool,
-    /// Reading waits until fewer acknowledgements are pending, less output is buffered, or a long batch has left for the
-    /// store.
+    /// Reading waits until fewer acknowledgements are pending, less output is buffered, or a long batch of writes has left
+    /// for the store.
     pub(crate) paused: bool,
     /// On the list of connections to close.
     pub(crate) closing: bool,

@@ -73,7 +73,7 @@ pub(crate) struct Connections {
     free: Vec<ConnectionSlot>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
     pool: Vec<Box<Output>>,
-    /// Slots with output that was not offered to the kernel yet.
+    /// Slots of the connections that are to be flushed.
     dirty: Vec<ConnectionSlot>,
     bytes_received: u64,
     bytes_sent: u64,
@@ -226,8 +226,8 @@ impl Connections {
                 .map_or(0, |layers| layers.unsent().len())
     }
 
-    /// Whether so much output waits that it should be flushed now. Messages are then dropped only if the socket really is
-    /// full.
+    /// Whether so much output waits that it should be flushed before the end of the turn. The early flush keeps a client
+    /// that reads fast enough from losing messages to the limits on its output buffer.
     #[inline]
     pub(crate) fn is_early(&self, slot: ConnectionSlot, messages_max: usize) -> bool {
         self.slots[slot.index()]
@@ -304,8 +304,8 @@ impl Connections {
         }
     }
 
-    /// Removes and returns (output bytes, slot) of the connection that has been stalled longest, if since `mono_ms` or
-    /// earlier.
+    /// Removes and returns (output bytes, slot) of the connection that has been stalled longest. `None` if no stall began at
+    /// or before `mono_ms`.
     pub(crate) fn longest_stalled(&mut self, mono_ms: u64) -> Option<(usize, ConnectionSlot)> {
         self.stalled
             .first()
@@ -573,7 +573,7 @@ impl Connections {
         if !connection.ready {
             connection.ready = true;
             let [ordinary, handshakes, bulk] = &mut self.ready;
-            // a handshake whose costly half is done goes first, so that it does not time out
+            // a handshake that the broker has answered goes first, so that a timeout does not waste that costly step
             let is_answered = connection.take_answered();
             match connection.carry {
                 Carry::Large { .. } => bulk.push_back(slot),
@@ -617,7 +617,8 @@ impl Connections {
         self.scratch = scratch;
     }
 
-    /// The buffers for a read below the layers, until [`Connections::put_layer_scratch`].
+    /// Takes the shard's buffers for reading through layers. The caller returns them with
+    /// [`Connections::put_layer_scratch`].
     pub(crate) fn take_layer_scratch(&mut self) -> LayerScratch {
         std::mem::take(&mut self.layer_scratch)
     }
@@ -626,7 +627,8 @@ impl Connections {
         self.layer_scratch = scratch;
     }
 
-    /// One read of the socket itself. `None`: the stream has ended. An error closes the connection, and reads as 0 bytes.
+    /// One read of the socket itself. `None`: the stream has ended. An error queues the connection for closing and returns
+    /// `Some(0)`.
     pub(crate) fn read_socket(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let connection = &mut self.slots[slot.index()];
         let fd = connection.fd.as_ref()?;

@@ -63,7 +63,7 @@ impl Shard {
                 };
                 self.connections.close_soon(slot, close);
             }
-            // the CONNECT came in time, so the delay is the broker's
+            // the CONNECT came before its deadline, so the delay is the broker's
             Stage::Connecting
                 if !connection.closing
                     && matches!(
@@ -90,7 +90,7 @@ impl Shard {
                 self.connection_deadline(slot, now + UNREAD_LOOK_MS);
             }
             Stage::Opening | Stage::Connecting => {
-                // section 3.1.4: no CONNECT in a reasonable time
+                // section 3.1.4: the client has not sent CONNECT, or not finished its AUTH exchange, in a reasonable time
                 self.limited_client(Limited::ConnectTimeout, slot);
                 let close = Close {
                     reason: None,

@@ -14,7 +14,8 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_PER_LOOK;
 use crate::slot::ConnectionSlot;
 
-/// The first bytes of a TLS handshake. They also have the type bits of a CONNECT, but no CONNECT is 3 bytes long.
+/// The first bytes of a TLS handshake. They also have the type bits of a CONNECT, but no CONNECT has a Remaining Length of
+/// 3.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
 const SPEAKS_PROXY: &str =
@@ -72,8 +73,8 @@ impl Shard {
         let limit_before_login = limit.min(self.limits.admission().packet_bytes_max_before_login);
         let mut used = 0;
         let mut look_at = self.budget.left() - WORK_PER_LOOK;
-        // One check of the lease covers all of `bytes`: they were published before that check, so the routes that were
-        // current then have every subscription that they must reach.
+        // One check of the node's lease covers all of `bytes`. The client sent them before the check, so routes that are
+        // current at the check have every subscription that these messages must reach.
         let mut has_lease = false;
         let mut seeks_run = true;
         loop {
@@ -126,7 +127,8 @@ impl Shard {
                 self.connections.close_soon(slot, close);
                 return Decoded::Gone;
             }
-            // the version is not known before CONNECT, which checks the form of its own length
+            // the version is not known before CONNECT, so the CONNECT handler checks that a 5.0 client's Remaining Length
+            // has the shortest form
             let (limit, version) = match connection.stage {
                 Stage::Live => (limit, connection.version),
                 Stage::Opening => (limit_before_login, Version::V311),
@@ -151,8 +153,8 @@ impl Shard {
                 }
             };
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
-                // late in a shutdown the PUBLISH is skipped and the connection stays open, because acknowledgements may
-                // follow
+                // soon after a shutdown begins, a PUBLISH is skipped; the connection stays open, because acknowledgements
+                // may follow
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
                 self.metrics.publish_refused(reason);
                 self.budget.spend(1);

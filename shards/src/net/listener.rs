@@ -33,7 +33,7 @@ const KEEPALIVE_PROBES: u32 = 5;
 /// A listener's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// An IP address. A port of 0 is replaced by the one that the kernel chose.
+    /// An IP address. Once it is bound, a port of 0 is replaced by the one that the kernel chose.
     Ip(SocketAddr),
     /// A unix socket.
     Unix(PathBuf),
@@ -42,7 +42,7 @@ pub enum Place {
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // `:PORT`, as the settings write all interfaces
+            // `:PORT` is how the settings name all interfaces
             Self::Ip(address) if address.ip() == Ipv6Addr::UNSPECIFIED => {
                 write!(f, ":{}", address.port())
             }

@@ -84,7 +84,8 @@ impl Shard {
         }
     }
 
-    /// Whether the connection should not be read, because too many replies wait for its client or a long batch pauses it.
+    /// Whether the connection should not be read, because too many replies wait for its client, or its session is paused
+    /// until a long batch of writes leaves for the store.
     fn has_too_many_replies(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         let limits = &self.config.session;
@@ -192,7 +193,7 @@ impl Shard {
                     budget = budget.saturating_sub(count);
                     // copying is work too, and the bytes that a turn reads bound how far `memory-max` is exceeded
                     self.budget.spend((count / BYTES_PER_WORK) as i64);
-                    // checks the clock, because empty TLS records take a hundred times as long
+                    // checks the clock, because empty TLS records take a hundred times as long per byte as full ones
                     if boottime_ns() >= ends_ns {
                         break;
                     }
@@ -210,8 +211,8 @@ impl Shard {
         let opening = self.connections[slot].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
         if bytes.len() == packet_bytes && self.budget.left() < work_min {
-            // the complete packet waits undecoded, because a leftover of decoding would be copied; a large CONNECT gets a
-            // turn of its own
+            // the budget is too low, so the complete packet waits undecoded: if decoding began and stopped, the packet
+            // would be copied; a large CONNECT needs all of `BULK_WORK`
             let carry = Carry::Large {
                 bytes,
                 packet_bytes,
@@ -241,7 +242,8 @@ impl Shard {
         }
     }
 
-    /// One read of MQTT bytes. Returns `None` at the end of the stream. A socket error closes the connection and returns 0.
+    /// One read of MQTT bytes. Returns `None` at the end of the stream. A socket error queues the connection for closing and
+    /// returns `Some(0)`.
     pub(crate) fn read(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let connection = &self.connections[slot];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
@@ -420,7 +422,8 @@ impl Shard {
             }
             let read = self.read(slot, &mut scratch);
             ended = read.is_none();
-            // the client is still acknowledging messages, and closing now would discard those that it has not read
+            // during a shutdown, a client that still sends may be acknowledging messages, and closing now would discard
+            // those that it has not read
             let has_time = !self.lifecycle.has_stalled(self.now.mono_ms);
             if self.lifecycle.is_draining() && has_time && read.is_some_and(|count| count > 0) {
                 self.lingers_on(slot);

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Handles the acknowledgements and pings that a client sends behind a held PUBLISH.
+//! Handles the acknowledgements and pings that a client sends behind a PUBLISH that backpressure holds.
 //!
 //! A publisher may be a subscriber too, and it expects answers to its pings. All other packets keep their order in the
-//! connection's read buffer. That includes PUBREL: a repeat of its PUBLISH may be before it.
+//! connection's read buffer. That includes PUBREL, which must not overtake a repeat of its own PUBLISH.
 
 use corqtt_codec::frame_of;
 use corqtt_transport::Carry;

@@ -14,7 +14,7 @@ use crate::limits::limited::Limited;
 pub(crate) struct Close {
     /// Sent in DISCONNECT to a 5.0 client that has had a successful CONNACK.
     pub(crate) reason: Option<ReasonCode>,
-    /// The cause, for the log and the Reason String.
+    /// The cause, for operators and for the Reason String.
     pub(crate) why: Why,
     /// Whether the will is still to be published. False, for example, after a normal DISCONNECT.
     pub(crate) keep_will: bool,
@@ -37,7 +37,7 @@ pub(crate) enum Why {
     Malformed(corqtt_codec::DecodeError),
     /// Reading or writing failed.
     Transport(Errno),
-    /// A layer below MQTT cannot go on.
+    /// A layer below MQTT, such as TLS or WebSocket, has failed.
     Layers(TransportError),
 }
 
@@ -75,7 +75,7 @@ impl std::fmt::Display for Why {
     }
 }
 
-/// Why the auth provider or a rule refuses a client. For the log only.
+/// Why the auth provider or a rule refuses a client. Operators see it; the client does not.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Denial {
     pub(crate) username: Option<Box<str>>,

@@ -37,7 +37,8 @@ impl Shard {
         self.connections.put_back_dirty(list, flushed);
     }
 
-    /// Offers a connection's output to the kernel, and refills it from the session's queue. Skips a fenced connection.
+    /// Offers a connection's output to the kernel, and refills it from the session's queue. Skips a fenced connection: that
+    /// of a persistent session while the node is cut off from the cluster.
     pub(crate) fn flush(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         // a refused client's CONNACK is flushed when its connection closes
@@ -101,8 +102,8 @@ impl Shard {
         }
     }
 
-    /// Sends the next queued messages that a session's client can take. Sends none while a long batch pauses the session,
-    /// the session is fenced, or its rules have lapsed.
+    /// Sends the next queued messages that a session's client can take. Sends none while a long batch of store writes pauses
+    /// the session, while the session is persistent and the node cut off, or while its access rules have lapsed.
     pub(crate) fn pump(&mut self, session: SessionSlot) {
         if !self.is_paused_by_long_batch(session) {
             self.send_queued(session);

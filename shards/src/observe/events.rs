@@ -44,8 +44,8 @@ fn publish_action<'a>(
 }
 
 impl Shard {
-    /// Routes and acknowledges a client's message that an observer wants. The bridge may refuse it before anybody
-    /// has it, and may hold its acknowledgement back.
+    /// Routes and acknowledges a client's message, and reports it to the Kafka bridge and the event mailbox. The bridge may
+    /// refuse the message before it is routed, and may hold its acknowledgement back.
     #[inline(never)]
     pub(crate) fn route_observed(
         &mut self,
@@ -133,7 +133,8 @@ impl Shard {
         }
     }
 
-    /// One of the answers that an acknowledgement of the session waits for has come, which may decide its bridge entries.
+    /// Called when an answer that one of the session's acknowledgements waits for has come. Adds or drops the session's
+    /// bridge entries whose publishes are now known to be accepted or refused.
     #[inline]
     pub(crate) fn report_answer(&mut self, session: SessionSlot) {
         if let Some(feed) = self.observers.bridge()
@@ -154,7 +155,8 @@ impl Shard {
         }
     }
 
-    /// Whether the bridge takes an operator's message, which it may refuse as it may a client's of QoS 1.
+    /// Whether the Kafka bridge takes an operator's message. A full bridge may refuse the message, as it may a client's QoS
+    /// 1 PUBLISH.
     pub(crate) fn admit_inline(&mut self, message: &Message) -> Result<bool, Refusal> {
         let feed = self
             .observers
@@ -349,8 +351,8 @@ impl Shard {
         (taken.iter().map(|filter| filter.len()).sum(), taken)
     }
 
-    /// Adds an entry that is no publish, behind all publishes of the session, if there is room; `bytes` are those of the
-    /// texts in `action`.
+    /// Gives the Kafka bridge an entry other than a publish, if there is room. The session's earlier publishes go first.
+    /// `bytes` is the length of the texts in `action`.
     fn push_bridge_entry(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
         let Some(feed) = self.observers.bridge() else {
             return;

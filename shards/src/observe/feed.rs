@@ -4,7 +4,7 @@
 //! * A client's entries enter the batch in the order of its packets.
 //! * A publish that may still be refused, such as by another shard or node, is *undecided*. Its entry waits outside the
 //!   batch until it is decided or forced in, and the client's later publishes wait behind it.
-//! * Each [`Waiter`] given to the feed comes back exactly once.
+//! * Each [`Waiter`] (a pending acknowledgement) given to the feed is returned exactly once, by `take_released`.
 
 use std::collections::VecDeque;
 
@@ -114,8 +114,9 @@ impl Feed {
         self.port.acks_wait
     }
 
-    /// Looks for room for an entry with `bytes` beside its client's names, and counts the entry if there is none. `topic` is
-    /// that of a publish. `is_acknowledged`: the publisher can be told of a refusal, as with QoS 1 or 2.
+    /// Checks whether an entry fits; one that does not is counted as dropped or refused. `bytes` is its size without the
+    /// client id and user name, and `topic` is set for a publish. `is_acknowledged`: the publisher can be told of a refusal,
+    /// as with QoS 1 or 2.
     pub(super) fn admit(
         &self,
         client: Client<'_>,
@@ -171,8 +172,8 @@ impl Feed {
         !self.undecided.is_empty() && self.undecided.contains_key(&slot)
     }
 
-    /// Moves the session's entries into the batch as far as their answers are in, and drops those that were refused.
-    /// With `at_once`, a publish that nobody has refused yet counts as accepted.
+    /// Moves the session's undecided entries into the batch, up to the first whose publish may still be refused, and drops
+    /// those of refused publishes. With `at_once`, a publish that nobody has refused yet counts as accepted.
     pub(super) fn decide(&mut self, slot: SessionSlot, session: &Session, at_once: bool) {
         let Some(mut queue) = self.undecided.remove(&slot) else {
             return;

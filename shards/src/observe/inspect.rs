@@ -282,7 +282,7 @@ impl Shard {
             .capabilities
             .expiry_secs(None)
             .map(|secs| now_ms + u64::from(secs) * 1000);
-        // A large payload that is borrowed is copied into memory that counts against `memory-max`.
+        // The payload is passed as borrowed, so that a large one is copied into memory that counts against `memory-max`.
         let borrowed = MessageRef {
             payload: Payload::borrowed(&message.payload),
             expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),

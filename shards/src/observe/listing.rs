@@ -40,8 +40,8 @@ pub(crate) const fn is_wanted<T>(scanned: &mut Scanned<T>, scan: &Scan) -> bool 
     scanned.matched > scan.skip && (scanned.rows.len() as u64) < scan.take
 }
 
-/// Lists the filters that have subscribers on this node. The route index has the plain ones, if there is an index; the cursors
-/// of the shard's own table then follow those of the index.
+/// Lists the filters that have subscribers on this node. With a route index, the non-shared filters come from the index, and
+/// then the shared ones from the shard's own table, whose cursors are offset by `RouteIndex::CURSOR_END`.
 pub(crate) fn filters(
     topics: &Partition,
     index: Option<&RouteIndex>,

@@ -21,8 +21,8 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::limits::limited::{LimitCounts, Limited};
 use crate::net::reason::{Close, Why};
 
-/// How old the last reading of the thread's CPU clock may be when a turn begins (ns). CPU time since then counts for the
-/// turn.
+/// How old the last reading of the thread's CPU clock may be when a turn begins (ns). A turn that takes longer than this is
+/// charged the CPU time since that reading, up to its own duration.
 const CPU_SLACK_NS: u64 = 250_000;
 /// The metric label for a connection that the broker ended without an MQTT reason code.
 const BY_BROKER: &str = "broker";
@@ -148,7 +148,7 @@ impl Metrics {
         }
     }
 
-    /// A connection was refused when it was accepted.
+    /// A limit has refused a new connection before it got a slot.
     pub(crate) fn connection_refused(&mut self, limit: Limited) {
         self.refused.count(limit.name());
     }
@@ -292,7 +292,8 @@ impl Metrics {
         self.waits.committed(upto, self.turns.now_ns());
     }
 
-    /// A copy of what is counted here, for a shard with so many connections. The other fields are 0.
+    /// A copy of what is counted here; the other fields are 0. `connections` is the shard's number of connections in any
+    /// stage.
     pub(crate) fn snapshot(&self, connections: usize) -> ShardMetrics {
         let dropped = Drops::REASONS
             .iter()
