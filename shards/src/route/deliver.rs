@@ -15,7 +15,7 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Each this many bytes of a delivery cost one more unit of the turn's work budget, because the kernel copies them.
+/// A delivery costs one more unit of the turn's work budget per this many bytes, because the kernel copies them.
 const BYTES_PER_WORK: usize = 1024;
 
 impl Shard {
@@ -34,8 +34,8 @@ impl Shard {
         let step = fan_out_step(outgoing.message().size());
         let now = matches.hits.len().min(step);
         if matches.hits.len() >= BROADCAST_SUBSCRIBERS_MIN {
-            // only a broadcast's copies may be spread over several commits; a move within the store, an intent record or a
-            // dedup watermark needs all copies in one
+            // a broadcast may leave its copies for offline sessions to later commits; a move within the store, an intent
+            // record or a dedup watermark needs all copies in one commit
             routed.is_broadcast = outgoing.message().qos == QoS::AtLeastOnce
                 && !(routed.is_move || routed.has_intent || routed.has_watermark);
         }
@@ -67,7 +67,8 @@ impl Shard {
             .spend(1 + (outgoing.message().size() / BYTES_PER_WORK) as i64);
         let session = SessionSlot::of(client);
         if let Some(tap) = self.operators.tap(session) {
-            // a tap is an operator's subscription; it skips a relayed message, which is only a second copy for one client
+            // a tap (an operator's subscription) skips a message that is relayed for a moved session, because that is only a
+            // second copy for one client
             if routed.only().is_none() {
                 tap.push(|| outgoing.share(), self.now.wall_ms);
             }
@@ -92,15 +93,16 @@ impl Shard {
             && qos > QoS::AtMostOnce
             && self.sessions[session].session.is_durable();
         if !is_stored {
-            // `outgoing` may still carry the receipt of a stored session, for which this client's PUBACK must not count
+            // `outgoing` may still carry the receipt that counts the PUBACKs of stored sessions; this client's PUBACK must
+            // not count there
             let move_receipt = Some(routed.move_receipt).filter(|_| qos == QoS::AtLeastOnce);
             outgoing.set_receipt(move_receipt.unwrap_or_default());
         } else if !self.may_store(qos, outgoing, routed) {
             return;
         }
         let connection = self.sessions[session].connection;
-        // a session that another node may have taken over (fenced) only queues QoS 1 and 2: a QoS 2 message that counts as
-        // sent would be lost with this copy of the session
+        // a session that another node may have taken over (fenced) queues QoS 1 and 2 messages instead of sending them: a
+        // QoS 2 message that counts as sent would be lost with this copy of the session
         let out = if connection == ConnectionSlot::NONE
             || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
         {
@@ -197,8 +199,8 @@ impl Shard {
         }
     }
 
-    /// Prepares a delivery to a stored session by setting its receipt. Returns false, and refuses the message, if the store
-    /// is full and the message is not exempt from that limit.
+    /// Prepares a delivery to a stored session by setting the receipt, if any, that counts its PUBACK. Returns false, and
+    /// refuses the message, if the store is full and the message is not exempt from that limit.
     fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
         // a message that was accepted earlier only moves within the store, so it is exempt unless the open batch is overfull
         let ignores_full_store = routed.ignores_full_store

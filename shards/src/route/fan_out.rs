@@ -11,8 +11,8 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most plain subscribers, and the most shared groups, that get a message in one step of a fan-out. The rest follow in
-/// later turns.
+/// The most plain subscribers (those outside shared groups), and the most shared groups, that get a message in one step of a
+/// fan-out. The rest follow in later turns.
 const FAN_OUT_INLINE: usize = 4096;
 /// The most bytes that one step of a fan-out delivers to plain subscribers, and again to shared groups. This bounds the time
 /// for copying and TLS. A step may still make two deliveries of any size.
@@ -50,8 +50,8 @@ impl Shard {
             let session = &self.sessions[connection.session].session;
             is_stored_session = session.is_durable();
         }
-        // a stored QoS 2 packet id, a dedup watermark and this shard's removal from an intent record must each be in one
-        // commit with all copies
+        // a QoS 2 message's stored packet id or dedup watermark must be in one commit with all copies, and so must this
+        // shard's removal from an intent record
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));
         let is_one_commit =
@@ -74,7 +74,7 @@ impl Shard {
             next,
             is_accepted: outgoing.is_accepted(),
             is_one_commit,
-            // only the first step's copies have a receipt; the later ones wait for the commit
+            // a PUBACK can replace the commit only for the first step's copies, so the later ones need the commit
             routed: Routed {
                 needs_commit: true,
                 is_move: source == Source::Broker,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The fan-outs that are under way.
+//! The fan-outs that are under way: messages with too many receivers for one turn.
 //!
-//! They are served one after the other, oldest first. A connection or stream has at most one, so its messages keep their
+//! Fan-outs are served one after the other, oldest first. A connection or stream has at most one, so its messages keep their
 //! order.
 
 use std::collections::VecDeque;
@@ -121,7 +121,7 @@ pub(crate) struct FanOut {
     pub(crate) next: Next,
     /// The message can no longer be refused to its publisher.
     pub(crate) is_accepted: bool,
-    /// The open batch cannot leave before this fan-out ends.
+    /// The fan-out is atomic: the store's open batch is not committed before the fan-out ends.
     pub(crate) is_one_commit: bool,
     pub(crate) routed: Routed,
 }
@@ -129,7 +129,7 @@ pub(crate) struct FanOut {
 /// What happens when a fan-out ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
-    /// Gives the publisher's acknowledgement one of the answers that it waits for.
+    /// Resolves the publisher's waiter, after the commit if the fan-out's copies need one.
     Release(Waiter),
     /// Resumes the stream `from`, which is paused behind `item`.
     Batches {

@@ -17,7 +17,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The most group members that one choice of a member skips because they are unfit, for example ended or with a full queue.
 const PASSED_OVER_MAX: usize = 64;
-/// The most messages of a departed session that one call of `redispatch` gives to other members or drops.
+/// The most messages of a departed session that one call of `redispatch` handles.
 const REDISPATCHED_MAX: usize = 256;
 
 impl Shard {
@@ -59,7 +59,8 @@ impl Shard {
             .into_iter();
             among.any(|among| self.deliver_to_group(group, outgoing, publisher, &[], among, routed))
         } else {
-            // passing it on needs an intent record, because the sender is told that the message is durable
+            // the sender will hear that the message is durable, so passing the message on to another shard needs an intent
+            // record
             routed.is_move = true;
             let is_taken = self.deliver_to_group(group, outgoing, publisher, &[], all, routed);
             routed.is_move = false;
@@ -158,7 +159,8 @@ impl Shard {
         }
     }
 
-    /// Sends a shared group's message to another shard in `among`, if it is that shard's turn. Returns whether it was sent.
+    /// Chooses a shard or peer in `among` for a shared group's message, and sends the message there unless the choice is
+    /// this shard. Returns whether it was sent.
     pub(super) fn leave_to_shard(
         &mut self,
         full_filter: &str,
@@ -194,7 +196,8 @@ impl Shard {
     ) {
         let message = *outgoing.message();
         let groups = [full_filter];
-        // a message with a move receipt needs an intent record even if the members there have clean sessions
+        // a message that another member left behind (`move_receipt`) needs an intent record even if the members on `shard`
+        // have clean sessions
         let awaits_client_ack = routed.move_receipt != Receipt::default();
         let waits = persistent || awaits_client_ack || self.hears_refusals(shard);
         if self.waits_for_intent(&message, publisher, shard.0, waits, routed) {
@@ -267,8 +270,8 @@ impl Shard {
                 _ => unsent.receipt,
             };
             let stays_with_member = matches!(from, FormerOwner::Member { .. });
-            // `needs_commit`: the new copy has no receipt of its own, because it is committed with the former member's
-            // removal
+            // `needs_commit`: the new copy is committed together with the message's removal from the former member, so a
+            // PUBACK cannot replace that commit
             let mut routed = Routed {
                 needs_commit: true,
                 is_move: true,

@@ -139,8 +139,9 @@ impl Shard {
         true
     }
 
-    /// Routes the [ordinary](is_ordinary) item `first` with its `message`, and the run that goes on at `next`, for at most
-    /// [`WORK_PER_LOOK`]. Moves `next` past them. Returns true if the last one is in a fan-out.
+    /// Routes the [ordinary](is_ordinary) item `first` with its `message`, and then the rest of its run from the index
+    /// `next` on, for about [`WORK_PER_LOOK`] units of work at most. Moves `next` past the routed items. Returns true if the
+    /// last one is in a fan-out.
     #[inline(never)]
     fn handle_run(
         &mut self,
@@ -295,7 +296,8 @@ impl Shard {
             .will()
             .is_some_and(|name| (publish.plain || !groups.is_empty()) && self.is_superseded(name))
         {
-            // a superseded will is not delivered; its timestamp decides whether it is still retained
+            // a will is not delivered if its client has connected again (superseded); its timestamp decides whether it is
+            // still retained
             groups = "";
         } else if publish.plain {
             self.match_forwarded(&message, publisher, is_node, &mut matches);
@@ -315,7 +317,7 @@ impl Shard {
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(self.forwarded_id(publish, is_node));
         // a message with an intent record waits for the commit, and so does a peer's with a label, a retained timestamp or a
-        // group; any other may be acknowledged through its batch's receipt
+        // group; for any other, the subscribers' PUBACKs (counted by the batch's receipt) may replace the commit
         let is_plain = label.is_none() && publish.retained.is_none() && groups.is_empty();
         let needs_commit = publish.is_owed || is_node && !is_plain;
         let receipt = self.inbound.writes(from).receipt();
@@ -323,8 +325,8 @@ impl Shard {
             needs_commit,
             receipt: receipt.filter(|_| !needs_commit),
             has_intent: publish.is_owed,
-            // a peer may have acknowledged the message to its publisher already; it soon learns that this store is full, and
-            // keeps further messages in its outbox
+            // a peer may have acknowledged the message to its publisher already; the peer soon learns that this store is
+            // full, and keeps further messages in its outbox
             ignores_full_store: publish.is_owed && publish.publisher != 0
                 || is_node
                 || publish.passed_on > 0
@@ -385,8 +387,9 @@ impl Shard {
             || Next::Batches { from, item },
             &mut routed,
         );
-        // A refused message stays in the intent record until its publisher knows, or a repeat after a crash would count as
-        // delivered. Exempt are a message with a label, such as a peer's, and the broker's own unless the store is full.
+        // A refused message stays in the intent record until its publisher knows of the refusal. Otherwise the publisher's
+        // repeat after a crash would count as delivered. Exempt are a message with a label and, unless the store is full,
+        // the broker's own.
         let is_over = !routed.refused
             || label.is_some()
             || publish.publisher == 0 && !self.persistence.is_full();

@@ -20,7 +20,7 @@ pub(crate) enum Pause {
     Budget,
     /// The next message's subscribers are looked up in steps, which the waiting streams take in turn.
     LookUp,
-    /// The last message is in a fan-out, whose end continues the stream.
+    /// The message that was handled last is in a fan-out, whose end continues the stream.
     FanOut,
 }
 
@@ -228,7 +228,7 @@ impl InboundStreams {
         self.ack(from, handled, durable, is_awaited);
     }
 
-    /// Sends a cumulative ack. It wakes the sender only if it `is_awaited`.
+    /// Sends a cumulative ack, and wakes the stream's sender at once if `is_awaited` is set.
     pub(crate) fn ack(&mut self, from: ShardId, handled: u64, durable: u64, is_awaited: bool) {
         let me = self.me;
         let stream = self.stream(from);
@@ -259,7 +259,8 @@ impl InboundStreams {
         }
     }
 
-    /// Wakes the cluster thread for this turn's acks. Unlike a shard, which looks in every turn, it sees an ack only then.
+    /// Wakes the cluster thread for this turn's acks to peers. That thread sees an ack only when it is woken, whereas a
+    /// shard checks its mailbox in every turn.
     #[inline]
     pub(crate) fn wake_for_peers(&mut self) {
         for from in std::mem::take(&mut self.unwoken) {

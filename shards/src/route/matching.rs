@@ -18,7 +18,7 @@ use crate::shard::Shard;
 
 /// Examining this many filters, groups or trie nodes costs one unit of the turn's work budget.
 pub(super) const LOOKED_AT_PER_WORK: usize = 4;
-/// Units of the turn's work budget for setting a message aside while its look-up in the trie takes several turns.
+/// Units of the turn's work budget that a look-up in the trie costs each time it has to continue in a later turn.
 const LOOK_UP_WORK: i64 = 8;
 
 impl Shard {
@@ -49,8 +49,9 @@ impl Shard {
         will: Option<NamedWill>,
         next: impl FnOnce() -> Next,
     ) -> Routed {
-        // The Raft index is read before the match, because other shards change the route index meanwhile. A newer one could
-        // lie beyond a hand-over's cut although the match lacks the session's new shard, and neither node would keep the message.
+        // The Raft index is read before the match, because other shards change the route index meanwhile. A later index
+        // could count as after a session's hand-over although the match lacks the session's new shard. Neither node would
+        // then keep the message.
         let index = match message.qos {
             QoS::AtMostOnce => 0,
             _ => self.fence.applied(),
@@ -92,7 +93,7 @@ impl Shard {
         }
         let mut routed = Routed {
             matched: !matches.is_empty(),
-            // the broker's own messages have no publisher that a receipt could release
+            // the broker's own messages have no publisher that subscribers' PUBACKs could release before the commit
             needs_commit: source == Source::Broker,
             is_move: source == Source::Broker,
             will: will.map_or(0, |will| will.name),
@@ -314,8 +315,8 @@ impl Shard {
         }
     }
 
-    /// Routes a message that matches too many shared groups for one step to the next part of them. Returns the groups that
-    /// are left after that.
+    /// Routes a message to the next of its shared groups, when it matches too many for one step. Returns the groups that are
+    /// still left.
     pub(crate) fn route_to_more(
         &mut self,
         left: GroupsLeft,

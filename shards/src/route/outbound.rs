@@ -94,7 +94,8 @@ impl Shard {
             .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_durable())
     }
 
-    /// Returns true if the message is now the stream's last item, and nobody waits for that item.
+    /// Sends a message to a shard or peer, possibly through an outbox, or drops it if there is no room. Returns true if it
+    /// went straight onto the stream as the last item, and nobody waits for that item.
     #[allow(
         clippy::too_many_arguments,
         reason = "the parts of one entry of a batch"
@@ -135,7 +136,8 @@ impl Shard {
         let is_linked = self.is_reachable(ShardId(shard));
         let stream = &mut self.outbound[ShardId(shard)];
         let is_full = if is_node && is_linked && message.qos > QoS::AtMostOnce {
-            // backpressure bounds what clients add for a live peer
+            // backpressure slows this node's clients, so only messages from other sources need a limit on a live peer's
+            // stream
             (routed.is_move || routed.passed_on > 0) && stream.is_overfull()
         } else {
             // messages that nobody waits for use at most half of the stream to a peer that is down, which leaves room for
@@ -147,13 +149,15 @@ impl Shard {
             if is_node && retained.is_some() {
                 self.cluster.replica().missed(ShardId(shard));
             }
-            // losing a mere retained copy refuses nothing: the next comparison of digests repairs it
+            // a message that the peer was only to retain is not refused: the nodes later compare their retained messages and
+            // repair the loss
             let is_wanted = plain || !groups.is_empty();
             let is_reported = waits || is_linked && message.qos > QoS::AtMostOnce;
             routed.refused |= is_wanted && is_reported;
             return false;
         }
-        // no wait for a message that is passed on, or two nodes that pass messages to each other could deadlock
+        // nobody waits for a peer's message that goes on to a peer, or two nodes that pass messages to each other could
+        // deadlock
         let is_passed_on = is_node && routed.passed_on > 0;
         let waits = waits && !is_passed_on;
         let name = id.map(|id| (id, false));

@@ -64,9 +64,10 @@ pub(crate) struct Routed {
     /// Counts the QoS 1 copies that stored sessions got of a QoS 1 message; the messages of a stream's batch share one
     /// receipt. If all copies are acknowledged, they need no commit.
     pub(crate) receipt: Option<Receipt>,
-    /// The receipt does not cover every operation, so the publisher waits for the commit in any case.
+    /// Subscribers' PUBACKs, which `receipt` counts, cannot replace the commit of the message's operations.
     pub(crate) needs_commit: bool,
-    /// For a message that moves between group members: the receipt whose end removes the message from its former place.
+    /// For a message that moves between group members: the receipt (a count of awaited confirmations) whose completion
+    /// removes the message from its former place in the store.
     pub(crate) move_receipt: Receipt,
     /// A clean session holds `move_receipt` open until its client acknowledges the message.
     pub(crate) awaits_client_ack: bool,
@@ -76,16 +77,16 @@ pub(crate) struct Routed {
     pub(crate) skips_full_queues: bool,
     /// The intent record: the shards that get the message only after a commit.
     pub(crate) intent: Option<Box<IntentRecord>>,
-    /// The message has no publisher to repeat it, and the open batch removes its former place in the store, if any. Examples
-    /// are a will and a message that a group member leaves behind.
+    /// The message counts as a move: no publisher can be relied on to repeat it, and the open batch removes its former place
+    /// in the store, if any. Examples are a will and a message that a group member leaves behind.
     pub(crate) is_move: bool,
     /// An intent record lists this shard. The removal from that record must be in one commit with all copies.
     pub(crate) has_intent: bool,
     /// A full store takes the message anyway, for example because other sessions have it already. Before 5.0 a refused
     /// publisher would send it again, and those sessions would get it twice.
     pub(crate) ignores_full_store: bool,
-    /// Neither a shared group nor a fan-out has a part in the message. The router's matches then still list its receivers,
-    /// and they are those of the next message of its [run](crate::route::run).
+    /// The message matched no shared group and needs no fan-out. The router's matches then still list its receivers, so the
+    /// next message of its [run](crate::route::run) can reuse them.
     pub(crate) has_fixed_receivers: bool,
     /// Some subscription matched.
     pub(crate) matched: bool,

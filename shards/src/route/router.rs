@@ -47,7 +47,8 @@ impl Router {
         &self.topics
     }
 
-    /// For shared groups and other shards' interest. Matching and this shard's subscriptions go through the methods below.
+    /// For example for shared groups and other shards' interest. Changes of this shard's subscriptions must go through the
+    /// methods below.
     #[inline]
     pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
         &mut self.topics
@@ -122,8 +123,8 @@ impl Router {
         to
     }
 
-    /// At the end of a turn: lets new subscriptions stop waiting for this shard, once the retained messages that it has
-    /// matched are with their topics' shards.
+    /// A new subscription waits for each shard that is routing a retained message. This takes the shard off that list at the
+    /// end of a turn, once the shards that store the topics have acknowledged its retained messages.
     #[inline]
     pub(crate) fn end_turn(&mut self, outbound: &OutboundStreams) {
         if let Some(routes) = &mut self.routes
@@ -171,7 +172,7 @@ impl Router {
     }
 
     /// Makes the changes of this shard's interest known: through the route index where that covers the filter, or else
-    /// through the stream to every shard. The cluster's routes get all of them.
+    /// through the stream to every other shard. The cluster's routes get all changes.
     pub(crate) fn spread_changes(&mut self, me: ShardId, outbound: &mut OutboundStreams) {
         let index = self.routes.as_deref().map(RouteReader::index);
         let mut has_added = false;
@@ -184,7 +185,8 @@ impl Router {
             outbound.push_interest_to_cluster(change);
         }
         if let Some(index) = index.filter(|_| has_added) {
-            // SUBACK and the first retained page wait for these
+            // these shards may have matched a retained message without the new filter, so SUBACK and the first page of
+            // retained messages wait for their acks
             for shard in index.retaining() - StreamSet::of(me) {
                 outbound[shard].push_interest(me, Interest::BARRIER);
             }

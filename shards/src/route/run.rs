@@ -2,7 +2,7 @@
 //! Routes a run: consecutive messages with one publisher, topic and QoS, which are matched only once.
 //!
 //! A run has only small messages of QoS 0 or 1 that are neither retained nor for a shared group. It ends within the step of
-//! the turn in which it began, so no subscription changes meanwhile.
+//! the turn in which it began, so this shard's subscriptions do not change meanwhile.
 
 use corqtt_codec::{MessageId, MessageRef};
 use corqtt_session::{Frame, Outgoing};
@@ -18,9 +18,9 @@ pub(crate) struct Run {
     frame: Frame,
     publisher: Publisher,
     source: Source,
-    /// The streams whose last item is the run's previous message.
+    /// The streams whose last item is the run's previous message, with nobody waiting for that item.
     repeating: StreamSet,
-    /// That stream, if it is the run's only receiver.
+    /// The stream in `repeating`, if it is the run's only receiver.
     only_stream: Option<ShardId>,
 }
 

@@ -342,8 +342,8 @@ impl Stream {
             self.flush_early();
         }
         if entry.publisher == 0 {
-            // a message without a publisher counts as a will: a QoS 2 will that is only for a shared group has an ordinary
-            // serial
+            // any message without a publisher counts as a will, because the serial (dedup number) does not always tell: a
+            // QoS 2 will that is only for a shared group has an ordinary one
             self.last_will = self.next;
         }
         self.retains |= entry.retained.is_some();
@@ -414,7 +414,8 @@ impl Stream {
         });
     }
 
-    /// Ends all waits for retained copies, because the link is down. The repair sends the peer its copies when it returns.
+    /// Ends all waits for copies of retained messages, because the link is down. A repair sends the copies when the peer
+    /// returns.
     pub(crate) fn give_up_copies(&mut self, resolved: &mut Vec<(Waiter, bool)>) {
         let before = resolved.len();
         let copies = self.awaiting.iter_mut().filter(|awaited| awaited.is_copy);
@@ -459,8 +460,8 @@ impl Stream {
         }
     }
 
-    /// Sends the current batch before the turn ends. The cluster thread is woken only by the next [`Self::flush`], because
-    /// each wake-up there costs several system calls on both nodes.
+    /// Sends the current batch before the turn ends. On a peer's stream, only the next [`Self::flush`] wakes the cluster
+    /// thread, because each wake-up there costs several system calls on both nodes.
     pub(crate) fn flush_early(&mut self) {
         if self.is_to_node {
             self.send_batch();

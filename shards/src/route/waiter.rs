@@ -23,7 +23,7 @@ pub(crate) enum Waiter {
     StreamAck(ShardId),
     /// An item of a peer's stream, which waits for the store or for the shards that it was forwarded to.
     Item { from: ShardId, item: u64 },
-    /// Stands for the waiter of a receipt (a count of unacknowledged copies), unless the receipt has closed.
+    /// Closes a receipt (a count of unacknowledged copies) and resolves its waiter, unless the receipt has closed already.
     Receipt(Receipt),
     /// A shared group's message moves to another member. Unless it is refused, the message `seq` is then removed from this
     /// session.
@@ -37,9 +37,9 @@ pub(crate) enum Waiter {
     IntentDone(MessageId),
     /// The oldest operator's request that waits until a ban is durable.
     Ban,
-    /// The report to the cluster that the store no longer has a session which was ended elsewhere.
+    /// The oldest pending report to the cluster that the store no longer has a session which this node gave up.
     Dropped,
-    /// The oldest published will that waits for its commit, before the cluster may remove its row.
+    /// The oldest published will that waits for its commit, before the cluster state may forget the will.
     Will,
     /// The reply to the cluster's request with this ticket.
     Reply(u64),

@@ -89,7 +89,7 @@ impl Budget {
     }
 
     /// Whether three quarters of the time for reading have passed. Batches from other shards and peers stop there, and so
-    /// does the release of held publishers.
+    /// does the release of publishers that backpressure holds.
     #[inline]
     pub(crate) fn is_late_for_shards(&self) -> bool {
         boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns

@@ -22,7 +22,7 @@ impl Shard {
                 ToShard::Connection(hand_off) => self.take_over_socket(*hand_off),
                 ToShard::RetainedAsk(ask) => {
                     self.ask_retained(ask);
-                    // a page of long topics takes longer than its work suggests
+                    // checks the clock, because a page of long topics takes longer than its units of work suggest
                     if self.budget.is_late() {
                         break;
                     }

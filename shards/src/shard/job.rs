@@ -33,7 +33,7 @@ impl FormerOwner {
     }
 }
 
-/// Work that takes several turns. Each step is sized to take 100 to 200 microseconds.
+/// Work that takes several turns. Each step is sized to take a few hundred microseconds at most.
 #[derive(Debug)]
 pub(crate) enum Job {
     /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH with a long look-up of matching filters, or a CONNECT that waits until its

@@ -105,8 +105,8 @@ impl Lifecycle {
         !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
     }
 
-    /// Takes the connections that the drain keeps open for their queued messages, until [`Lifecycle::set_flushing`]; `None`
-    /// the first time. A grown `bytes_sent` restarts the stall timeout.
+    /// Takes the connections that the drain keeps open for their queued messages; `None` the first time.
+    /// [`Lifecycle::set_flushing`] puts back those that remain. The stall timeout restarts if `bytes_sent` has grown.
     pub(crate) const fn take_flushing(
         &mut self,
         bytes_sent: u64,

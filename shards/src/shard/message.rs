@@ -30,8 +30,8 @@ pub enum ToShard {
     /// From the receiver of a batch: the batch without its items, so that its buffers are reused. Nothing is lost if this is
     /// dropped.
     Emptied(ShardId, Batch),
-    /// From the shard that accepted it: a connection whose client id belongs here. If it were dropped the client
-    /// would see its connection closed, and retry. Bounded by the limit on connections.
+    /// From another shard: a connection that it accepted, and whose client id belongs here. If this message were dropped,
+    /// the client would see its connection closed, and retry. The limit on connections bounds these messages.
     Connection(Box<HandOff>),
     /// From a shard; see [`RetainedAsk`].
     RetainedAsk(RetainedAsk),
@@ -39,7 +39,7 @@ pub enum ToShard {
     RetainedPage(RetainedPage),
     /// From auth; see [`Answer`].
     Auth(Answer),
-    /// From auth, when users or rules may have changed: the shard renews the rules of all its clients. Nobody retries.
+    /// From auth, when users or rules may have changed: the shard renews the rules of all its clients. Sent once per change.
     Recheck,
     /// From the store; see [`Stored`].
     Store(Stored),
@@ -49,7 +49,8 @@ pub enum ToShard {
     Told(FromCluster),
     /// From the cluster; see [`Difference`].
     Difference(Difference),
-    /// From the cluster: the link of this stream is down or stalled, so no publisher waits for its retained copies any more.
+    /// From the cluster: the link of this stream is down or stalled, so publishers stop waiting for the peer to confirm its
+    /// copies of retained messages.
     Unlinked(ShardId),
     /// Once at start, with a store or a cluster. The shard answers when the other shards and the cluster's routes know its
     /// interest.
@@ -67,7 +68,7 @@ pub enum ToShard {
     Relayed(Box<(SocketAddr, Relayed)>),
 }
 
-/// The two steps of a shutdown. Every shard finishes one step before any shard begins the next.
+/// The two steps of a shutdown. Every shard finishes one step before any shard begins the next, unless the drain times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainStep {
     /// Stop listening, and publish the wills while subscribers are still connected. Wills that are left to the cluster are
@@ -82,7 +83,7 @@ pub enum DrainStep {
 pub struct HandOff {
     pub(crate) fd: OwnedFd,
     pub(crate) layers: Option<Box<Layered>>,
-    /// The peer's address counts against `connections-per-ip`.
+    /// The client's address counts against `connections-per-ip`.
     pub(crate) address_counted: bool,
     pub(crate) peer: Peer,
     pub(crate) listener: u16,
