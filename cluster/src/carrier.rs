@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The interface between the links, which the core keeps up, and the exchange, whose streams they carry.
+//! The interface between the links to peers, which `core` keeps up, and `exchange`, whose streams those links carry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,11 +43,12 @@ pub trait Carrier: Send + Sync + 'static {
     /// [`Self::sent`].
     fn received(&self, peer: NodeId, sent: Vec<u64>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-    /// The newest retained-message timestamp, and the bucket digests taken after it for a peer's [`Self::compare`].
+    /// The newest retained-message timestamp, and the digest of each bucket (group of topics) for a peer's
+    /// [`Self::compare`]. The timestamp is read first.
     fn sums(&self) -> (u64, Vec<u8>);
 
     /// Encodes the buckets in which this node's retained messages differ from a peer's `sums`. `None` if `sums` is
-    /// malformed.
+    /// malformed, or this node keeps no digests.
     fn compare(&self, sums: &[u8]) -> Option<Vec<u8>>;
 
     /// Handles a peer's answer to this node's digests, which were taken at the timestamp `at`. `members` are all other

@@ -26,8 +26,8 @@ use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::raft::{RaftNode, network};
 
-/// How many requests and streams of one link are served concurrently; the next one waits. The limit is high so that
-/// hand-overs and the shards' streams leave room for Raft's requests, on which they depend.
+/// How many requests and streams of one link are served concurrently; the next one waits. The limit is high because
+/// hand-overs and the shards' streams may wait for Raft, and so must leave room for Raft's requests.
 const QUESTIONS_MAX: usize = 768;
 
 /// A peer that has dialled this node, and the address at which that peer accepts links.
@@ -167,7 +167,8 @@ impl Answering {
                 let reached = applied.wait_for(|applied| *applied >= index);
                 // the peer itself waits no longer than this
                 let reached = timeout(JOIN_MAX, reached).await.ok()?.is_ok();
-                // the messages sent so far were matched without that entry's routes, so the peer waits for them too
+                // the messages sent so far may have been matched without the routes at `index`, so the peer waits for them
+                // too
                 reached.then(|| network::written(&self.carrier.sent(from)))
             }
             MEMBER => {

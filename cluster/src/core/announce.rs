@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Proposes this node's rows: all of them at the start of each incarnation, and then each change.
+//! Proposes this node's rows (its routes, clients and wills in the replicated tables): all of them at the start of each
+//! incarnation, and then each change, called a delta.
 //!
-//! One entry is in flight at a time, so deltas reach the log in the order of their tickets. The node gets no lease before
-//! all of its rows are in the tables.
+//! One entry is in flight at a time, so deltas reach the log in the order of their tickets (sequence numbers). The node gets
+//! no lease before all of its rows are in the tables.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -29,7 +30,7 @@ use crate::threads::{lock, run_blocking};
 const DELTAS_MAX: usize = 1000;
 const PART_BYTES_MAX: usize = 64 << 10;
 
-/// The deltas of one push, with the ticket of the last delta.
+/// The deltas of one `Proposer::push`, with the ticket (sequence number) of the last delta.
 pub(super) type Pushed = (u64, Vec<Delta>);
 
 /// Announces this node's rows, as long as it is a member.
@@ -142,7 +143,8 @@ impl Announcer {
             boot: incarnation,
             ended,
         });
-        // all rows are announced next, which makes the queued deltas redundant, except for the confirmations
+        // all rows are announced next, so the queued deltas are redundant, except those that confirm a finished session or
+        // will
         let mut waiting = std::mem::take(&mut self.confirmations);
         while let Ok(pushed) = self.deltas.try_recv() {
             waiting.extend(self.take(pushed).into_iter().filter(is_confirmation));
@@ -284,7 +286,8 @@ impl Announcer {
         }
     }
 
-    /// Proposes rows until they are committed, and returns the entry's index.
+    /// Proposes rows until they are committed, and returns the entry's index. Rows that the cluster refuses end the
+    /// incarnation.
     async fn propose(&self, rows: Rows) -> Result<u64, EndCause> {
         let shared = &self.shared;
         let entry = Entry::Rows {

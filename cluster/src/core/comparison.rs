@@ -23,7 +23,8 @@ pub(super) async fn ask(peers: &Peers, peer: NodeId, sums: &[u8]) -> Result<Vec<
     peers.ask(peer, COMPARE, &sums, JOIN_MAX).await
 }
 
-/// If this node's digests have the `hash` of a peer's, they stand in for the peer's. `None`: the peer has to send its own.
+/// Compares this node's digests with themselves if they have the peer's `hash`, and so equal the peer's digests. `None`: the
+/// peer has to send its digests.
 pub(super) fn answer_hash(carrier: &dyn Carrier, hash: u64) -> Option<Vec<u8>> {
     let (_, sums) = carrier.sums();
     (xxh3_64(&sums) == hash).then(|| carrier.compare(&sums))?

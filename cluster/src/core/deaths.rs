@@ -14,7 +14,7 @@ use crate::entry::{Incarnation, NodeId};
 /// A dead node and its last incarnation, which is `None` if the node never announced its rows.
 pub(super) type DeadNode = (NodeId, Option<Incarnation>);
 
-/// When this process first saw each dead incarnation.
+/// When this process first saw each incarnation as dead.
 #[derive(Debug, Default)]
 pub(super) struct Deaths(BTreeMap<DeadNode, Instant>);
 

@@ -243,7 +243,7 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
     loop {
         let (at, sums) = dialler.carrier.sums();
         let answer = comparison::ask(&dialler.peers, peer, &sums).await;
-        // the pause below is long, and there is a task like this one for each peer
+        // free the digests before the long pause, because each peer has a task like this one
         drop(sums);
         match answer {
             Ok(answer) => {

@@ -29,13 +29,14 @@ use crate::threads::{lock, run_blocking};
 
 /// How often gossip rejoins the seeds and the members that are not seen alive, and silent non-members are forgotten.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
-/// For this long after its start, and whenever it knows no leader, a node also rejoins nodes that are seen alive. They may
-/// know it only by its previous address.
+/// For this long after its start, and whenever it knows no leader, this node also rejoins the peers that are seen alive.
+/// Those peers may know only this node's previous address.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 impl Shared {
     /// Dials every node that gossip shows, and every node that dials this one. The latter is needed because gossip accepts a
-    /// new address only some time after the old one's death, and until then the leader could be unreachable.
+    /// node's new address only some time after declaring the old address dead. Until then a leader that has moved could be
+    /// unreachable.
     pub(super) async fn hear(
         self: Arc<Self>,
         mut events: mpsc::Receiver<Event>,
@@ -117,8 +118,8 @@ impl Shared {
                 }
                 Event::Namesake { name, known, other } => {
                     log::warn!(node = name.as_str(), address:% = known, other:% = other; "two nodes have one name");
-                    // only a new node gives up: a member at a new address conflicts with itself for a while, and a replacing
-                    // node waits for its namesake to die
+                    // only a node without a cluster gives up: a member that has moved conflicts with its old address for a
+                    // while, and a node with `replace-dead` waits for the member of its name to die
                     if name == self.settings.name
                         && self.is_new()
                         && !self.join_policy.replaces_dead

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the cluster thread tells the broker, and the rows that it asks the broker for.
+//! What the cluster thread tells the broker, and this node's rows for the replicated tables, which the broker supplies.
 
 use compact_str::CompactString;
 use corqtt_port::departure::Directions;
@@ -41,8 +41,8 @@ pub enum CoreEvent {
     Settled(u64),
     /// This node cannot take part in the cluster, for this reason: for example it was removed, or its Raft has failed.
     Out(String),
-    /// This node was removed, but its [`crate::Roster`] lists it. The process is to restart, and to call
-    /// [`crate::forget_if_removed`].
+    /// This node was removed, but its [`crate::Roster`] (the intended members) lists it. The process is to restart, and to
+    /// call [`crate::forget_if_removed`].
     Rejoin,
     /// Whether the shards are to redirect their clients, and to which servers.
     Directions(Directions),

@@ -21,8 +21,8 @@ use crate::threads::lock;
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 impl Shared {
-    /// True once a majority of the seeds has had no cluster for `steady`, with no earlier founder seen meanwhile. The wait
-    /// lets slower seeds object. False: there is a cluster to join.
+    /// Returns true once a majority of the seeds has had no cluster for `steady`, and no would-be founder with a lower id
+    /// was seen meanwhile. The wait lets slower seeds report a cluster. Returns false if there is a cluster to join.
     pub(super) async fn await_majority_without_cluster(&self, steady: Duration) -> bool {
         let seeds: BTreeSet<&str> = self.settings.seeds.iter().map(String::as_str).collect();
         let needed = seeds.len() / 2 + 1;

@@ -26,8 +26,8 @@ pub(crate) struct Hello {
     pub(crate) cluster: Option<NonZeroU64>,
     /// The address at which the node accepts links.
     pub(crate) links: SocketAddr,
-    /// The highest protocol level that the node speaks. It is encoded after the other fields, where nodes of the initial
-    /// level ignore it and send nothing.
+    /// The highest protocol level that the node speaks. It is encoded after the other fields, because nodes of the initial
+    /// level ignore trailing bytes. Those nodes send no level.
     #[serde(skip)]
     pub(crate) level: ProtocolLevel,
 }
@@ -74,7 +74,7 @@ impl Greeting {
     }
 }
 
-/// The cluster that a peer named when its link began, if any; `None`: there is no link to it.
+/// The cluster id that a peer named when its link began. `Some(None)`: the peer had no cluster. `None`: there is no link.
 pub(super) fn cluster_of(peers: &Peers, peer: NodeId) -> Option<Option<NonZeroU64>> {
     Some(Hello::decode(peers.link(peer)?.answer())?.cluster)
 }

@@ -18,7 +18,7 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Refusal};
 use crate::raft::{Agreed, RaftFailure};
 
-/// How long a would-be founder looks for an existing cluster through its seeds, at least.
+/// The least time that a node looks for an existing cluster through its seeds before it founds one.
 const ASK_SEEDS: Duration = Duration::from_secs(5);
 
 impl Announcer {
@@ -55,7 +55,7 @@ impl Announcer {
         }
         let (voters, learners) = shared.raft.members();
         let is_alone = is_founder || (voters == [shared.me] && learners.is_empty());
-        // Raft's membership follows the member rows, so a node that Raft already knows has had a row
+        // the leader adds a node to Raft only once the tables list it, so a node that Raft already knows has been a member
         let was_member = !is_alone && !shared.is_new();
         if is_alone {
             // also after a restart, in case of a crash before the `Founded` entry; a repeat is refused and harmless
@@ -171,7 +171,8 @@ impl Announcer {
     }
 }
 
-/// Names both limits, because a node learns the cluster's protocol level only as a member.
+/// The error for a full cluster. It names the old and the new member limit, because a node learns the cluster's protocol
+/// level only as a member.
 fn cluster_is_full() -> String {
     let level = ProtocolLevel::LARGE_CLUSTERS;
     let (most, most_before) = (level.members_max(), ProtocolLevel::INITIAL.members_max());

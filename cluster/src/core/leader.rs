@@ -67,8 +67,8 @@ impl Shared {
         }
     }
 
-    /// The other members that are not heard, and whose last incarnation has ended. A member that never announced any rows
-    /// counts after `dead-node-timeout` of silence.
+    /// The other members that neither gossip nor a link reaches, and whose last incarnation has ended. A member that never
+    /// announced any rows counts after `dead-node-timeout` of silence.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_dead = |row: &NodeRow| match row.boot {
@@ -151,7 +151,7 @@ impl Shared {
                 return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
             }
         }
-        // at least a lease, so that the silent node has frozen its sessions by then
+        // longer than a lease, so that the silent node has lost its lease before its clients get new sessions elsewhere
         let holder_timeout = self
             .settings
             .holder_timeout
@@ -202,7 +202,8 @@ impl Shared {
                 // judged by silence, so a member that has not announced its rows yet counts as live
                 is_live: row.node == self.me
                     || self.silence(row.node, since, now) < timeouts.dead_node,
-                // a node that is stepping down is dead and still linked, and must not get its vote back
+                // a stopping node that gives up its vote declares itself dead while still linked, and must not get the vote
+                // back
                 has_caught_up: !row.is_dead && has_caught_up(row.node),
             })
             .collect();

@@ -24,7 +24,7 @@ use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// A change waits for other members this many leases at most: one lease, plus a margin for the drift between two clocks.
+/// The longest wait for other members to apply a change, in leases: one, plus a margin for the drift between two clocks.
 pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
 
 impl Shared {

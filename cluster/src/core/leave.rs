@@ -21,8 +21,8 @@ const ASK_WHETHER_MEMBER: Duration = Duration::from_secs(3);
 const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 impl Shared {
-    /// Leaves the cluster for good: removes this node's row, which must be committed `within` that time, and waits until
-    /// Raft has dropped the node. Refused if the node holds sessions or is the only member.
+    /// Leaves the cluster for good: removes this node's member row, and waits until Raft has dropped the node. `within`
+    /// limits the wait for the removal to be committed. Refused if the node holds sessions or is the only member.
     pub(super) async fn leave(&self, within: Duration) -> Result<(), String> {
         let sessions = self.sessions_held_by(self.me);
         if sessions > 0 {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One node's life in its cluster: opens sockets and Raft, runs the cluster's tasks, and shuts them down.
 //!
-//! The simulation runs this without the thread around it.
+//! The simulation runs this code on its own runtime, without a cluster thread.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for the last deltas of its shards.
 const LAST_DELTAS_WAIT: Duration = Duration::from_millis(20);
 
-/// The parts that present this node's credentials to peers. The references die with the cluster thread.
+/// The link endpoint and gossip, which present this node's credentials to peers. Both are dropped with the cluster thread.
 pub(super) struct Ends {
     pub(super) endpoint: Weak<Endpoint>,
     pub(super) gossip: Weak<dyn Presence>,

@@ -14,8 +14,8 @@ use crate::entry::Delta;
 const GAP: Duration = Duration::from_millis(20);
 /// If the previous entry had routes from `n` pushes, an entry with routes follows after `n - 1` times this, up to [`GAP`].
 const GAP_PER_PUSH: Duration = Duration::from_millis(2);
-/// The pause between entries that have only connects and disconnects, once they have filled a leaky bucket of the size
-/// [`BURST`].
+/// The pause between entries that have only connects and disconnects, under sustained load. Each such entry adds this time
+/// to a leaky bucket that drains in real time, and the pause grows once the bucket holds more than [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);
 const BURST: Duration = Duration::from_secs(1);
 

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Whether this node accepts clients, and to which peers it redirects them otherwise.
 //!
-//! A node asks its peers when it begins to redirect, and then every second. It thus does not name a peer that has just begun
-//! to redirect too, as gossip's metadata would for a while. No requests are sent while all nodes accept clients.
+//! When a node begins to redirect, and then every second, it asks its peers whether they accept clients. Gossip's metadata
+//! would lag, and name peers that have just begun to redirect too. No requests are sent while all nodes accept clients.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -42,7 +42,8 @@ impl Proposer {
             shared.direct(ANSWER_MAX.min(limit / 2)).await;
             let _ = done.send(());
         });
-        // after a timeout the shards may have no directions, and then tell their clients that the broker shuts down
+        // after a timeout the shards may not know that they are to redirect, and then tell clients that the broker shuts
+        // down
         let _ = waiting.recv_timeout(limit);
     }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads and writes the replicated [`Record`]s.
+//! Reads and writes [`Record`]s: versioned values under a key, which Raft replicates.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,7 +20,8 @@ const AGREE_MAX: Duration = Duration::from_secs(5);
 pub enum RecordError {
     /// The cluster's protocol level has no records yet, for example because a member runs an older release.
     OldMember,
-    /// This node has no lease, or the request was not confirmed and applied here in time. A write may still take effect.
+    /// This node has no lease, or the request timed out before it was confirmed and applied here. A write may still take
+    /// effect.
     NoMajority,
 }
 

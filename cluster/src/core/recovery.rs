@@ -97,8 +97,8 @@ impl Recovery {
     /// Founds a cluster of this node alone, with the old cluster's bans. Returns the new cluster id.
     ///
     /// # Errors
-    /// For example, the directory cannot be written, or `timeouts` are not possible. The node then belongs entirely to the
-    /// old cluster or entirely to the new one.
+    /// For example, the directory cannot be written, or `dead-node-timeout` is shorter than three leases. The node then
+    /// belongs entirely to the old cluster or entirely to the new one.
     pub fn carry_out(self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
         let cluster = self.decide(name, timeouts)?;
         install(&self.directory)?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets a removed node begin again as a new member, if its [`super::Roster`] still lists it.
+//! Lets a removed node begin again as a new member, if its [`super::Roster`] (the intended members) still lists it.
 //!
 //! The node notes its removal in its Raft directory and restarts. That start empties the store, then the Raft directory, and
 //! deletes the note last, so a crash in between only repeats the work.
@@ -27,7 +27,7 @@ impl Shared {
             log::error!(error:% = error; "the raft directory cannot be written: this node cannot join again");
             return false;
         }
-        // a restart would swallow a stop signal; the next start finds the note anyway
+        // a node that was told to stop must not restart; its next start finds the note anyway
         !self.is_stopping()
     }
 }

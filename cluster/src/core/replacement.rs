@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets a node with `replace-dead` take the place of a dead member of its own name.
 //!
-//! The new node has a new Raft id, so it never votes for the member whose log is lost. A member proposes the same removal as
-//! an operator would, which needs a majority of the voters. The new node then joins like any other.
+//! The new node has a new Raft id, so it never casts the vote of the member whose log is lost. Another member proposes the
+//! same removal as an operator would, which needs a majority of the voters. The new node then joins like any other.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ impl Shared {
         let name = &self.settings.name;
         log::info!(node = name.as_str(); "waiting to replace the member of this name, which must be dead first");
         loop {
-            // this node has no tables that give the cluster's level, so check each member's own; the removal entry exists at
-            // every level
+            // this node has no tables that give the cluster's protocol level, so check each member's own level; the other
+            // members need no upgrade, because the removal entry exists at every level
             let can_answer = |node: &NodeId| {
                 level_of(&self.peers, *node)
                     .is_some_and(|level| level >= ProtocolLevel::REPLACEMENT)
@@ -51,8 +51,8 @@ impl Shared {
         }
     }
 
-    /// Removes the member named `name` for the node `from`, if that member is not heard, and is dead or has never announced
-    /// its rows. `None`: Raft has failed or timed out, as without a majority.
+    /// Removes the member named `name` for the node `from`, if neither gossip nor a link reaches that member, and it is dead
+    /// or has never announced its rows. `None`: Raft has failed or timed out, as without a majority.
     pub(super) async fn remove_namesake(&self, from: NodeId, name: &str) -> Option<Namesake> {
         let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
         let mut applied = self.applied.clone();

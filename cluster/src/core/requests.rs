@@ -49,8 +49,8 @@ pub(crate) trait HandOverService: Send + Sync {
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
 }
 
-/// Waits until a member's shards have applied `index`. Returns the last entry that each of the member's streams to this node
-/// had by then, or `None` if the request fails.
+/// Waits until a member's shards have applied `index`. Returns, for each of the member's streams to this node, the number of
+/// its last entry by then. `None` if the request fails.
 pub(crate) async fn ask_applied(peers: &Peers, member: NodeId, index: u64) -> Option<Vec<u64>> {
     peers.ask(member, APPLIED, &index, JOIN_MAX).await.ok()
 }

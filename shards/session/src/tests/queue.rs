@@ -48,7 +48,7 @@ fn drop_oldest_makes_room_in_bytes() {
 
 #[test]
 fn subscription_identifiers_take_room_and_memory() {
-    // thousands of filters of one client may match a message of two bytes
+    // identifiers must count: a message of two bytes may match thousands of one client's filters, each with an identifier
     let mut bench = offline(QueueFull::DropOldest, 0, 100);
     let before = crate::held_bytes();
     let grant = Grant {
@@ -338,7 +338,7 @@ fn while_memory_is_full_a_large_message_takes_the_place_of_few_small_ones() {
     let large = message("t", &[b'2'; 1000], AtLeastOnce);
     let delivered = bench.deliver_as(&large, plain(AtLeastOnce));
     assert_eq!(delivered, Delivered::Queued);
-    // each message also counts an entry of 64 bytes
+    // besides its topic and payload, each message counts 64 bytes for its queue entry
     assert_eq!(bench.drops.of(DropReason::MemoryMax), 17);
     assert_eq!(bench.session.queue_len(), 1000 - 17 + 1);
 }
