@@ -2,8 +2,8 @@
 //! Carries the calendar, the clock for expiry times, from one process to the next.
 //!
 //! * Without a reboot in between, the calendar follows the machine's monotonic clock, which nobody can set.
-//! * After a reboot, or if the boot id is unknown, the wall clock gives the time since the last heartbeat. No time has
-//!   passed if the wall clock is now behind that heartbeat, or was not set then.
+//! * After a reboot, or if the boot id is unknown, the wall clock gives the time since the store's last heartbeat. That
+//!   time counts as 0 if the wall clock is now behind that heartbeat, or was not set then.
 
 use corqtt_port::calendar::Calendar;
 use corqtt_port::kernel::wall_ms;

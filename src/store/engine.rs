@@ -36,7 +36,8 @@ pub(crate) enum Table {
     Bans,
     /// By peer and message id: messages that other nodes have yet to receive.
     Outbox,
-    /// By stream: the number of the last message received from a peer, for deduplication. A will's row has number 0.
+    /// By stream: the number of the last message received from a peer, for deduplication. Each will is a stream of its own,
+    /// and its row has number 0.
     Watermarks,
     /// By client id and Raft index: which late messages to forward for sessions that have moved.
     ForwardingRecords,
@@ -243,8 +244,8 @@ pub(crate) trait Engine: Send {
     /// Takes one step towards freeing the space of deleted rows, for an engine that would not do so unasked. Does not wait.
     fn reclaim_space(&mut self) -> Result<()>;
 
-    /// A value that changes with each commit, for an engine without a lock file. Offline tools detect a running broker
-    /// by it.
+    /// A value that changes with each commit, for an engine without a lock file. An offline tool, or a node that is about to
+    /// adopt the store, detects a running broker by it.
     fn version(&self) -> Result<Option<(u64, u64)>> {
         Ok(None)
     }

@@ -20,7 +20,7 @@ pub(crate) const DIRECTORY: &str = "fjall";
 
 /// How long a commit waits for memtables to be flushed. On a full disk the flush may never finish.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
-/// fjall flushes journals beyond this size into tables. A start has to read all journals.
+/// fjall flushes journals beyond this size into table files. A start has to read all journals.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
@@ -225,7 +225,8 @@ impl Engine for Fjall {
             }
             let directory = self.directory.join(DIRECTORY);
             forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
-            // `false`: the journal is cut at its first bad batch; a failed write may have left several, none acknowledged
+            // `synced` is false so that the journal is cut at its first bad batch: a failed write may have left several batches
+            // there, none of them acknowledged
             self.open = Some(open(&self.directory, false, self.budget)?);
             self.reclaiming.is_behind = true;
         }
@@ -288,7 +289,7 @@ impl Engine for Fjall {
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
-        // fjall panics at longer keys; the stored keys after a longer `from` are those after its truncation
+        // fjall panics at a key longer than `KEY_BYTES_MAX`; the same stored keys follow such a `from` and its truncation
         let start = match from.get(..KEY_BYTES_MAX) {
             Some(begin) if from.len() > KEY_BYTES_MAX => Bound::Excluded(begin),
             _ => Bound::Included(from),
@@ -329,7 +330,7 @@ impl Engine for Fjall {
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
-        // fjall compacts only when enough new tables have been flushed, and a full store flushes hardly any
+        // fjall compacts only when enough new table files have been flushed, and a full store flushes hardly any
         let reclaiming = &mut self.reclaiming;
         if reclaiming.is_running() {
             return Ok(());

@@ -39,7 +39,7 @@ const SESSION_TABLES: [Table; 4] = [
 /// Uses a fast hash: there may be millions of message ids, and clients cannot choose them.
 pub(crate) type ByMessage<T> = HashMap<MessageId, T, foldhash::fast::RandomState>;
 
-/// The key in [`Table::Meta`] of the time of the newest retained-message stamp.
+/// A key in [`Table::Meta`]. Its value is the time of the newest stamp that any retained message has had.
 pub(crate) const STAMP: &[u8] = b"stamp";
 
 /// A row that a write batch sets, or removes if `value` is `None`.
@@ -148,7 +148,8 @@ pub(crate) struct StoreIndex {
     hasher: RandomState,
     retain_intents: RetainIntents,
     removals: RecentRemovals,
-    /// `None` until [`Self::keep_tombstones`]. Only a cluster node calls that, because only a peer can undo a removal.
+    /// The stored removals of retained messages; `None` until [`Self::keep_tombstones`]. Only a cluster node calls that,
+    /// because only a peer can undo a removal.
     tombstones: Option<Tombstones>,
 }
 
@@ -190,7 +191,8 @@ fn intents_between(
         .map(|(.., id)| *id)
 }
 
-/// The removals of retained messages are remembered for at least this many latest topics, and at most twice as many.
+/// `RecentRemovals` remembers the topics with the latest removals: this many before it forgets any, and at most twice as
+/// many.
 const REMOVALS_MIN: usize = 1 << 16;
 
 /// The stamps of recent removals of retained messages, by topic hash.
@@ -305,7 +307,7 @@ impl StoreIndex {
         Ok(index)
     }
 
-    /// The number of queue rows that refer to a message body.
+    /// The number of queue rows that refer to a message body, or more if a batch was applied twice.
     pub(crate) fn references(&self, id: MessageId) -> u32 {
         self.references.get(&id).copied().unwrap_or(0)
     }
@@ -646,7 +648,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Removes a retained message that expired while the node was down. In a cluster that leaves a tombstone, because a
+    /// Removes a retained message that the restore has found expired. In a cluster that leaves a tombstone, because a
     /// peer may still have the topic's previous message.
     pub(crate) fn expire(&mut self, topic: &[u8]) -> Result<()> {
         if self.index.tombstones.is_some()

@@ -13,7 +13,8 @@ const HEAD_BYTES: usize = 47;
 /// A row's key, which sorts in the order of its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
-    /// The first bytes, padded with zeros, then the length or [`u8::MAX`] for a long key. A prefix thus sorts first.
+    /// The first bytes, padded with zeros, then the length or [`u8::MAX`] for a long key. A key thus sorts before the
+    /// longer keys that begin with it.
     head: [u8; HEAD_BYTES + 1],
     /// All bytes, if the head cannot hold them.
     long: Option<Box<[u8]>>,

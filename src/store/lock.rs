@@ -153,7 +153,7 @@ mod tests {
             alive_at_ms: 1234,
             synced: true,
         };
-        // taking the lock without a heartbeat leaves the previous one in place
+        // a holder that writes no heartbeat leaves the previous heartbeat in place
         assert_eq!(take_free().previous, previous);
         assert_eq!(take_free().previous, previous);
         std::fs::write(directory.join(FILE), b"77\n\xFF").expect("a file");

@@ -75,7 +75,7 @@ pub(crate) use orphan::orphaned_stores;
 /// The subdirectory in which an embedded store is built before it is renamed into place.
 const NEW: &str = "NEW";
 
-/// Keys in [`Table::Meta`]. Each value is a big-endian `u64`.
+/// Keys in [`Table::Meta`]: the format number, the number of starts and the hash seed. Each value is a big-endian `u64`.
 const FORMAT: &[u8] = b"format";
 const STARTS: &[u8] = b"start";
 const SEED: &[u8] = b"seed";
@@ -357,8 +357,9 @@ pub(crate) struct Opened {
     counters: [u64; PERSISTENT_COUNTERS.len()],
     /// What the restore removed or replayed.
     counts: RestoreCounts,
-    /// A cluster node leaves expired sessions for its shards to end: if the client had begun a new session elsewhere
-    /// before the expiry, which only the cluster knows, the queued messages are forwarded.
+    /// This node is in a cluster, so the restore loads the tombstones and leaves expired sessions for the shards to end.
+    /// Only the cluster knows whether the client began a new session elsewhere before the expiry, in which case the queued
+    /// messages are forwarded.
     is_of_cluster: bool,
     /// The number of earlier starts on this store. An adoption by another node counts as a start too.
     pub(crate) start: u32,
@@ -397,7 +398,7 @@ pub(crate) fn open<'a>(
     let lock = lock.transpose()?;
     let reserve = location.directory();
     let reserve = reserve.map(|path| Reserve::new(path, RESERVE_BYTES));
-    // free the reserve, because crash recovery and the restore need disk space too
+    // release the reserved disk space, because crash recovery and the restore need disk space too
     reserve.as_ref().map(Reserve::release);
     let place = location.place();
     let previous = lock

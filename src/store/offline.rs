@@ -89,7 +89,7 @@ pub(crate) fn run(
         None => None,
     };
     if let Some(path) = location.directory() {
-        // opening an engine needs disk space; the broker's next start allocates the reserve again
+        // opening an engine needs the disk space that the broker had reserved; its next start reserves the space again
         Reserve::new(path, RESERVE_BYTES).release();
     }
     let options = EngineOptions {

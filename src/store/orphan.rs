@@ -93,7 +93,8 @@ impl AdoptedStore {
         }
     }
 
-    /// Commits `ops`. Even without any, it writes a row, and so fails if another process has taken the store over.
+    /// Commits `ops`. Even without operations, the commit writes a row, and so fails if another process has taken the
+    /// store over.
     fn commit(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
         let mut writes = WriteBatch::default();
         writes.set(
@@ -213,8 +214,8 @@ impl AdoptedStore {
         engine.fetch(&mut keys.into_iter())
     }
 
-    /// A forwarding record for the session's messages from its last record's end up to the Raft index `until`. `None`
-    /// if that range is empty.
+    /// A forwarding record for the client, from the Raft index at which its last record ends (0 without one) up to
+    /// `until`. `None` if that range is empty.
     fn forwarding_record(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
         let mut since = 0;
         read_all(
@@ -325,7 +326,7 @@ impl OrphanedStore for AdoptedStore {
             .iter()
             .map(|stream| (Table::Watermarks, stream.to_be_bytes().into()));
         self.store.engine.fetch(&mut keys)?;
-        // an outbox may hold the same will twice
+        // the sender's outbox may hold the same will twice, and the watermarks change only with the commit below
         let mut seen = BTreeSet::new();
         for item in std::mem::take(&mut batch.items) {
             let Item::Publish(mut publish) = item else {

@@ -168,7 +168,8 @@ impl RaftNode {
         (voters.into_iter().collect(), status.learners)
     }
 
-    /// On the leader: the last index that each member has replicated, and the last index of the leader's own log.
+    /// On the leader: the last index that each member has replicated, and the last index of the leader's own log. Members that
+    /// were never reached are missing.
     #[must_use]
     pub fn progress(&self) -> (BTreeMap<NodeId, u64>, u64) {
         let status = self.consensus.standing();
@@ -250,8 +251,8 @@ impl RaftNode {
         self.while_led_by(leader, asking).await
     }
 
-    /// Waits for a leader's answer until another node leads: the link to a leader that was killed is silent for longer than an
-    /// election takes.
+    /// Waits for `leader`'s answer, but gives up once another node leads. The link to a killed leader takes longer to time out
+    /// than an election takes.
     async fn while_led_by<T, E>(
         &self,
         leader: NodeId,
@@ -340,14 +341,14 @@ impl RaftNode {
         })
     }
 
-    /// Has a leader that has lost its quorum stand for election, because openraft's leader does not step down by itself
+    /// Starts an election if this node leads but has lost its quorum, because openraft's leader does not step down by itself
     /// (Ongaro 2014, section 6.2). Call this every few tens of milliseconds.
     pub async fn check_quorum(&self, now: Instant) {
         let status = self.consensus.standing();
         let voters = status.voters.iter().flatten().collect::<BTreeSet<_>>();
         let (heard, quorum_lost) = (status.quorum_heard, self.timing.quorum_lost());
         let leads = status.leader == Some(self.me);
-        // a new leader has not heard from a quorum yet, so it gets the grace period below too
+        // a new leader has not heard from a quorum yet, so it counts as alone, and has `quorum_lost` to hear from one
         let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
         let stands = {
             let mut since = lock(&self.alone_since);

@@ -33,7 +33,7 @@ pub struct Agreed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RaftFailure {
-    /// No leader is known or reachable, or none has got a quorum's answer in time.
+    /// No leader is known or reachable, the leader got no answer from a quorum, or the request timed out.
     NoLeader,
     /// The node that was asked does not lead. Holds the probable leader.
     NotLeader(Option<NodeId>),

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets the peers' requests for the commit index share the leader's rounds of confirmation (Ongaro 2014, section 6.4).
 //!
-//! A round is a request to every voter, and every member asks five times per lease. A request joins only a round that has not
-//! begun, because an earlier confirmation does not prove that this node still leads.
+//! In a round, the leader asks every voter whether it still leads. Rounds are shared because every member requests the index
+//! five times per `cluster.lease`. A request joins only a round that has not begun, because an earlier confirmation does not
+//! prove that this node still leads.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Consensus, RaftFailure};
 use crate::threads::lock;
 
-/// The least time between the beginnings of two rounds: a twentieth of the shortest lease.
+/// The least time between the beginnings of two rounds: a twentieth of the shortest allowed `cluster.lease`.
 const GAP: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]

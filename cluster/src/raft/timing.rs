@@ -19,7 +19,7 @@ impl RaftTiming {
         }
     }
 
-    /// An answer to a heartbeat that takes longer counts as none, and renews no lease.
+    /// How long a follower has to answer a heartbeat. A later answer counts as none, and renews no lease.
     #[must_use]
     pub const fn timeout(self) -> Duration {
         self.timeout
@@ -29,7 +29,8 @@ impl RaftTiming {
         self.timeout * 3 / 5
     }
 
-    /// A follower stands for election when its leader has been silent for the end of this range plus a time drawn from it.
+    /// A follower stands for election when its leader has been silent for this range's `end` plus a random time within the
+    /// range.
     pub(super) fn election(self) -> Range<Duration> {
         self.timeout * 8 / 5..self.timeout * 14 / 5
     }

@@ -67,8 +67,8 @@ impl StoreIndex {
 
     /// Checks the index against whole tables, so only a small store can afford it.
     ///
-    /// The store must have been restored, because only that removes the queue rows whose body a damaged store has lost.
-    /// No other process may write to it. A failed read ends the check, and is left for the next commit to report.
+    /// The store must have been restored, because only a restore removes the queue rows whose body a damaged store has
+    /// lost. No other process may write to it. A failed read ends the check, and is left for the next commit to report.
     pub(crate) fn assert_matches(&self, engine: &dyn Engine) {
         let _ = self
             .assert_bodies(engine)

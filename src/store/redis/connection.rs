@@ -22,12 +22,13 @@ const LEARN_INTERVAL: Duration = Duration::from_secs(10);
 const COMMANDS: &str =
     "EVAL, EVALSHA, HDEL, HGET, HINCRBY, HMGET, HSET, HSTRLEN, ZADD, ZRANGEBYLEX and ZREM";
 
-/// `KEYS`: two of the store's keys. `ARGV`: 1 to try a write that changes nothing, which a replica refuses.
+/// Tests whether a server can hold the store. `KEYS`: two of the store's keys. `ARGV`: 1 to try a write that changes
+/// nothing, which a replica refuses.
 static PROBE: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new("if ARGV[1] == '1' then redis.call('HDEL', KEYS[1], 'none') end return 1")
 });
 
-/// A script with its source.
+/// A Lua script, with its source for a server that denies `EVALSHA`.
 pub(super) struct Lua {
     source: &'static str,
     script: Script,
@@ -78,7 +79,8 @@ impl MasterConnection {
         })
     }
 
-    /// From now on a replica counts as unavailable. Without Sentinel, offline tools may read one.
+    /// From now on a replica counts as unavailable. Until then, and without Sentinel, the store may be read from a
+    /// replica.
     pub(super) const fn require_master(&mut self) {
         self.needs_master = true;
     }
@@ -138,7 +140,8 @@ impl MasterConnection {
                 }
                 (_, None) => return Err(error),
                 (cause, Some(server)) => {
-                    // a server that Redis itself named is down only until its failover, so callers should wait
+                    // Sentinel or the Redis Cluster named this server, so a failover should replace it, and callers
+                    // should wait
                     let is_down = cause == Cause::Network;
                     let cause = if is_down { Cause::Busy } else { cause };
                     return Err(Error::new(cause, format!("{server}: {error}")));
@@ -157,7 +160,8 @@ impl MasterConnection {
         self.check()
     }
 
-    /// Fails unless the connected server can hold the store. An open connection can turn into one to a replica.
+    /// Fails unless the connected server can hold the store. A master can become a replica while the connection stays
+    /// open.
     pub(super) fn check(&self) -> Result<(), Error> {
         let role = self.optional(|connection| cmd("ROLE").query::<Vec<Value>>(connection))?;
         let role = role.and_then(|role| String::from_redis_value_ref(role.first()?).ok());
@@ -220,7 +224,7 @@ impl MasterConnection {
         }
     }
 
-    /// Keeps the list of a cluster's nodes current, and gives up the connection if Sentinel has named another master.
+    /// Keeps the list of a cluster's nodes current, and disconnects and fails if Sentinel has named another master.
     pub(super) fn follow_master(&mut self) -> Result<(), Error> {
         if !self.known.is_empty() && self.learned_at.elapsed() >= LEARN_INTERVAL {
             self.learn_cluster();
@@ -235,7 +239,7 @@ impl MasterConnection {
         Err(Error::new(Cause::Replica, text))
     }
 
-    /// Runs a script.
+    /// Runs a script by its hash, or by its source if the server denies that.
     pub(super) fn run<T: FromRedisValue>(
         &self,
         lua: &Lua,
