@@ -11,7 +11,7 @@
 //!              └──────────────► admin   (queries about clients and metrics)
 //! ```
 //!
-//! * Messages travel between threads in batches through a [`mailbox`], with one wake-up per batch. Closures never do.
+//! * Messages travel between threads in batches through a [`mailbox`], with one wake-up per batch. No message is a closure.
 //! * An answer comes either at once, as a return value, or later, through the shard's mailbox. Nothing here blocks a shard.
 //! * A message type's comment names its sender and receiver and, where it matters, what bounds the messages and what a drop
 //!   would cost.

@@ -18,7 +18,7 @@ pub trait OrphanedStores: Send + Sync {
     /// A running node commits to its store at least once per period, if the store has a session or a retained message.
     fn pulse_period(&self) -> Duration;
 
-    /// The epoch and number of the last commit to `node`'s store. They change with each commit.
+    /// Two numbers that identify the last commit to `node`'s store. The pair changes with each commit.
     ///
     /// # Errors
     /// When the store cannot be reached.
@@ -34,9 +34,10 @@ pub trait OrphanedStores: Send + Sync {
 /// Where an adopter sends messages that no session in the orphaned store takes.
 #[derive(Clone, Debug)]
 pub struct ForwardTargets {
-    /// The adopter's Raft id. The adopter finds new members for messages of shared groups.
+    /// The adopter's Raft id. A shared group's message goes to the adopter, which picks another subscriber in the group.
     pub heir: u64,
-    /// The Raft ids of all members except the dead node. One of them holds the session that a forwarded message is for.
+    /// The Raft ids of all members except the dead node. A message for a session that has moved goes to each member, because
+    /// any member may hold the session now.
     pub members: Vec<u64>,
     /// The last Raft log index that the adopter has applied.
     pub index: u64,
@@ -48,8 +49,8 @@ pub trait OrphanedStore: Send {
     /// The calendar that the times in this store refer to.
     fn calendar(&self) -> Calendar;
 
-    /// Deletes a session that the Raft entry at `epoch` has ended in this store. Messages that other sessions are to get go
-    /// to the store's outboxes.
+    /// Deletes a session from this store. `epoch` is the index of the Raft log entry that ended the session here. Messages
+    /// that other sessions are to get go to the store's outboxes.
     fn release(
         &mut self,
         client_id: &str,

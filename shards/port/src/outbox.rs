@@ -28,7 +28,7 @@ pub struct OutboxEntry {
     pub groups: Vec<Box<str>>,
     /// See [`Publish::passed_on`].
     pub passed_on: u8,
-    /// The stamp with which the peer is to retain the message; `None` if it is not to retain it.
+    /// The timestamp with which the peer is to retain the message; `None` if the peer is not to retain the message.
     pub retained: Option<Stamp>,
     /// See [`Publish::index`].
     pub index: u64,

@@ -14,7 +14,7 @@ use crate::superseded::SupersededWills;
 /// The state about peers and retained messages that all shards of a node share with the cluster thread.
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// The time of the newest stamp that this node has issued or seen (ns).
+    /// The newest timestamp of a retained message (a stamp) that this node has issued or seen (ns).
     newest: AtomicU64,
     /// A random id of this process, part of each stamp that it issues; 0 outside a cluster.
     origin: u64,
@@ -141,7 +141,8 @@ impl ReplicaState {
         }
     }
 
-    /// Records that the peer behind `stream` may have missed a retained message, so the next comparison of digests is due.
+    /// Records that the peer behind `stream` may have missed a retained message, so that the two nodes compare their
+    /// retained messages again.
     pub fn missed(&self, stream: ShardId) {
         self.missed
             .word(stream)
@@ -177,8 +178,8 @@ impl ReplicaState {
         &self.backlogs
     }
 
-    /// The will id for the connection with this connection number; never 0. The shard and the connection's claim both use
-    /// the id.
+    /// The will id for the connection with this connection number; never 0. The shard and the connection's claim on its
+    /// client id must name the will by the same id.
     #[must_use]
     pub fn will_id(&self, connection: u64) -> u64 {
         self.origin.wrapping_add(connection).max(1)
@@ -204,8 +205,8 @@ impl ReplicaState {
 pub struct Difference {
     /// The stream to the peer.
     pub lane: ShardId,
-    /// The hash buckets that differ. The shard holds this `Arc` until it has sent everything, so the reference count tells
-    /// the cluster thread when the shard is done.
+    /// The hash buckets that differ. Each shard holds this `Arc` until it has sent everything, so the reference count tells
+    /// the cluster thread when all shards are done.
     pub parts: Arc<Parts>,
     /// Whether to send all tombstones (records of deleted retained messages) that not every member has, not only those in
     /// `parts`.

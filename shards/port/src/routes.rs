@@ -3,8 +3,8 @@
 //! back.
 //!
 //! The items of a stream are numbered from 1. The receiver handles them in order, and its cumulative acks say which items
-//! are handled and which are durable. Interest, publishes and retained messages share the stream, so a publish never
-//! overtakes the subscription that it was matched against.
+//! are handled and which are durable. Changes of interest, publishes and retained messages share the stream, so none of them
+//! overtakes another.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -76,8 +76,8 @@ pub struct Publish {
     pub groups: Range<u32>,
     /// The id under which durable sessions store the message; `None` if the message has no id.
     pub id: Option<MessageId>,
-    /// An intent record covers this delivery. The receiver normally settles that record in the commit that holds the
-    /// message's effects.
+    /// The store has an intent record: a note that the receiver has yet to get this message. The receiver normally marks its
+    /// part of the record as done in the commit that holds the message's effects.
     pub is_owed: bool,
     /// Counts the nodes that received the message from a peer and sent it on, to a shard or to another node. A node that
     /// receives the count [`PASSED_ON_MAX`] passes the message on to no other node.
@@ -99,7 +99,7 @@ pub struct Publish {
 pub struct Label {
     /// Lets the receiver recognise a repeat. Set for QoS 2 messages from an outbox, and for wills that have an id.
     pub serial: Option<Serial>,
-    /// Set on a forwarded late message: only the session of this client id gets the message.
+    /// Set on a message that is forwarded to a session that has moved. Only the session of this client id gets the message.
     pub only: Option<Arc<str>>,
     /// A refusal can no longer be reported, because the publisher has its acknowledgement or no publisher waits.
     pub is_accepted: bool,
@@ -115,8 +115,8 @@ impl Label {
     }
 }
 
-/// Identifies a message between nodes, across restarts of both. A node receives the serials of one stream in ascending
-/// order, possibly with gaps.
+/// Identifies a message between nodes, across restarts of both. Apart from repeats, a node receives the serials of one
+/// stream in ascending order, possibly with gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Serial {
     /// A random id that a shard draws at each start, or an adopter for each adoption. For a will, the will's id.

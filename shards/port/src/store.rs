@@ -3,8 +3,8 @@
 //!
 //! A shard has at most one batch at the store, and collects the next batch meanwhile. A QoS 1 message in flight that is
 //! acknowledged before its batch leaves is never written. The store combines the batches of all shards into one ordered log.
-//! At start, the store gives its contents back as the same operations, such as each session with its terms, subscriptions,
-//! messages and packet ids.
+//! At start, the store gives its contents back as the same operations, such as each session with its attributes,
+//! subscriptions, messages and packet ids.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub struct Token(pub u64);
 /// A change to the stored state. Clean sessions are not stored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
-    /// Creates a session or updates its terms. The session counts as connected until the next `Left`.
+    /// Creates a session or updates its attributes from CONNECT. The session counts as connected until the next `Left`.
     Session {
         client_id: Arc<str>,
         terms: Terms,
@@ -72,8 +72,8 @@ pub enum Op {
     Changed { client_id: Arc<str>, change: Change },
     /// Writes an intent record: a message has yet to reach some shards, and nobody would send it again after a crash.
     Owed {
-        /// The publisher of a QoS 2 message, and its packet id ([`Change::Received`] of the same batch). `None` for any
-        /// other message, such as a will, a session's leftover message, or a message from another node.
+        /// For a local client's QoS 2 message, the client id and the packet id ([`Change::Received`] of the same batch).
+        /// `None` for any other message, such as a will, a session's leftover message, or a message from another node.
         publisher: Option<(Arc<str>, PacketId)>,
         owed: Box<IntentRecord>,
     },
@@ -96,8 +96,8 @@ pub enum Op {
         /// The [`OutboxEntry::id`].
         id: MessageId,
     },
-    /// Advances a stream's deduplication watermark. This batch holds the effects of a peer's message or a will, and the
-    /// effects of all earlier messages of that stream are committed no later.
+    /// Advances a stream's deduplication watermark, the highest serial received. This batch holds the effects of a peer's
+    /// message or a will, and the effects of all earlier messages of that stream are committed no later.
     Marked {
         /// The serial of that message.
         serial: Serial,

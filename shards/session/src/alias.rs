@@ -10,8 +10,8 @@ use hashbrown::HashMap;
 use crate::Violation;
 use crate::held::Counted;
 
-/// Aliases up to this one index a vector. Higher ones go into a hash map, so that one high alias cannot force a large
-/// vector.
+/// Aliases up to this number are stored in a vector. Higher aliases go into a hash map, so that one high alias cannot force
+/// a large vector.
 const LOW_ALIASES: usize = 128;
 
 /// The memory of an alias without its topic: an entry in a table that is about two thirds full, and allocation overhead.

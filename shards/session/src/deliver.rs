@@ -94,9 +94,9 @@ pub struct Unsent {
     pub message: Held,
     /// The message's sequence number in the session; 0 if a durable session does not store the message.
     pub seq: u64,
-    /// The shared subscription whose other members may get the message; `None`: the message ends with the session.
+    /// The shared subscription whose other members may get the message; `None` if no other member may.
     pub group: Option<Arc<str>>,
-    /// The receipt that the message was delivered with; none if the session was durable.
+    /// Links the message to a waiter, such as the publisher's acknowledgement; 0 (none) if the session was durable.
     pub receipt: Receipt,
     ids: Option<HeldIds>,
     qos: QoS,
@@ -152,8 +152,8 @@ impl Session {
             );
         }
         let is_written = out.is_some();
-        // A message that could be sent now enters the queue only to get its packet id. It is therefore accepted even if
-        // memory is full or its expiry interval is 0.
+        // In a durable session, a message that could be sent now may still pass through the queue, only to have its packet
+        // id committed. Such a message is accepted even if memory is full or its expiry interval is 0.
         let is_instant = expiry_secs == Some(0);
         let passes = (limits.memory_full || is_instant)
             && self.queue.is_empty()
@@ -498,8 +498,8 @@ impl Session {
     }
 }
 
-/// While memory is full, a client counts as slow if more bytes than this wait for its socket. The shard already flushes an
-/// output at a little under half this size.
+/// While memory is full, a client counts as slow if more bytes than this wait for its socket. A fast reader normally stays
+/// below this size, because the shard flushes an output at a little under half of it.
 const SLOW_READER_BYTES: usize = 256 * 1024;
 
 /// If the client reads too slowly to be sent more, the limit that its output has reached.

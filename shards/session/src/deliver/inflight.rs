@@ -373,7 +373,7 @@ impl Session {
             self.unacked += 1;
             return Some(true);
         }
-        // [MQTT5-3.1.2-25] the message is too large for this connection, or the rules forbid it: treat it as delivered
+        // [MQTT5-3.1.2-25] the message is too large for this connection, or access rules forbid it: treat it as delivered
         if may_be_known {
             // the client may have the message from an earlier connection, and then holds its packet id until PUBREL
             if let Some(flight) = self.outbound.get_mut(id) {
@@ -388,9 +388,9 @@ impl Session {
         Some(false)
     }
 
-    /// Resends all due PUBRELs, which must not wait behind a PUBLISH that Receive Maximum blocks `[MQTT5-3.3.4-10]
-    /// [MQTT5-4.9.0-3]`. They go all at once, because that happens once per connection and each has four bytes. `None` if no
-    /// PUBREL was due.
+    /// Resends all due PUBRELs, which must not wait behind a PUBLISH that Receive Maximum blocks
+    /// `[MQTT5-3.3.4-10] [MQTT5-4.9.0-3]`. Writing all PUBRELs at once is cheap: this happens at most once per connection,
+    /// and a PUBREL has four bytes. `None` if no PUBREL was due.
     fn send_releases(&mut self, out: &mut Output) -> Option<bool> {
         if !std::mem::take(&mut self.releases_due) {
             return None;
@@ -497,8 +497,8 @@ impl Session {
             // [MQTT5-3.6.2-1] section 3.6.2.1: the id is not known
             _ => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,
         };
-        // [MQTT-2.3.1-6] [MQTT5-2.2.1-5] the id is the same; [MQTT-4.6.0-4] [MQTT5-4.6.0-4] at once, so in the order of the
-        // PUBRECs
+        // [MQTT-2.3.1-6] [MQTT5-2.2.1-5] PUBREL has the packet id of the PUBREC; [MQTT-4.6.0-4] [MQTT5-4.6.0-4] each PUBREL
+        // is written at once, so the PUBRELs keep the order of the PUBRECs
         encode_ack(PUBREL, id, answer, self.version, out.bytes_mut());
         Ok(())
     }
