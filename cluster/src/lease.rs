@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How long a node may trust its tables.
+//! The lease: how long a node may trust its tables, that is, its copy of the cluster state.
 //!
 //! A node asks the leader for its commit index. The leader answers after a quorum has confirmed that it still leads. Every
 //! entry that was committed before the request is at or below that index. Once the node has applied the index, it may trust
-//! its tables until one lease after it *asked*. Other nodes wait that long for it before they count a change as settled.
+//! its tables until one lease after it *asked*. So before other nodes rely on a change, they wait until this node has
+//! confirmed the change or its lease must have expired.
 //!
-//! No node waits for a node whose rows are not in the tables, at start or after it was declared dead. Such a node therefore
-//! has no lease, whatever the leader answers.
+//! No node waits for a node that has not announced its rows (routes, clients and wills) since it started or was declared
+//! dead. Such a node therefore has no lease, whatever the leader answers.
 //!
 //! Times are in nanoseconds of `CLOCK_BOOTTIME`, which keeps running while the machine is suspended.
 
@@ -53,7 +54,7 @@ impl Lease {
         }
     }
 
-    /// Sets the length of a lease to the cluster's value, once the tables have that.
+    /// Sets the length of a lease. Called with the cluster's value, once the tables have it.
     pub fn set_length(&mut self, lease: Duration) {
         self.lease_ns = nanos(lease);
     }
@@ -95,7 +96,7 @@ impl Lease {
         let position = self.asked.iter().position(|(asked, _)| *asked == number);
         if let Some((_, asked_ns)) = position.and_then(|position| self.asked.remove(position)) {
             self.granted.push((index, asked_ns));
-            // the first answer is usually too old to grant a lease, and dropping an answer is always safe
+            // drop the earliest answer: it is usually too old to grant a lease, and dropping one is always safe
             if self.granted.len() as u64 > QUESTIONS_PER_LEASE {
                 self.granted.remove(0);
             }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Protocol levels, which let a cluster be upgraded one node at a time.
 //!
-//! Each node advertises the highest level that it speaks in the hello of its links. The cluster's own level is replicated. It
-//! begins as its founder's, the leader raises it when every member speaks a higher one, and it never falls. A node uses a
-//! feature only with nodes whose level has it, and links to no node below the cluster's level.
+//! Each node advertises the highest level that it speaks in the hello of its links. The cluster's own level is replicated.
+//! It starts at the founder's level, the leader raises it when every member speaks a higher one, and it never falls. A node
+//! uses a feature only with nodes whose level has it, and links to no node below the cluster's level.
 
 use std::fmt;
 

@@ -158,7 +158,7 @@ pub struct Settings {
     pub identity: Identity,
     /// Packets are encrypted with the first secret. Packets encrypted with any of the secrets are accepted.
     pub secrets: Vec<String>,
-    /// Called for each caller that fails the TLS handshake, unless the caller just hangs up.
+    /// Called for each incoming TCP connection that fails the TLS handshake, unless the other end just hangs up.
     pub on_stranger: OnStranger,
     /// How many received packets may wait to be handled. Further packets are dropped.
     pub queue_depth: usize,
@@ -328,8 +328,8 @@ impl Gossip {
         self.join_but(wanted, self.alive().await).await
     }
 
-    /// Like [`Self::tend`], but also joins nodes that are seen alive. They may still know this node by its previous address,
-    /// and accept the new address only after they have declared the old one dead.
+    /// Like [`Self::tend`], but also joins nodes that are seen alive. Such a node may still know this node by its previous
+    /// address, and accepts the new address only after it has declared the old one dead.
     pub async fn join_anew(&self, wanted: impl IntoIterator<Item = String>) -> Vec<NotJoined> {
         self.join_but(wanted, BTreeSet::new()).await
     }

@@ -31,7 +31,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Accepting pauses for this long after an error, such as a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Called for each caller that fails the TLS handshake, unless the caller just hangs up.
+/// Called for each incoming TCP connection that fails the TLS handshake, unless the other end just hangs up.
 pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// This node's TLS configuration, and the callback for refused callers.
@@ -106,7 +106,8 @@ impl StreamLayer for Sealed {
         })
     }
 
-    /// Returns false, so that memberlist encrypts streams as it does packets. Its check for encryption applies to both.
+    /// Returns false despite TLS, so that memberlist encrypts streams too. Its check that incoming messages are encrypted
+    /// applies to streams as well as packets.
     fn is_secure() -> bool {
         false
     }

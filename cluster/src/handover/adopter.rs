@@ -81,7 +81,8 @@ impl Packed {
 }
 
 impl HandOvers {
-    /// Runs an adoption task for each unlinked member whose adopter is this node, unless its adoption is finalised.
+    /// Runs an adoption task for each unlinked member whose adopter is this node, unless that adoption is finalised: nothing
+    /// is left to collect or deliver.
     pub(super) async fn watch_dead_nodes(self: Arc<Self>, stores: Arc<dyn OrphanedStores>) {
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
@@ -302,7 +303,7 @@ impl Adopter {
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
             let adopted = self.adopt(&clients).await;
-            // the periodic clean-up aborts the hand-overs that have not ended
+            // `abort_stuck` then aborts those of these hand-overs that have not ended
             for client_id in &clients {
                 lock(&self.node.taking).remove(client_id);
             }
@@ -399,8 +400,9 @@ impl Adopter {
         })
     }
 
-    /// Moves the messages that this node and the awaited members matched below the index `below` from their outboxes into
-    /// the orphaned store. Returns whether no other member can have such messages.
+    /// Moves the messages for the dead node that were matched below the index `below` into the orphaned store, from the
+    /// outboxes of this node and of the members that `awaited` lists. Returns whether no other member can have such
+    /// messages.
     async fn collect(&self, below: u64) -> Outcome<bool> {
         self.release().await?;
         let (dead, awaited) = (self.dead, self.node.awaited());
@@ -518,7 +520,7 @@ impl Adopter {
         &self,
         work: impl FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
-        // all adopters take turns, because Raft needs the other blocking threads
+        // this node's adoptions use one blocking thread at a time, because Raft needs the others
         let _turn = self.node.store_turn.lock().await;
         let targets = self.node.proposer.look(|tables| ForwardTargets {
             heir: self.node.proposer.me().0.get(),

@@ -2,12 +2,13 @@
 //! Lets hand-overs go on without a member that neither the old holder nor the leader has heard for 1.1 leases (1.5 s at
 //! least).
 //!
-//! The old holder records the bypass in the log, and later forwards what the member had matched before the cut. The member
-//! has to apply that entry to get its next lease. It then accepts no lease until its old messages have arrived
-//! (`holder-timeout` at most), which keeps the order of its publishers.
+//! The old holder records the bypass in the log, and later forwards the messages that the member had matched before the
+//! hand-over's cut. The member has to apply that entry to get its next lease. The member then accepts no lease until its old
+//! messages have arrived (`holder-timeout` at most), which keeps each of its publishers' messages in order.
 //!
-//! The entry also fences the member's wills (`machine/bypass.rs`). The two holders must not have had a fenced will: one that
-//! either has had is published again, and the hand-over begins anew behind that second copy.
+//! The entry also *fences* the member's wills: copies that it sent before the bypass become invalid (`machine/bypass.rs`).
+//! If the old or the new holder has already received such a copy, the will is published again and the hand-over is aborted.
+//! The next hand-over begins after that second copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -88,8 +89,8 @@ impl HandOvers {
         self.proposer.protocol_level() >= ProtocolLevel::BYPASS
     }
 
-    /// Waits until each awaited member is linked to this node or is silent for the leader too. Fails if that takes too long,
-    /// or at once if the protocol level has no bypass.
+    /// Waits until each of `members` is linked to this node, is silent for the leader too, or is no longer awaited. Fails if
+    /// that takes too long. If the protocol level has no bypass, fails instead of waiting.
     pub(super) async fn await_linked_or_absent(&self, members: &[NodeId]) -> Outcome<()> {
         let until = Instant::now() + self.silence_max();
         for &node in members {
@@ -146,7 +147,7 @@ impl HandOvers {
         self.reissue_wills(node, index).await?;
         self.ask_peer(running.to, &Question::Reissue { node, index })
             .await?;
-        // the new holder may not have applied what this node has reissued
+        // check here whether a will was reissued since the freeze: the new holder may not have applied that entry yet
         let is_undisturbed = self.proposer.look(Machine::last_death) < running.began;
         is_undisturbed.then_some(()).ok_or(HandOverError::Ended)
     }
@@ -167,7 +168,8 @@ impl HandOvers {
         Ok(index)
     }
 
-    /// Makes due those wills that the bypass at `index` has fenced and of which this node has received a copy.
+    /// Has this node publish again each will of `node` that the bypass at `index` has invalidated, if this node has received
+    /// a copy of it.
     pub(super) async fn reissue_wills(&self, node: NodeId, index: u64) -> Outcome<()> {
         if !self.proposer.applied_here(index).await {
             return Err(HandOverError::CutOff);
@@ -201,7 +203,7 @@ impl HandOvers {
     /// Handles a bypass of this node by `holder`: revokes the lease until `holder` has forwarded this node's late messages,
     /// for `holder-timeout` at most.
     pub(crate) fn catch_up(self: &Arc<Self>, holder: NodeId) {
-        // the bypass concerns an earlier incarnation, whose publishers are gone
+        // no incarnation is running, so the bypass concerns an earlier one, whose publishers are gone
         if lock(&self.holder.clients).incarnation().is_none() {
             return;
         }

@@ -2,9 +2,8 @@
 //! Finds the log index below which all messages matched on any node have arrived at this node's sessions.
 //!
 //! A node's *floor* for a peer is the lowest index of its messages that the peer has not made durable, or else the index at
-//! which the node would match a message now. This node's *horizon* is the lowest of the floors for this node of all members
-//! that are not dead, and of its shards' floors for each other. A will that may be published again holds a floor down too
-//! (`wills.rs`).
+//! which the node would match a message now. A will that may be published again holds a floor down too (`wills.rs`). This
+//! node's *horizon* is the lowest of the floors that its own shards, and all members that are not dead, have for it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,8 +23,8 @@ const FLOOR_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
-    /// The indexes for which all messages have arrived. The range ends at the horizon. It starts at the latest death among
-    /// the dead members whose adoption is not finalised, because those may still have older messages.
+    /// The log indexes whose messages have all arrived. The range ends at the horizon. It starts at the latest death of a
+    /// member whose store may still hold messages, because those were matched before that death.
     arrived: Mutex<Range<u64>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
@@ -39,7 +38,8 @@ struct Peer {
     /// Since when the peer's floor has been below a wanted index, and that index. A peer that is cut off from the leader
     /// alone still answers, but its floor does not rise.
     lags: Option<(Instant, u64)>,
-    /// The index of the peer's last death whose adoption the shards know to be finalised.
+    /// The index of the peer's last death whose adoption is finalised (no message is left in its store), as told to the
+    /// shards.
     finalised: Option<u64>,
 }
 
@@ -90,7 +90,8 @@ impl HandOvers {
                 .look(|tables| tables.died_at(node).filter(|_| tables.is_finalised(node)));
             let mut peers = lock(&self.horizon.peers);
             let known = &mut peers.entry(node).or_default().finalised;
-            // keep an earlier value: a paused process begins a new incarnation before it notices that its store was adopted
+            // keep an earlier value: a paused process begins a new incarnation, which resets the tables' flag, before it
+            // notices that its store was adopted
             *known = now.or(*known);
             Some((node.0.get(), (*known)?))
         };
@@ -138,7 +139,7 @@ impl HandOvers {
     }
 
     /// Asks each member that is not dead once for its floor and updates the horizon, unless the horizon has already reached
-    /// `wanted`.
+    /// `wanted` and no peer lags.
     pub(super) async fn advance_horizon(&self, wanted: u64) {
         // keep asking a lagging peer until it has caught up
         let lagged = lock(&self.horizon.peers)

@@ -26,7 +26,7 @@ impl HandOvers {
             Step::Thaw => {}
         }
         if let Step::Copy { cut, .. } | Step::Adopt { cut, .. } = step {
-            // messages between an earlier cut and the shadow's subscriptions would belong to neither node
+            // with an earlier cut, messages between the cut and the new holder's subscriptions would belong to neither node
             assert!(*cut > began, "the cut of {client_id} precedes its freeze");
         }
     }

@@ -5,12 +5,15 @@
 //!  log           new holder                          old holder
 //!  Freeze   ◄─── proposes
 //!                asks for the filters ─────────────► closes the connection, goes on queueing
-//!                shadows them until all nodes know
+//!                subscribes, and waits until all nodes know
 //!  Cut      ◄─── proposes
 //!                asks for the copy ────────────────► waits for what was matched below the cut, commits, copies that
 //!                commits the copy and its own part
 //!  Moved    ◄─── proposes                            drops the session
 //! ```
+//!
+//! Each message carries the log index at which its node matched it against the routes. The *cut* is the index of the `Cut`
+//! entry: messages matched below it belong to the old holder, later ones to the new holder.
 //!
 //! Only a log entry ends a hand-over. A node that sees that a hand-over cannot go on proposes to abort it. Other entries
 //! abort it too, such as a Clean Start, the session's expiry, or the end of either node's incarnation.
@@ -59,7 +62,8 @@ const UNBATCHED_AT_ONCE: usize = 64;
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// The polling period for conditions that are normally met within milliseconds.
 const MOMENT: Duration = Duration::from_millis(2);
-/// The period of the background tasks that clean up after hand-overs.
+/// The period of the background tasks that clean up after hand-overs and look for dead nodes. Also the pause between an
+/// adopter's attempts.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);
 /// After a peer reports a full store, the shards hold back their outbox entries for that peer for this long.
 const FULL_FOR: Duration = Duration::from_secs(3);
@@ -162,7 +166,8 @@ pub(crate) enum Question {
         began: u64,
         offset: usize,
     },
-    /// Answer when the client's wills that its claim at `index` made due have arrived. Needs [`ProtocolLevel::ORDERED_WILLS`].
+    /// The client has claimed its id at `index`: answer when the wills of its earlier connections that you publish have
+    /// arrived. Needs [`ProtocolLevel::ORDERED_WILLS`].
     Wills {
         client_id: CompactString,
         index: u64,
@@ -171,8 +176,8 @@ pub(crate) enum Question {
     Silent { node: NodeId },
     /// Answer when all messages that `from` matched below `index` have arrived. Needs [`ProtocolLevel::BYPASS`].
     Arrived { from: NodeId, index: u64 },
-    /// Old holder to new: reissue the fenced wills that you have received from the member bypassed at `index`. Needs
-    /// [`ProtocolLevel::BYPASS`].
+    /// Old holder to new: publish again the wills that you have received from `node` and that its bypass at `index` has
+    /// invalidated (see `bypass.rs`). Needs [`ProtocolLevel::BYPASS`].
     Reissue { node: NodeId, index: u64 },
 }
 
@@ -262,9 +267,9 @@ impl HandOvers {
         }
     }
 
-    /// Sends the shards the current members and horizon, so that they drop the outboxes and forwarding records that are no
-    /// longer needed. Call it only when this node has caught up with the log. The request is sent at once; the future yields
-    /// what the shards still have.
+    /// Tells the shards who the members are and which messages have arrived, so that they drop the outboxes and forwarding
+    /// records that are no longer needed. Call it only when this node has caught up with the log. The request is sent at
+    /// once; the future yields what the shards still have.
     pub fn tidy(&self) -> impl Future<Output = Left> + use<> {
         let members = self.members();
         let mut full = lock(&self.full);
@@ -345,7 +350,8 @@ impl HandOvers {
         in_time(answering).await
     }
 
-    /// The periodic work that may wait long for peers: aborts stuck hand-overs and advances the horizon.
+    /// The periodic work that may wait long for peers: aborts stuck hand-overs, and finds out up to which log index all
+    /// messages have arrived.
     async fn tend(self: Arc<Self>) {
         loop {
             sleep(TIDY_PERIOD).await;
@@ -357,8 +363,8 @@ impl HandOvers {
         }
     }
 
-    /// The periodic work that must be punctual: a peer ends its pause unless a full node repeats [`Question::Pause`] in
-    /// time.
+    /// The periodic work that must be punctual: peers resume sending to a node with a full store unless that node repeats
+    /// [`Question::Pause`] within `FULL_FOR`.
     async fn keep_tidy(self: Arc<Self>) {
         loop {
             sleep(TIDY_PERIOD).await;
@@ -472,7 +478,7 @@ impl HandOvers {
             Ok(Reply::Missing) => Err(HandOverError::Missing),
             Ok(Reply::Refused) => Err(HandOverError::NoRoom),
             Ok(reply) => {
-                // the new holder takes any other reply for success, and goes on to have the old copy deleted
+                // the new holder does not check the reply: it takes `Ok` for success, and has the old copy deleted
                 debug_assert!(
                     !is_new_holders || reply == Reply::Done,
                     "{client_id}: {reply:?}"

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A node that stops hands the sessions of its connected clients to its peers, so that those clients can resume at once.
-//! A node with a roster hands over the other sessions too.
+//! A node that stops hands the sessions of its connected clients to its peers, so that those clients can resume at once. A
+//! node with a roster (the list of nodes that the cluster is meant to have) hands over the other sessions too.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,12 +18,13 @@ use crate::threads::lock;
 const PERIOD: Duration = Duration::from_millis(20);
 /// How often the peers are asked whether they still run.
 const ASK_PERIOD: Duration = Duration::from_millis(100);
-/// How long a node without sessions waits for an unlinked member, for which it may keep an outbox or forwarding records.
-/// A node that is scaled away waits on.
+/// How long a node without sessions waits for an unlinked member, for which it may keep an outbox or forwarding records. The
+/// limit does not apply to a node that its roster no longer lists.
 const ABSENT_MAX: Duration = Duration::from_secs(3);
 
 impl HandOvers {
-    /// Returns when peers hold the sessions of all clients that are connected now, or when no peer can take any more.
+    /// Returns when peers hold the sessions of all clients that are connected now. Gives up when no peer can take any more,
+    /// or this node is cut off from the cluster.
     pub async fn give_connected(&self) {
         let me = self.proposer.me();
         let mut clients = self.proposer.look(|tables| tables.held_by(me));
@@ -53,8 +54,8 @@ impl HandOvers {
         }
     }
 
-    /// As [`Self::give_all`], but gives up and returns false when the peers cannot take everything now. A node that knows
-    /// that it is scaled away never gives up, because the peers may only be restarting.
+    /// As [`Self::give_all`], but gives up and returns false when the peers cannot take everything now. A node that its
+    /// roster no longer lists never gives up: it will not come back, and the peers may only be restarting.
     pub async fn vacate(&self) -> bool {
         let hopeless = async {
             let mut unblocked_at = Instant::now();

@@ -133,8 +133,8 @@ impl HandOvers {
         Ok(Stage::Moved)
     }
 
-    /// Returns when this node's store has the copy and the shadow session's messages from the cut on, and the tables count
-    /// the session among this node's members of its shared `groups`.
+    /// Stores the session: the old holder's `copy`, and the messages that this node has queued for it from the cut on. Then
+    /// waits until the tables count the session among this node's members of its shared `groups`, or the hand-over ends.
     pub(super) async fn adopt(
         &self,
         client_id: &str,
@@ -155,8 +155,9 @@ impl HandOvers {
         }
         self.step(client_id, began, Step::Adopt { cut, copy })
             .await?;
-        // Every node applies these routes before the old holder's routes are removed, and the old holder forwards what it
-        // still receives. The routes therefore need not be settled, which would take a whole lease while a member is silent.
+        // There is no need to wait until every node has applied these routes, which would take a whole lease while a member
+        // is silent. Each node applies them before the old holder's routes are removed, and the old holder forwards what it
+        // still receives.
         let me = self.proposer.me();
         let is_member = |tables: &Machine| {
             let mut groups = groups.iter();

@@ -2,8 +2,8 @@
 //! Keeps a session from moving between two copies of a will. Nodes recognise the second copy, sessions do not.
 //!
 //! A will is published twice if its node's incarnation ends after the publish but before the will's row is removed. Three
-//! rules follow. A published will counts as not arrived until its row is gone. A hand-over first waits until the due wills
-//! without a delay are published. A hand-over is aborted if another incarnation ends meanwhile.
+//! rules follow. A published will counts as not arrived until its row is gone. A hand-over first waits for the wills that
+//! are about to be published. A hand-over is aborted if a member's incarnation ends meanwhile.
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ pub(super) struct DueWillWait {
 }
 
 impl HandOvers {
-    /// Waits until no will without a delay is due. All callers share one wait per death or reissued will, of
-    /// `holder-timeout` at most. Returns the index of the last such entry.
+    /// Waits for the due wills that are about to be published. All callers share one wait per death or reissued will, of
+    /// `holder-timeout` at most. Returns the log index of the last death or reissue.
     pub(super) async fn await_wills(&self) -> u64 {
         loop {
             let death = self.proposer.look(Machine::last_death);
@@ -43,7 +43,7 @@ impl HandOvers {
         }
     }
 
-    /// Waits until a peer confirms that a client's wills have arrived, or is no longer live. The caller sets the limit.
+    /// Waits until a peer confirms that a client's wills have arrived, or is no longer live. The caller sets the timeout.
     pub(crate) async fn await_wills_of(&self, peer: NodeId, client_id: &str, index: u64) {
         let question = Question::Wills {
             client_id: client_id.into(),
@@ -88,7 +88,7 @@ impl HandOvers {
         will_wait.since.is_some()
     }
 
-    /// Fails if an incarnation has ended, or a will was reissued, after the entry at `death`.
+    /// Fails if a current member's incarnation has ended, or a will was reissued, after the entry at `death`.
     pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
         let is_last = self.proposer.look(Machine::last_death) == death;
         is_last.then_some(()).ok_or(HandOverError::Ended)

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Members that hand-overs have bypassed, and what that does to their wills.
+//! Bypassed members, which a hand-over stopped waiting for because they were silent, and what that does to their wills.
 //!
 //! A bypassed member may have published a will whose row is still there. If the member then dies, a second copy follows, and
 //! a session that moved between the two copies would get both or neither. A bypass therefore *fences* the member's will
-//! rows: plain subscribers get no copy that the member matched before the bypass, and a will that had such copies becomes
-//! due again. Deferred wills and copies with QoS 0 are exempt.
+//! rows: non-shared subscriptions get no copy that the member matched before the bypass, and a will that had such copies is
+//! published again. Copies with QoS 0 are exempt, and so are *deferred* wills, those of clients that were redirected to
+//! another node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -147,7 +148,7 @@ impl Machine {
         fence.is_some_and(|fence| (1..fence.below).contains(&index))
     }
 
-    /// Makes a will due at `sender`, although the will's own node is not dead.
+    /// Has the node `sender` publish a will again, although the will's own node is not dead.
     pub(super) fn reissue(&mut self, id: WillId, client_id: &str, sender: NodeId) {
         if self.has_will(id, client_id)
             && let Some(mut will) = self.state.wills.remove(&will_key(id.node, client_id))

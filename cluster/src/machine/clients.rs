@@ -79,8 +79,8 @@ impl Machine {
         self.state.clients.get(client_id)
     }
 
-    /// The sessions that `node` has yet to delete from its store, each with the index of the entry that ended it there, and
-    /// why. Leaves out clients for which `node` holds a newer session.
+    /// The sessions that `node` has yet to delete from its store, as (client id, log index that identifies the deletion,
+    /// why). Leaves out clients for which `node` holds a newer session.
     #[must_use]
     pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64, handover::Fate)> {
         let Some(row) = self.state.nodes.get(&node) else {
@@ -136,7 +136,7 @@ impl Machine {
         let (epoch, at_ms) = match self.state.clients.get(&client_id) {
             // the session has ended, and the node has yet to confirm its deletion
             _ if ended => return,
-            // another owner has the client id now; the node may have confirmed the deletion before that was on its disk
+            // another owner has the client id now; the node may have confirmed the deletion before the deletion was durable
             Some(row) if row.holder() != Some(node) => {
                 let epoch = row.epoch;
                 return self.end_held(node, client_id, epoch, Fate::Ended);

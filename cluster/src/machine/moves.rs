@@ -55,13 +55,15 @@ impl Machine {
         row.is_dead.then_some(row.died_at)
     }
 
-    /// The index of the last entry that ended any member's incarnation or made a bypassed member's will due; 0 if none has.
+    /// The index of the last entry that ended a current member's incarnation or made a bypassed member's will due; 0 if none
+    /// has.
     pub(crate) fn last_death(&self) -> u64 {
         let deaths = self.state.nodes.values().map(|row| row.died_at);
         deaths.fold(self.state.bypasses.last_reissue(), u64::max)
     }
 
-    /// Whether any due will is neither delayed nor deferred, and so is about to be published. May scan all due wills.
+    /// Whether any due will is about to be published: it has no delay, and is not deferred until a redirected client has had
+    /// time to reconnect. May scan all due wills.
     pub(crate) fn has_undelayed_wills(&self) -> bool {
         let mut due = self.state.due.iter().flat_map(|(_, wills)| wills);
         due.any(|will| will.delay_secs == 0 && !corqtt_wire::is_deferred(&will.message))

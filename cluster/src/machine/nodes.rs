@@ -33,7 +33,7 @@ pub(super) struct Node {
     pub(super) delta: u64,
     pub(super) routes: Table<RouteRow>,
     /// Sessions that the node must delete from its store, until it confirms with [`Delta::Ended`]. By client id: the index
-    /// of the entry that ended the session there, and why.
+    /// of the entry that ended the session there (for an aborted hand-over, its first entry), and why.
     pub(super) ended: Table<(u64, Fate)>,
     /// Connections that the node must close because their clients connected elsewhere, until it confirms with
     /// [`Delta::Disconnected`] or begins another incarnation. By client id: the connection's number.

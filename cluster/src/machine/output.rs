@@ -91,7 +91,7 @@ pub enum Output {
     /// with this epoch, or holds a newer session of the client.
     Ended {
         client_id: CompactString,
-        /// The index of the entry that ended the session on this node.
+        /// The index of the entry that ended the session on this node, or of the first entry of an aborted hand-over.
         epoch: u64,
         /// What to do with the session's queued messages.
         fate: handover::Fate,
@@ -103,8 +103,8 @@ pub enum Output {
         epoch: u64,
     },
     /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce
-    /// `Delta::WillSent`. A deferred will is also given up if its client returns. Repeated when the delay changes. Act on it
-    /// only with a lease: a node that lags may have been declared dead, and the will reassigned.
+    /// `Delta::WillSent`. The will of a redirected client is also given up if that client returns. Repeated when the delay
+    /// changes. Act on this output only with a lease: a node that lags may have been declared dead, and the will reassigned.
     WillDue {
         /// The incarnation of this node that has the task. If that incarnation ends, the will is assigned anew.
         boot: Incarnation,
