@@ -79,8 +79,8 @@ pub enum Delta {
         connection: u64,
         /// The log index that the node had applied when it admitted the client.
         since: u64,
-        /// The node's wall-clock time of the admission (ms). It orders two connections whose nodes did not know of each
-        /// other's.
+        /// The node's wall-clock time of the admission (ms). It orders two connections of one client id if neither node knew
+        /// of the other connection.
         at_ms: u64,
     },
     /// A client's connection has ended. A clean session's row is removed; a persistent session's row stays.
@@ -92,7 +92,7 @@ pub enum Delta {
     /// The node has deleted a persistent session, or its copy of one that another node holds.
     Ended {
         client_id: CompactString,
-        /// The epoch of the session's row, or the epoch with which the tables ordered the deletion.
+        /// The `epoch` (a log index) of the session's row, or of the `Output::Ended` that ordered the deletion.
         epoch: u64,
     },
     /// Sets the will that another node publishes if this node dies. A `will` of `None` removes the row.
@@ -100,7 +100,7 @@ pub enum Delta {
         client_id: CompactString,
         will: Option<Will>,
     },
-    /// The node has published or cancelled a will that was due, so the will's row can go.
+    /// The node has published or cancelled a *due* will (one that the tables gave it to publish), so the will's row can go.
     WillSent {
         id: WillId,
         client_id: CompactString,
@@ -224,7 +224,7 @@ impl Timeouts {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// Sets the cluster's id and timeouts. Refused if they are set already, or if the timeouts are not possible.
+    /// Sets the cluster's id and timeouts. Refused if they are set already, or if `Timeouts::are_possible` is false.
     Founded {
         /// The cluster's id, drawn at random by the founder.
         cluster: NonZeroU64,
@@ -293,13 +293,13 @@ pub enum Entry {
         /// False: the node is heard again.
         is_down: bool,
     },
-    /// Other nodes now hold all sessions of a dead node. Its routes are removed, so no more messages are queued for it.
+    /// A dead node's sessions have all moved or ended. The node's routes are removed, so no more messages are queued for it.
     Adopted {
         node: NodeId,
         /// The index of the entry that ended the node's incarnation.
         died_at: u64,
-        /// The adoption is finalised: the node's outboxes and the other nodes' outboxes for it are empty, so no message can
-        /// come from its store any more.
+        /// No message can come from the node's store any more. Either its adopter has emptied the outboxes from and to the
+        /// node, or the node emptied its own store when it stopped.
         is_wound_up: bool,
     },
     /// Every member speaks this level, and the cluster uses it from now on. A lower level than the cluster's has no effect.
@@ -317,7 +317,7 @@ pub enum Entry {
     Bypassed {
         /// The silent member.
         node: NodeId,
-        /// The old holder, which forwards the member's late messages.
+        /// The old holder of the moving sessions, which forwards the member's late messages.
         holder: NodeId,
     },
     /// [`Self::Claim`] of a CONNECT with a will. Needs [`ProtocolLevel::ORDERED_WILLS`].

@@ -20,7 +20,8 @@ use crate::threads::lock;
 
 /// A peer that takes longer to say whether it runs does not count as running.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A node has this long to step down even if its drain has used up the time, since the others may be stuck without that.
+/// A node has this long to step down even if its drain has used up the time, since the others may otherwise be left without a
+/// majority.
 const STEP_DOWN_MIN: Duration = Duration::from_secs(4);
 
 impl Proposer {
@@ -44,8 +45,8 @@ impl Proposer {
 
 /// What the stopping node does.
 impl Shared {
-    /// Declares this incarnation dead, and goes on voting until the others have a majority without it. Does nothing if the
-    /// store is not empty, the roster lists this node, and `is_first_running` is false.
+    /// Declares this incarnation dead, and goes on voting while the others need its vote, at most until the deadline. Does
+    /// nothing if all of these hold: the store is not empty, the roster lists this node, and `is_first_running` is false.
     pub(super) async fn step_down(&self, incarnation: Incarnation, plan: StepDown) {
         let deadline = plan.deadline.max(Instant::now() + STEP_DOWN_MIN);
         if !plan.is_empty && !self.is_scaled_away() && !self.is_first_running().await {
@@ -54,7 +55,8 @@ impl Shared {
         let stepping_down = async {
             self.declare_dead(incarnation, plan.is_empty).await;
             loop {
-                // unless the roster's first node is a running peer, assume that all restart: listed nodes keep their votes
+                // a scale-down leaves the roster's first node running; otherwise assume a restart of all nodes, in which a
+                // listed node may stop with its vote
                 let is_over = match self.is_first_running().await {
                     true => self.is_released().await,
                     false => !self.is_scaled_away(),
@@ -92,7 +94,7 @@ impl Shared {
         let index = self.raft.propose(&dead, Duration::MAX).await.ok()?.index;
         let mut applied = self.applied.clone();
         applied.wait_for(|applied| *applied >= index).await.ok()?;
-        // an adopter says the same of a store that it has emptied: nothing more can come from this node
+        // `Adopted` tells the others that no session or message can come from this node's store any more
         let emptied = Entry::Adopted {
             node,
             died_at: self.raft.look(|tables| tables.died_at(node))?,
@@ -156,7 +158,8 @@ impl Shared {
 
 /// What the leader does for nodes that stop or are scaled away.
 impl Shared {
-    /// Makes the `staying` members the voters, unless they are a majority already. False: ask again.
+    /// Makes the `staying` members the voters, unless they include a majority of the voters already. Returns false if the
+    /// stopping node has to ask again.
     pub(super) async fn release(&self) -> bool {
         let _turn = self.changing_members.lock().await;
         let Ok(index) = self.raft.confirmed_index(TRY_MAX).await else {

@@ -47,7 +47,7 @@ pub(super) struct Seen {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ToSettle {
     pub(super) index: u64,
-    /// The ticket of the last delta that the entries up to `index` cover.
+    /// The ticket (the number from `Proposer::push`) of the last delta that the entries up to `index` cover.
     pub(super) ticket: u64,
     pub(super) agreed_at: Instant,
 }
@@ -78,14 +78,14 @@ pub(super) struct Shared {
     pub(super) step_down: Mutex<Option<StepDown>>,
     /// Held by the leader from looking at Raft's members until it has changed them.
     pub(super) changing_members: tokio::sync::Mutex<()>,
-    /// Whether this node may send its stored retained messages to peers. With a roster it first has to know that it is still a
-    /// member: the others do not keep their deletions for a node that was removed.
+    /// Whether this node may send its stored retained messages to peers. With a roster it first has to know that it is still
+    /// a member: the others do not remember deletions for a removed node, so it could bring deleted messages back.
     pub(super) may_repair: watch::Sender<bool>,
     /// The index up to which Raft has applied the log to the tables.
     pub(super) applied: watch::Receiver<u64>,
     /// The index up to which all shards have applied the log.
     pub(super) shards_applied: watch::Sender<u64>,
-    /// About how much memory the queued deltas take that the announcer has not taken yet.
+    /// The estimated memory of the deltas (changes of this node's rows) that wait in the announcer's queue.
     pub(super) queued_bytes: AtomicUsize,
 }
 
@@ -153,7 +153,7 @@ impl Shared {
         lock(&self.seen).values().any(is_of_cluster)
     }
 
-    /// The nodes of a cluster that gossip shows alive.
+    /// The nodes that gossip shows alive and with a cluster id.
     pub(super) fn seen_in_cluster(&self) -> Vec<NodeId> {
         lock(&self.seen)
             .iter()

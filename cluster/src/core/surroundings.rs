@@ -87,7 +87,7 @@ impl Surroundings for Real {
                 settings.links
             ))
         })?;
-        // only a wish: the kernel caps it at `net.core.rmem_max`
+        // the kernel caps the size at `net.core.rmem_max`
         let _ = rustix::net::sockopt::set_socket_recv_buffer_size(&socket, LINKS_BUFFER_BYTES);
         Endpoint::new(socket, identity).map_err(failed)
     }

@@ -27,8 +27,8 @@ pub struct Core {
 
 impl Core {
     /// Starts the cluster thread, and returns once the sockets are bound and Raft has read its log. The thread calls `rows`
-    /// for all of this node's rows at the beginning of each incarnation, and `on_event` for each event. `carrier` supplies
-    /// the streams that links carry beside Raft.
+    /// for all of this node's rows (such as routes, sessions and wills) at the beginning of each incarnation, and `on_event`
+    /// for each event. `carrier` supplies the streams that links carry beside Raft.
     ///
     /// # Errors
     /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.

@@ -27,8 +27,8 @@ impl Shared {
         }
     }
 
-    /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so it holds the
-    /// level until it is back or removed.
+    /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so the level
+    /// cannot rise until that member is back or removed.
     pub(super) async fn raise_protocol_level(
         &self,
         members: &[NodeRow],

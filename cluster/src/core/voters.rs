@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses the voters: the largest odd number of eligible members, up to five. If exactly two are eligible, both vote.
-//! Eligible are the present voters, and the live learners that have caught up.
+//! Eligible are the live learners that have caught up, and the present voters, except dead ones that such a learner replaces.
 
 use std::collections::BTreeSet;
 

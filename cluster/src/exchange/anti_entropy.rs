@@ -16,10 +16,12 @@ const UNCOUNTED_MAX: u64 = 10 * 1_000_000_000;
 
 impl Exchange {
     /// Handles a comparison with `peer`, and has the shards send it their messages in the differing buckets `parts`. `at` is
-    /// the newest timestamp before the comparison. Returns whether the peer is in sync.
+    /// the newest retained-message timestamp before the comparison. Returns whether the peer is in sync: no bucket has
+    /// differed in every comparison since the peer was last in sync, or since its link came up.
     pub(super) fn differs(&self, peer: NodeId, at: u64, parts: Parts, members: &[NodeId]) -> bool {
         let mut state = self.state();
-        // each new link gets the tombstones: the peer may have lost them in a restart while an absent node still needs them
+        // each new link gets the tombstones (remembered deletions): the peer may have lost them in a restart while an absent
+        // node still needs them
         let mut sends_tombstones = !state.sent_tombstones.contains(&peer);
         let (since, left) = (state.differing)
             .entry(peer)
@@ -61,7 +63,7 @@ impl Exchange {
         is_equal
     }
 
-    /// Returns when this node has been in sync with the retained messages of every linked peer.
+    /// Waits until the retained messages of each linked peer have been found in sync at least once.
     pub async fn has_retained(&self) {
         loop {
             let compared = self.compared.notified();

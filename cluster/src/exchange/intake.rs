@@ -24,7 +24,8 @@ pub struct Intake {
     began_at: OnceLock<u64>,
 }
 
-/// The dedup watermarks: which serials the shards have received, in this process or an earlier one.
+/// The dedup watermarks: which serials (stream id and sequence number of a message) the shards have received, in this process
+/// or an earlier one.
 #[derive(Debug, Default)]
 struct Watermarks {
     /// The highest received sequence number, by stream id.
@@ -52,9 +53,9 @@ impl Watermarks {
 }
 
 impl Intake {
-    /// Enables holding back awaited batches with QoS 1 or 2 messages, such as those for persistent sessions. Such a batch
-    /// waits while this node has no lease and has not applied the log index at which the messages were matched, and while
-    /// [`Self::set_informed`] is false.
+    /// Enables holding back batches with QoS 1 or 2 messages whose sender waits for the ack. Such a batch passes only if
+    /// [`Self::set_informed`] is true, and this node holds a lease or has applied the log index at which the messages were
+    /// matched.
     pub fn guard(&self, lease: Arc<LeaseGrant>) {
         let _ = self.lease.set(lease);
     }
@@ -92,7 +93,8 @@ impl Intake {
         lock(&self.watermarks).note(serial)
     }
 
-    /// Whether the shards have received a copy of the will with this id. Only the latest wills are remembered.
+    /// Whether the shards have received the will with this id for their non-shared subscriptions. Only the latest wills are
+    /// remembered.
     pub(crate) fn has_will(&self, name: u64) -> bool {
         lock(&self.watermarks).streams.contains_key(&name)
     }

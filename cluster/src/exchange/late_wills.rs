@@ -21,8 +21,9 @@ impl Exchange {
         batch.items.extract_if(.., is_late).count()
     }
 
-    /// Withholds from plain subscribers the copies of wills that `peer` routed before a hand-over bypassed it, if the wills
-    /// will be sent again (see `machine/bypass.rs`). A withheld copy does not make the next copy count as a repeat.
+    /// Withholds from plain subscribers the copies of wills that `peer` routed before a hand-over went on without that peer,
+    /// if the wills will be sent again (see `machine/bypass.rs`). A withheld copy does not make the next copy count as a
+    /// repeat.
     pub(crate) fn blank_fenced_wills(&self, peer: NodeId, batch: &mut Batch) {
         let copy_of = |item: &Item| match item {
             Item::Publish(publish) => fenceable(publish).map(|name| (name, publish.index)),

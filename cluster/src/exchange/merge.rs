@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Merges several sources into one numbered stream for a shard, and translates the shard's acks back for each source.
 //!
-//! A shard has one inbound stream per node, with items numbered from 1 without gaps. The sources have their own numbers:
-//! they are the streams of that node's shards, the changes of its routes in the tables, its outbox after its death, and the
-//! group messages that were rerouted away from it.
+//! A shard has one inbound stream per peer, with items numbered from 1 without gaps. The sources have their own numbers: they
+//! are the streams of that peer's shards, the changes of its routes in the tables, its outbox after its death, and the group
+//! messages that were rerouted away from it.
 
 use std::collections::VecDeque;
 

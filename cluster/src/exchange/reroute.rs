@@ -46,8 +46,8 @@ impl Exchange {
         }
     }
 
-    /// Takes the next group messages out of the streams to a peer, if its link has been down long enough and the intake
-    /// admits messages.
+    /// Takes the next group messages out of the streams to a peer, if its link has been down for `DOWN_MIN` and
+    /// `Intake::admits` lets messages through to the shards.
     fn search(&self, peer: NodeId, slot: usize, now: Instant) -> Vec<(ShardId, Batch)> {
         let mut state = self.state();
         let Some(node) = &mut state.nodes[slot] else {

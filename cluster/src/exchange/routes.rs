@@ -14,7 +14,7 @@ use crate::machine::Output;
 
 impl Exchange {
     /// Applies a shard's batch of interest to this node's routes. `push` announces the resulting deltas and returns the last
-    /// one's ticket (see [`crate::Proposer::push`]). It is called under a lock, so that tickets stay in order.
+    /// one's ticket (see [`crate::Proposer::push`]). `push` is called under a lock, so that tickets stay in order.
     pub fn interest(&self, batch: &Batch, push: impl FnOnce(Vec<Delta>) -> u64) {
         let mut state = self.state();
         let shard = batch.from.0;
@@ -93,7 +93,8 @@ impl Exchange {
         }
         for (slot, mut interests) in interests {
             if interests.is_empty() {
-                // a change counts as applied only when every shard has sent on what it matched without that change
+                // the route index took all changes; they count as applied once each shard's ack of this barrier shows that
+                // the shard has sent the messages that it matched earlier
                 interests.push(Interest::BARRIER);
             }
             for shard in 0..self.shards {

@@ -49,8 +49,8 @@ pub(super) enum NotReceived {
 }
 
 impl Arriving {
-    /// Returns the messages of a frame that are not repeats, if any. The frame is decoded before it counts as received,
-    /// because a received frame is acknowledged with the next one and never sent again.
+    /// Returns the messages of a frame that this stream has not received before, if any. The frame is decoded before it
+    /// counts as received, because the peer never sends a received frame again.
     pub(super) fn receive(
         &mut self,
         frame: &Frame,

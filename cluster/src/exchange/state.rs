@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The state of the exchange, and the table that gives each peer a slot. A slot is the peer's stream on every shard.
+//! The state of the exchange, and the table that gives each peer a slot. A slot is a number that selects the peer's stream on
+//! every shard.
 //!
 //! A slot goes to another peer only when no shard has anything left for the removed one. The item numbers of the slot's
 //! streams continue without a gap across that change.
@@ -75,7 +76,7 @@ pub(super) struct Node {
 impl Node {
     /// Whether the slot can go to another peer: this one was removed, and no shard has anything more for it.
     fn is_free(&self) -> bool {
-        // a shard acknowledges the removal of the routes after its last items for this peer
+        // a shard acknowledges the removal of the peer's routes only after it has sent its last items for the peer
         self.is_removed && self.inbound.iter().all(|of| of.applying.is_empty())
     }
 }
@@ -103,7 +104,8 @@ pub(super) struct State {
     /// For each peer, the timestamp up to which its retained messages are known to equal this node's.
     pub(super) equal_at: BTreeMap<NodeId, u64>,
     /// For each peer that is not in sync: the newest timestamp before the first differing comparison, and the buckets that
-    /// have differed in every comparison since. Messages in transit make some bucket differ at any moment.
+    /// have differed in every comparison since. One comparison alone may never find all buckets equal, because messages are
+    /// always in transit.
     pub(super) differing: BTreeMap<NodeId, (u64, Parts)>,
     /// The buckets of retained messages that the shards are sending to each peer. The reference dies when all have finished.
     pub(super) lacking: BTreeMap<NodeId, Weak<Parts>>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Carries publishes to and from peers on ordered streams, and their cumulative acks back.
 //!
-//! A peer's stream is not read while its shard has `OUTSTANDING_MAX` of that peer's items that are not durable.
+//! A peer's stream is not read while the receiving shard has `OUTSTANDING_MAX` of that peer's items that are not durable.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::entry::NodeId;
 
 /// A peer's stream is not read while the receiving shard has this many of the peer's items that are not durable.
 pub(super) const OUTSTANDING_MAX: u64 = 64 * 1024;
-/// The polling period while a stream waits for this node to catch up with the log.
+/// How often a stream whose frame is held back asks `Intake::admits` again.
 const INTAKE_PERIOD: Duration = Duration::from_millis(10);
 // a payload that is not copied keeps its frame's buffer alive, so that frame must have a buffer of its own
 const _: () = assert!(ZERO_COPY_BYTES_MIN >= OWN_BODY_BYTES_MIN);
@@ -177,7 +177,8 @@ impl Exchange {
                     None => accepted.frames.next().await,
                 };
                 let Ok(frame) = next else { break };
-                // wait before the frame counts as received, because the end of the link cancels this task while it waits
+                // wait before the frame counts as received: the end of the link cancels this task, and the peer would not
+                // send a received frame again
                 if !self.has_room(peer, shard).await {
                     break;
                 }
