@@ -11,7 +11,8 @@ use crate::histogram::Histogram;
 use crate::inspect::{Request, Response};
 use crate::mailbox::Sender;
 
-/// Operator to shard. Bounded because the caller waits for each answer. If a query is dropped, the caller times out.
+/// Operator to shard. The number of queries is bounded because the caller waits for each answer. If a query is dropped, the
+/// caller times out.
 #[derive(Debug)]
 pub struct Query {
     /// Chosen by the caller, and returned in [`Reply::id`].

@@ -56,7 +56,7 @@ pub fn replace(
     if durability == Durability::Synced {
         new.as_file().sync_all()?;
     }
-    // `persist` would bypass libc, where the power-cut tests observe renames
+    // `NamedTempFile::persist` would bypass libc, where the power-cut tests observe renames
     fs::rename(new.path(), path)?;
     new.disable_cleanup(true);
     match durability {

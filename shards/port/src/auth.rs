@@ -39,14 +39,14 @@ pub struct Identity {
 /// How a client was admitted. The login is stored with the client's session and will, and moves between nodes with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// Whether the session belongs to the user name or to the client id.
+    /// Which of the client's names, if any, the session belongs to.
     pub key: LoginKey,
     pub proof: Proof,
     /// The client's address; `None` on a Unix socket.
     pub remote: Option<SocketAddr>,
 }
 
-/// The name that a client logs in with. Only a client with the same name may take over or resume its session.
+/// Which name a client logs in with. Only a client with the same name may take over or resume its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginKey {
     /// No name is checked: any client with the same client id may take the session.
@@ -175,10 +175,10 @@ pub enum Verdict {
 pub struct Grant {
     /// Replaces the user name of CONNECT with another, such as the name from a certificate or a SCRAM exchange.
     pub username: Option<Arc<str>>,
-    /// Whether the session belongs to the user name or to the client id.
+    /// Which of the client's names, if any, the session belongs to.
     pub key: LoginKey,
     pub proof: Proof,
-    /// The client's permissions. Unrelated to the cluster's lease.
+    /// The client's permissions. Despite its name, this field is unrelated to the cluster's lease.
     pub lease: Permissions,
     /// The connection ends after this time, with 0xA0 (Maximum connect time).
     pub expires_in: Option<Duration>,
@@ -199,7 +199,8 @@ pub struct Permissions {
 
 /// A shard's interface to authentication and authorization.
 pub trait Auth: Send {
-    /// If false, the shard asks about a CONNECT only if it names an authentication method, and sessions have no owner.
+    /// Whether the shard has to ask about each CONNECT. If not, the shard asks only about a CONNECT that names an
+    /// authentication method, and sessions have no owner.
     fn checks_connect(&self) -> bool {
         self.checks_publish() || self.checks_subscribe()
     }
@@ -214,7 +215,8 @@ pub trait Auth: Send {
     /// Asks whether the user who owns a session was deleted, so that a Clean Start by another user may end the session.
     /// `owner` has no user name and no login if the session is on another node.
     ///
-    /// It is answered like [`Auth::ask`]. Yes is a [`Grant`] whose user name is the owner's login key.
+    /// The question is answered like [`Auth::ask`]. If the user was deleted, the verdict is a [`Grant`] whose `username` is
+    /// the name that the user logged in with.
     fn ask_owner_deleted(
         &mut self,
         _connection: ConnectionKey,

@@ -101,7 +101,7 @@ pub enum ToCluster {
         /// The number of the connection that ended.
         number: u64,
     },
-    /// This node holds a session that it has restored from its store at start, or taken over from another node.
+    /// This node holds a session that it has restored from its store at start, or received from another node.
     Held {
         client_id: Arc<str>,
         /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any.
@@ -109,8 +109,9 @@ pub enum ToCluster {
         /// Session Expiry Interval; 0: the session ends with its connection.
         expiry_secs: u32,
     },
-    /// A deduplication watermark. At start: the store has the effects of a peer's stream up to this serial. Later: the shard
-    /// has published the will with this serial.
+    /// Reports messages that this node already has, so that a second copy is recognized. At start, the serial comes from the
+    /// store, and covers a will, or a peer's stream up to that message. Later, the serial identifies a will that the shard
+    /// has published.
     Marked(Serial),
     /// Answers the [`FromCluster::Ask`] with the same ticket.
     Reply(u64, Reply),
@@ -142,10 +143,11 @@ pub enum ToCluster {
         /// The number of the connection that ended.
         number: u64,
     },
-    /// The results of publishing a will are durable. Follows the messages that waited for this, such as the one that
-    /// withdraws the will from the cluster state.
+    /// The store has committed what publishing a will wrote. Comes after the messages that the shard held back until that
+    /// commit, such as the one that withdraws the will from the cluster state.
     WillKept {
-        /// The Raft log index at which the will was matched; for several wills of one client, that of the first.
+        /// The Raft log index at which the will was matched with subscriptions. If the report covers several wills of one
+        /// client, the index of the first.
         index: u64,
     },
     /// The shard has published, refused or dropped the will of a [`FromCluster::Will`].
@@ -169,7 +171,8 @@ pub enum ToCluster {
         client_id: Arc<str>,
         /// The will's id.
         name: u64,
-        /// At most the [`Publish::index`](crate::routes::Publish::index) at which the will was matched.
+        /// The [`Publish::index`](crate::routes::Publish::index) at which the will was matched with subscriptions, or a
+        /// lower one; 0 for a will with QoS 0.
         index: u64,
     },
 }
@@ -186,7 +189,8 @@ pub enum Verdict {
     },
     /// Another node holds the client's session, and cannot hand it over now.
     HeldElsewhere,
-    /// The client's session has moved here, or the claim had to wait. The shard claims again if the client still waits.
+    /// The claim has to be repeated, because the client's session has just moved here, or because the claim had to wait, for
+    /// example for a lease. The shard repeats the claim if the client still waits and `connect-timeout` leaves enough time.
     Again,
     /// The client id belongs to another user.
     OtherUser,
@@ -201,8 +205,8 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq)]
 pub enum FromCluster {
     /// Answers a claim. A second verdict follows if the claim is granted after [`Verdict::Unknown`]. If the granted
-    /// connection is already gone or refused, the shard sends [`ToCluster::Disconnected`], and [`ToCluster::Ended`] unless
-    /// it has a session.
+    /// connection is already gone or refused, the shard sends [`ToCluster::Disconnected`], preceded by [`ToCluster::Ended`]
+    /// if the client has no session on the shard.
     Verdict {
         /// The connection that made the claim.
         connection: ConnectionKey,
@@ -248,7 +252,7 @@ pub enum FromCluster {
         will: Will,
         /// Identifies this request in [`ToCluster::WillSent`].
         number: u64,
-        /// This node's subscribers already got the will from the client's own node, so only other nodes need a copy.
+        /// This node's subscribers outside shared groups already got the will, and must not get it again.
         is_known: bool,
     },
     /// Whether a client id is banned on every node. Also sent, with the unchanged state, when the cluster did not agree to a
@@ -268,7 +272,7 @@ pub enum FromCluster {
         /// Only the wills of connections with a number up to this one are dropped.
         number: u64,
     },
-    /// While it filled the queues of a dead node's sessions, this node dropped `count` superseded wills. The shard only adds
-    /// them to its metric of drops.
+    /// While it filled the queues of a dead node's sessions, this node dropped `count` wills whose clients had connected
+    /// again. The shard only adds `count` to its metric of dropped messages.
     WillsDropped { count: usize },
 }

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the cluster thread asks of a shard when a session moves to another node.
+//! What the cluster thread asks of a shard, mainly when a session moves to another node.
 //!
 //! ```text
 //!  old holder    Freeze ─► filters                    Copy(cut) ─► session
 //!  new holder                 └─► Shadow ─ (routes known, the cut)    └─► Adopt(cut) ─ (the entry that moves it)
 //! ```
 //!
-//! Once the new holder has subscribed its *shadow* session, both nodes get every message of the non-shared subscriptions.
-//! The *cut* is an index of the Raft log. Messages matched below the cut belong to the old holder and arrive with its copy,
-//! or are forwarded later; all others belong to the new holder.
+//! The new holder first subscribes a *shadow*, a placeholder session. From then on, both nodes get every message of the
+//! non-shared subscriptions. Each message carries the Raft log index at which it was *matched* with subscriptions, and the
+//! *cut* is such an index. Messages matched below the cut belong to the old holder and arrive with its copy, or are
+//! forwarded later; all others belong to the new holder.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -55,12 +56,13 @@ pub enum Ask {
         /// The members whose stores are full. Messages for them stay in their outboxes.
         full: Vec<u64>,
         /// The dead nodes whose stores an adopter has emptied, each with the Raft log index of its death. QoS 1 and 2
-        /// messages that such a node matched before that index are refused from now on. They can only come from a paused
-        /// process, were never acknowledged, and no forwarding record waits for them.
+        /// messages that such a node matched before that index are refused from now on, because their forwarding records may
+        /// be gone. Such a message can only come from a paused process, and was never acknowledged.
         wound_up: Vec<(u64, u64)>,
         /// All messages that were matched at these Raft log indexes have arrived.
         arrived: Range<u64>,
-        /// The last Raft log index that this node has applied. A record with a later index stems from a former cluster.
+        /// The last Raft log index that this node has applied. A forwarding record that ends beyond this index stems from a
+        /// former cluster, and is removed.
         applied: u64,
     },
     /// Answered with [`Reply::Done`] when the wills that this shard has published for a client have reached their
@@ -120,7 +122,7 @@ pub enum Reply {
     Left(Left),
 }
 
-/// The work for other nodes that a shard, or a whole node, has left.
+/// What a shard, or a whole node, still has to do for other nodes, and whether its store is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Left {
     /// The highest [`ForwardingRecord::until`]; 0 if there is no forwarding record.
@@ -179,9 +181,9 @@ pub enum Fate {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardingRecord {
     pub client_id: Arc<str>,
-    /// The first Raft log index that this node was responsible for.
+    /// Only messages matched from this Raft log index on are forwarded.
     pub since: u64,
-    /// The first Raft log index that this node was no longer responsible for.
+    /// Only messages matched below this Raft log index are forwarded.
     pub until: u64,
     /// The session's filters with QoS above 0, without shared subscriptions; empty if the session was not on this node.
     pub filters: Vec<Box<str>>,

@@ -35,7 +35,7 @@ pub enum Request {
     Disconnects(Search),
     /// Publishes a message, and responds when it is durable wherever a persistent session needs it.
     Publish(Arc<Message>),
-    /// As [`Request::Publish`] of an empty retained message, which no subscriber gets.
+    /// Removes a retained message. Works like [`Request::Publish`] of the given empty message, but no subscriber gets it.
     RemoveRetained(Arc<Message>),
     /// Opens a *tap*, a subscription without a client, and responds when all shards and nodes know the subscription.
     OpenTap {
@@ -89,7 +89,7 @@ pub enum Response {
 pub enum Refusal {
     /// There is no room, for example in a queue, an outbox or the store, or for a retained message.
     Quota,
-    /// The Kafka bridge's buffer is full.
+    /// The Kafka bridge has no room for the message, for example because its buffer is full.
     BridgeFull,
     /// The node has no lease, so it may not know all subscribers.
     NoLease,
@@ -137,15 +137,15 @@ impl Search {
     }
 }
 
-/// One step of a listing, through the slots of a shard's session table or filter table. A row keeps its slot, so the order
-/// is stable.
+/// One step of a listing of sessions or filters. A row keeps its position while other rows come and go, so the order is
+/// stable.
 #[derive(Clone, Debug)]
 pub struct Scan {
-    /// The first slot to look at.
+    /// The position to start at: 0, or the `next` of the previous step.
     pub from: u64,
     /// What a row must contain to match.
     pub search: Search,
-    /// Matches to count before the first one that is returned.
+    /// How many matches are counted but not returned at the start.
     pub skip: u64,
     /// Matches to return at most. Later ones are only counted.
     pub take: u64,
@@ -227,7 +227,7 @@ pub const LEVEL_SEPARATOR: char = '\0';
 pub struct TreeWindow {
     /// The path of the subtree; `None` for the whole tree.
     pub root: Option<Box<str>>,
-    /// Levels below the root. A deeper path is counted at its ancestor.
+    /// How many levels below the root are returned. A deeper path is counted at its ancestor on the last of those levels.
     pub depth: usize,
     /// Only paths whose key ([`TreeSlice::entries`]) sorts after this key are returned.
     pub after: Option<Box<str>>,

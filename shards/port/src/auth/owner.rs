@@ -84,7 +84,8 @@ impl<'a> Owner<'a> {
         Some(Self { username, login })
     }
 
-    /// The login key that a client needs to take the session of `client_id`; `None`: any client may take it.
+    /// The name (user name or client id) that a client must log in with to take the session of `client_id`; `None`: any
+    /// client may take the session.
     #[must_use]
     pub fn key(&self, client_id: &'a str) -> Option<&'a str> {
         self.login?.key.of(client_id, self.username)

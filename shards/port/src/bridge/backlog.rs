@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// buffer's thread or disk is slower than the publishers.
 const IN_TRANSIT_BYTES_MAX: u64 = 64 << 20;
 
-/// Counters that the bridge and all shards share. A shard adds to them once per turn, so a limit may be exceeded by
-/// what the other shards take in during one turn.
+/// Counters that the bridge and all shards share. A shard adds its entries only when it hands over a batch, so a limit may
+/// be exceeded by the entries that the other shards still hold.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    /// Nothing is added above this many bytes; `None`: the bridge makes room by dropping its oldest entries.
+    /// The size in bytes beyond which there is no room for new entries; `None`: the bridge makes room by dropping its oldest
+    /// entries.
     refuses_above: Option<u64>,
     /// Bytes in transit and in the buffer.
     total_bytes: AtomicU64,

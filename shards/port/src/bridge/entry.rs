@@ -60,7 +60,8 @@ pub enum Action<'a> {
 /// The message of an [`Action::Publish`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publish<'a> {
-    /// 0 at QoS 0. An operator's message has its QoS here.
+    /// The packet id of the PUBLISH; 0 at QoS 0. An operator's message has no packet id, and uses its QoS (0, 1 or 2) as
+    /// one.
     pub packet_id: u16,
     /// 0, 1 or 2.
     pub qos: u8,
