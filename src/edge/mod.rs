@@ -60,13 +60,13 @@ pub(crate) struct Parts {
     pub(crate) log: LogHandle,
     /// The broker's phase when the thread starts.
     pub(crate) phase: Phase,
-    /// `None` on a single node.
+    /// The handle to the cluster; `None` on a single node.
     pub(crate) cluster: Option<Proposer>,
     /// The store's metrics; `None` with `storage-way: memory`.
     pub(crate) store: Option<Arc<StoreMetrics>>,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
-    /// The counters that the store persists across restarts.
+    /// The counters that the store persists across restarts; `None` without a store.
     pub(crate) counters: Option<Arc<PersistentCounters>>,
     /// Whether `counters` continue from their stored values (`restore-sys-info-restart`).
     pub(crate) resumes_counters: bool,
@@ -222,7 +222,7 @@ pub(crate) struct Edge {
 
 impl Edge {
     /// Starts the thread. When this returns, HTTP is served if it is on, and the `$SYS` topics are published unless a shard
-    /// did not answer in time.
+    /// did not answer within `ANSWER_MAX`.
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
@@ -301,7 +301,7 @@ impl Edge {
         let _ = self.counted.recv_timeout(ANSWER_MAX);
     }
 
-    /// Ends the thread.
+    /// Tells the thread to end, and waits up to `END_MAX` for it.
     pub(crate) fn stop(self) {
         self.phase.send_replace(Phase::Over);
         if self.ended.recv_timeout(END_MAX).is_ok() {
@@ -380,7 +380,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         settings: parts.settings,
         maxima: parts.maxima,
     });
-    // Peers ask a node that has no HTTP listener, too.
+    // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {
         tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));
     }
@@ -404,7 +404,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
 
 /// Resets systemd's watchdog for as long as every shard answers, and throughout a drain.
 async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within: Duration) {
-    // at least twice per timeout, as sd_watchdog_enabled(3) recommends, with a margin for a slow answer from the shards
+    // reset at least twice per watchdog timeout, as sd_watchdog_enabled(3) recommends, with a margin for slow shards
     let every = (within / 2).saturating_sub(ANSWER_MAX).max(within / 4);
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

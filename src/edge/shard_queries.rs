@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Collects the shards' metrics for HTTP, `$SYS`, the watchdog and other nodes, and passes `$SYS` messages to the shards.
 //!
-//! A shard has at most one outstanding query of each kind, so queries do not pile up at a stuck shard. Every wait has a
-//! deadline. Concurrent callers share one result, which is cached for [`FRESH`], even if it is a timeout.
+//! A shard has at most one outstanding metrics query and one outstanding batch of `$SYS` messages, so neither piles up at a
+//! stuck shard. Every wait has a deadline. Concurrent callers share one metrics result, which is cached for [`FRESH`], even
+//! if it is a timeout.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -42,7 +43,7 @@ pub(crate) enum Phase {
     Over,
 }
 
-/// Shards that did not answer in time.
+/// The shards that did not answer within `ANSWER_MAX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Silent(Vec<usize>);
 
@@ -75,7 +76,7 @@ struct Asking {
 }
 
 impl ShardQueries {
-    /// Must be called within the Tokio runtime that will use the result.
+    /// Must be called within the Tokio runtime that will use this `ShardQueries`.
     pub(crate) fn new(
         inboxes: Vec<Sender<ToShard>>,
         edges: Edges,
@@ -149,7 +150,7 @@ impl ShardQueries {
         self.asking.lock().await.shards.publish(messages)
     }
 
-    /// Waits until the messages that the shards were given earlier are visible to every client.
+    /// Waits until the `$SYS` messages from earlier calls of `publish` are visible to every client.
     pub(crate) async fn settle(&self) -> Result<(), Silent> {
         let mut asking = self.asking.lock().await;
         // The first answer proves that a turn (one pass of the shard's event loop) has handled the earlier messages. The

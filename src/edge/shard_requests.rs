@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::tasks::polled::Polled;
 
-/// How long a reply may take. A publish or a ban waits for the store and for other nodes.
+/// How long a reply may take. This is long, because a publish or a ban may wait for the store and for other nodes.
 pub(crate) const REPLY_MAX: Duration = Duration::from_secs(15);
 
 /// A shard that did not reply within [`REPLY_MAX`].
@@ -33,7 +33,7 @@ impl Waiting {
     }
 }
 
-/// Forgets a request whose task stops waiting.
+/// On drop, removes the request with this id from `Waiting`, so that a timed-out or cancelled request leaves no entry.
 struct Forget<'a>(&'a Waiting, u64);
 
 impl Drop for Forget<'_> {
@@ -51,7 +51,7 @@ pub(crate) struct ShardRequests {
 }
 
 impl ShardRequests {
-    /// Spawns the task that takes the replies, in the runtime that this is called in.
+    /// Spawns the task that receives the shards' replies, on the caller's Tokio runtime.
     pub(crate) fn start(inboxes: Vec<Sender<ToShard>>) -> io::Result<Self> {
         let (reply, replies) = Polled::mailbox()?;
         let waiting = Arc::<Waiting>::default();
@@ -78,7 +78,7 @@ impl ShardRequests {
         answer.ok().and_then(Result::ok).ok_or(NoReply(shard))
     }
 
-    /// The answers of all shards, in their order.
+    /// Asks all shards at once, and returns their answers by shard number.
     pub(crate) async fn ask_each(&self, ask: impl Fn() -> Ask) -> Result<Vec<Answer>, NoReply> {
         try_join_all((0..self.shards()).map(|shard| self.ask(shard, ask()))).await
     }
@@ -94,7 +94,7 @@ impl ShardRequests {
         }
     }
 
-    /// The responses of all shards, in their order.
+    /// Sends `request` to all shards at once, and returns their responses by shard number.
     pub(crate) async fn inspect_each(&self, request: &Request) -> Result<Vec<Response>, NoReply> {
         try_join_all((0..self.shards()).map(|shard| self.inspect(shard, request.clone()))).await
     }

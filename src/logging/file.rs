@@ -64,7 +64,7 @@ impl RotatingFile {
         &self.path
     }
 
-    /// Buffers a line. Rotates a file that is not empty first if the line would take it beyond the size limit.
+    /// Buffers a line. If the line would take a non-empty file beyond the size limit, the file is rotated first.
     pub(super) fn take(&mut self, line: &[u8]) {
         let held = self.size + self.buffer.len() as u64;
         if held > 0 && held + line.len() as u64 > self.rotation.size_bytes {

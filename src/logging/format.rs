@@ -31,6 +31,7 @@ pub(super) fn text(now: Timestamp, record: &Record<'_>) -> String {
     line
 }
 
+/// A JSON line, such as
 /// `{"time":"2026-11-22T10:00:00.000Z","level":"INFO","msg":"attached listener","address":":1883","id":"tcp"}`
 pub(super) fn json(now: Timestamp, record: &Record<'_>) -> String {
     let mut line = format!(r#"{{"time":"{now}","level":"{}","msg":""#, record.level());

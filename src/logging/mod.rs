@@ -186,7 +186,8 @@ pub(crate) fn write_stderr(text: &str) {
 #[derive(Debug)]
 pub(crate) struct FatalError(pub(crate) String);
 
-/// Installs a panic hook that logs the panic and flushes the log. A `FatalError` payload exits with status 1 instead.
+/// Installs a panic hook that logs the panic and flushes the log. For a `FatalError` payload, the hook only flushes the log
+/// and exits with status 1.
 pub fn log_panics(handle: &LogHandle) {
     let handle = handle.clone();
     std::panic::set_hook(Box::new(move |panic| {

@@ -25,7 +25,7 @@ const BATCH_LINES: usize = 256;
 /// How long shutdown waits for the writer. A console that nobody reads must not keep the process alive.
 const SHUTDOWN: Duration = Duration::from_secs(3);
 
-/// Once this many bytes are buffered for a blocked console, it loses further lines.
+/// Once this many bytes are buffered for a blocked console, further lines for the console are dropped.
 const CONSOLE_BYTES_MAX: usize = 1 << 20;
 
 /// The interval between attempts to write to a blocked console.
@@ -48,7 +48,7 @@ enum Entry {
 
 #[derive(Default)]
 struct Shared {
-    /// Lines dropped at the queue since the start, plus the console's lost lines that were reported.
+    /// Lines dropped since the start because the queue was full, plus the lines that a blocked console lost, once reported.
     dropped: AtomicU64,
     reopen: AtomicBool,
 }

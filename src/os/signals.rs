@@ -8,11 +8,11 @@ use nix::sys::signal::{SigSet, Signal};
 
 use crate::logging;
 
-/// A SIGINT at least this long after the drain began exits at once, as a crash would. This is the second Ctrl-C.
+/// A SIGINT at least this long after the signal that began the drain (a second Ctrl-C) ends the process as a crash would.
 const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
 
-/// Receives the process's signals. Until the start calls `wait_for_broker`, which may take long with a large store, SIGTERM
-/// and SIGINT end the process at once. That is safe: the store is unchanged, or in the same state as after a crash.
+/// Receives the process's signals. The start may take long with a large store, so SIGTERM and SIGINT end the process at once
+/// until `wait_for_broker` is called. That is safe: the store is unchanged, or in the same state as after a crash.
 #[derive(Debug)]
 pub struct Signals {
     received: mpsc::Receiver<Signal>,
@@ -29,8 +29,8 @@ impl Signals {
             .unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the thread that
-    /// receives them has ended.
+    /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the signal thread
+    /// has ended.
     pub(crate) fn next(&self, interval: Duration, mut tick: impl FnMut()) -> Option<Signal> {
         loop {
             match self.received.recv_timeout(interval) {

@@ -5,8 +5,8 @@ use super::side_file::{self, Block};
 use super::{AuthSettings, AuthSource, AuthWay};
 
 impl AuthSource {
-    /// Reads `auth-mode` or `acl-mode`. If the key is absent, the `file` and `jwt` sources go by the user name. The other
-    /// sources then check nothing, as in comqtt.
+    /// Reads `auth-mode` or `acl-mode`. If the key is absent, the `file` and `jwt` sources identify a client by its user
+    /// name, and the other sources check nothing, as in comqtt.
     pub(crate) fn mode(self, root: &mut Block<'_>, key: &'static str) -> AuthWay {
         let named = root
             .take(key)

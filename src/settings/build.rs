@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds [`ExtendedSettings`] from the values that were read, with the checks that span several values.
 //!
-//! A value that could not be read has left a problem and is ignored here. Building therefore always finishes, and the
-//! problems are reported together.
+//! A value that could not be read is already recorded as a `Problem`, and is ignored here. Building therefore always
+//! finishes, and all problems are reported together.
 
 mod access;
 mod auth;

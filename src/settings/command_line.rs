@@ -8,13 +8,13 @@ pub struct Args {
     pub version: bool,
     /// Read the settings, report and exit.
     pub check: bool,
-    /// The command was `corqtt store --help`.
+    /// Help was requested for `corqtt store` or one of its subcommands.
     pub help_on_store: bool,
     /// The `corqtt store` subcommand to run instead of the broker.
     pub store: Option<StoreCommand>,
     /// The `corqtt cluster` subcommand to run instead of the broker.
     pub cluster: Option<ClusterCommand>,
-    /// Flag names without dashes and their raw values, in a fixed order. A repeated flag has its last value.
+    /// Flag names without the leading dashes, and their raw values, in a fixed order. A repeated flag has its last value.
     pub(crate) flags: Vec<(&'static str, String)>,
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds access settings that are named and have no effect, so that clients get in whom the operator meant to keep out.
+//! Finds access settings that are set but have no effect, and so may admit clients that the operator meant to keep out.
 
 use super::Builder;
 use crate::settings::choices::{AuthSource, AuthWay};
@@ -16,8 +16,8 @@ const OF_LOGINS: [&str; 4] = [
 ];
 
 impl Builder<'_> {
-    /// Warns of access settings without an effect. Returns the texts of the warnings that mean more access than was
-    /// meant.
+    /// Warns of access settings without an effect. Returns the texts of those warnings that say that clients get more access
+    /// than the operator intended.
     pub(super) fn access_warnings(
         &mut self,
         auth: &AuthSettings,
@@ -47,7 +47,8 @@ impl Builder<'_> {
         found
     }
 
-    /// Where a setting is named, unless its value is false or the first of its choices, which means "none".
+    /// Where the operator set `name`. `None` if it is not set, or is set to false or to its first choice, which means
+    /// "none".
     fn switched_on(&self, name: &str) -> Option<&Origin> {
         let named = self.values.named(name)?;
         (!matches!(named.value, Value::Choice(0) | Value::Bool(false))).then_some(&named.origin)

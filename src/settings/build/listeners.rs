@@ -145,8 +145,8 @@ impl Builder<'_> {
         listeners.iter().enumerate().filter_map(limit).collect()
     }
 
-    /// The address to bind. A default address is narrowed to loopback if `mode` is anonymous, which the caller always passes
-    /// for HTTP.
+    /// The address to bind. If the operator named no address and `mode` is anonymous, the default address is narrowed to
+    /// loopback. For HTTP, `mode` is always anonymous.
     fn reachable(
         &mut self,
         flag: &str,
@@ -169,8 +169,9 @@ impl Builder<'_> {
         Address::loopback(port)
     }
 
-    /// Refuses a certificate that no listener uses. With a certificate, comqtt encrypts its tcp and ws listeners, and those
-    /// must not silently become plain here. Not needed with `mqtt.listeners`, where each listener states its kind.
+    /// Refuses a certificate that no listener uses. Given a certificate, comqtt encrypts its tcp and ws listeners, so a
+    /// comqtt file must not silently yield unencrypted listeners here. Not needed with `mqtt.listeners`, where each listener
+    /// states its kind.
     fn check_certificate_is_used(&mut self) {
         let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
         if let Some(named) = self.values.named("mqtt.tls.server-cert")

@@ -95,7 +95,7 @@ pub(super) fn capabilities(values: &Values) -> Capabilities {
     let number = |name: &str| values.number(&key(name)).unwrap_or_default();
     let above_zero = |name: &str| values.above_zero(&key(name));
     let bool = |name: &str| values.bool(&key(name));
-    // expiry intervals are rounded up to whole seconds, since 0 has a meaning of its own
+    // round up to whole seconds, so that an interval below a second does not become 0, which has a special meaning
     let expiry = |name: &str| to::<u32>(seconds(values, &key(name)).as_secs_f64().ceil() as u64);
     let message_expiry = expiry("maximum-message-expiry-interval");
     Capabilities {

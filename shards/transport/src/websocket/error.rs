@@ -12,21 +12,21 @@ pub enum WebSocketError {
     Request,
     /// The request head is too large, or has too many headers.
     HeadTooLarge,
-    /// Not GET.
+    /// The request's method is not GET.
     Method,
-    /// Not HTTP/1.1.
+    /// The request's HTTP version is not 1.1.
     HttpVersion,
     /// Host, Sec-WebSocket-Key or Sec-WebSocket-Version is missing, or one of them or Origin occurs twice.
     HeaderCount,
     /// The request has a body.
     Body,
-    /// An HTTP request that asks for no WebSocket.
+    /// The HTTP request does not ask for an upgrade to WebSocket.
     NoUpgrade,
     /// A version of WebSocket other than 13.
     Version,
-    /// The key is not 16 bytes in base64.
+    /// Sec-WebSocket-Key is not 16 bytes in base64.
     Key,
-    /// The page is of an origin that may not connect.
+    /// The Origin header names a web origin that the listener does not allow.
     Origin,
     /// Neither `mqtt` nor `mqttv3.1` is among the offered subprotocols.
     Subprotocol,
@@ -38,7 +38,7 @@ pub enum WebSocketError {
     Opcode,
     /// A text frame.
     Text,
-    /// A frame of a client that is not masked.
+    /// The client sent a frame without a mask.
     Unmasked,
     /// A continuation frame outside a message, or a new message inside an unfinished one.
     Continuation,
@@ -48,7 +48,7 @@ pub enum WebSocketError {
     ControlTooLong,
     /// A payload length that is not in its shortest form, or has more than 63 bits.
     Length,
-    /// A Close frame with half a code, or with one that must not be sent.
+    /// A Close frame has only one byte of its two-byte status code, or a code that must not be sent.
     CloseCode,
     /// The reason in a Close frame is not UTF-8.
     CloseReason,

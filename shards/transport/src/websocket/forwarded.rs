@@ -36,7 +36,7 @@ impl Forwarding {
         }
     }
 
-    /// Whether the peer is a reverse proxy. Nobody else's header is looked at.
+    /// Whether the peer is a trusted reverse proxy. Only then is its `X-Forwarded-For` read.
     pub(crate) fn is_trusted(&self) -> bool {
         self.proxies.contains(self.peer.ip().to_canonical())
     }
@@ -46,7 +46,7 @@ impl Forwarding {
     }
 
     /// Determines the client's address: the rightmost of the `X-Forwarded-For` `entries` that is no trusted proxy. If all
-    /// are, it is the leftmost; without any, the peer.
+    /// entries are trusted proxies, it is the leftmost. Without entries, it is `peer`.
     pub(super) fn follow<'a>(
         &mut self,
         entries: impl DoubleEndedIterator<Item = &'a [u8]>,
@@ -59,7 +59,8 @@ impl Forwarding {
                     is_proxy = self.proxies.contains(address.ip());
                 }
                 Some(_) => {}
-                // a forward proxy in the client's own network may withhold the address
+                // the client's address is already found; further left, a proxy in the client's own network may withhold an
+                // address
                 None if !is_proxy && (entry.is_empty() || entry == b"unknown") => {}
                 None => return Err(WebSocketError::ForwardedFor),
             }

@@ -86,14 +86,15 @@ impl Frames {
         }
     }
 
-    /// Sends Close unless it was sent.
+    /// Appends a Close frame to `into`, unless this side has sent one already.
     pub(super) fn close(&mut self, code: u16, into: &mut Vec<u8>) {
         if !mem::replace(&mut self.close_sent, true) {
             write_control(Opcode::Close, &code.to_be_bytes(), into);
         }
     }
 
-    /// Consumes all of `socket`. Returns true if the peer's Close was among the frames.
+    /// Parses the frames in `socket`, and appends their MQTT bytes to `mqtt` and any Pong or Close to `answer`. Returns true
+    /// at the peer's Close, and ignores the bytes after it.
     pub(super) fn handle_bytes(
         &mut self,
         mut socket: &mut [u8],
@@ -283,7 +284,7 @@ fn close_code(payload: &[u8]) -> Result<Option<u16>, WebSocketError> {
         .split_first_chunk()
         .ok_or(WebSocketError::CloseCode)?;
     let code = u16::from_be_bytes(*code);
-    // 1004 is reserved, 1005, 1006 and 1015 stand for what was not sent, 1016 to 2999 are for other versions
+    // 1004 is reserved; 1005, 1006 and 1015 are only for reporting locally; 1016 to 2999 are reserved for future standards
     if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
         return Err(WebSocketError::CloseCode);
     }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The request that turns an HTTP connection into a WebSocket, and its answer (RFC 6455 section 4.2).
 //!
-//! The head is parsed once, when its empty line is there; until then only its size is checked, and that it has no impossible
-//! byte. So a client which speaks TLS or bare MQTT to this port is answered at its first byte.
+//! The request head is parsed once, when its closing empty line has arrived. Until then, it is only checked for its size and
+//! for bytes that HTTP does not allow. So a client that speaks TLS or bare MQTT to this port is refused at its first byte.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const HEADERS_MAX: usize = 64;
 // 3.1 clients offer only `mqttv3.1`, and fail unless that is selected.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// The request, as far as it came.
+/// Collects the upgrade request until its head is complete.
 #[derive(Debug)]
 pub(super) struct Handshake {
     /// Empty when the head comes in one piece; `head.capacity() <= HEAD_BYTES_MAX`.
@@ -118,7 +118,7 @@ fn accept(
         return Err(WebSocketError::HttpVersion);
     }
     let headers = Headers(request.headers);
-    // a body would be taken for frames
+    // a request body would be mistaken for WebSocket frames
     let has_body = headers.all("Content-Length").any(|bytes| bytes != b"0")
         || headers.all("Transfer-Encoding").next().is_some();
     if has_body {
@@ -164,11 +164,11 @@ fn accept(
     Ok(())
 }
 
-/// The HTTP response for an error; nothing follows it.
+/// Appends the HTTP response that refuses the upgrade. Nothing is sent after this response.
 pub(super) fn refuse(error: WebSocketError, answer: &mut Vec<u8>) {
     let status = match error.http_status() {
         Some(403) => "403 Forbidden",
-        // a 405 names the methods there are, a 426 what to upgrade to (RFC 9110 15.5.6, 15.5.22; RFC 6455 4.4)
+        // a 405 must list the allowed methods, a 426 the protocol to upgrade to (RFC 9110 15.5.6, 15.5.22; RFC 6455 4.4)
         Some(405) => "405 Method Not Allowed\r\nAllow: GET",
         Some(426) => "426 Upgrade Required\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13",
         Some(431) => "431 Request Header Fields Too Large",

@@ -43,8 +43,8 @@ impl fmt::Display for InvalidOrigin {
 impl std::error::Error for InvalidOrigin {}
 
 impl Origins {
-    /// A rule that accepts the origins in `allowed`. `*` stands for every origin, and `null` for pages without one. If
-    /// `allowed` is empty, every origin is accepted, or with `loopback_only` those whose host is this machine.
+    /// A rule that accepts the origins in `allowed`. `*` stands for every origin, and `null` for the header `Origin: null`.
+    /// If `allowed` is empty, every origin is accepted, or with `loopback_only` only localhost and loopback addresses.
     ///
     /// # Errors
     /// When an entry is not an origin.
