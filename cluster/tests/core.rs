@@ -33,11 +33,11 @@ struct Reported {
     /// The other nodes' routes, as `NODE FILTER`.
     routes: BTreeSet<String>,
     announced: Vec<Incarnation>,
-    /// The current incarnation has announced all its rows, and has not ended.
+    /// The current incarnation has announced all its rows (its entries in the cluster's tables), and has not ended.
     has_announced: bool,
     settled: u64,
     has_lease: bool,
-    /// The node got a lease while its rows were not in the tables, which must never happen.
+    /// The node got a lease while `has_announced` was false, which must never happen.
     was_early: bool,
     out: Option<String>,
     /// While this is set, the cluster thread blocks in its event callback.
@@ -281,7 +281,7 @@ impl Node {
         self.running.as_ref().expect("it runs").0.proposer()
     }
 
-    /// Adds a route and returns the ticket of its delta.
+    /// Adds a route. Returns the change's ticket: the number that `CoreEvent::Settled` reaches once the change is in effect.
     fn subscribe(&self, filter: &str) -> u64 {
         self.filters
             .lock()
@@ -402,14 +402,15 @@ fn three_nodes_become_a_cluster_that_comes_back_from_its_disks() {
             }
         }
     }
-    // one node stops cleanly: its clean routes are removed at once, and it returns with other routes
+    // one node stops cleanly: its routes without a persistent subscriber are removed at once, and it returns with other
+    // routes
     nodes[2].stop();
     let gone = format!("{} c", ids[2]);
     let stopped = Instant::now();
     nodes[0]
         .state()
         .wait_for(|reported| !reported.routes.contains(&gone));
-    // sooner than failure detection could have noticed
+    // the route went sooner than the dead-node timeout could have removed it
     assert!(stopped.elapsed() < Duration::from_millis(1500));
     nodes[0].subscribe("while it is away");
     *nodes[2].filters.lock().expect("no panic") = vec!["d".to_owned()];
@@ -451,7 +452,7 @@ fn a_node_that_stands_still_is_dead_and_begins_again_when_it_goes_on() {
         .announced
         .clone();
     nodes[2].state().hold(true);
-    // the held node blocks only once it gets an event, so cause one
+    // a node on hold blocks in its event callback, so cause an event
     nodes[0].subscribe("something else");
     for node in &nodes[..2] {
         let route = format!("{id} c");
@@ -541,7 +542,7 @@ fn a_node_that_never_comes_back_is_forgotten_and_its_vote_too() {
 fn nobody_looks_for_a_node_that_was_removed() {
     let mut nodes = three_that_forget(Some(Duration::from_millis(500)));
     let (core, _) = nodes[2].running.take().expect("it runs");
-    // with another secret its leave cannot be decrypted, so the other nodes see a failure
+    // with another secret, this node's leave message cannot be decrypted, so the other nodes see a failure
     let unknown = Credentials {
         secrets: vec!["a secret that nobody else knows".to_owned()],
         certificates: None,
@@ -805,7 +806,7 @@ fn the_log_tells_once_of_a_node_of_another_cluster_however_often_it_joins() {
         }
         gossip.end().await;
     });
-    // "one" has heard from the refused node "elsewhere" once "two", which starts later, is a member
+    // "two" starts later, so by the time it is a member, "one" has handled the joins of "elsewhere"
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     two.start();
     two.wait_for_members(2, 2);
@@ -857,8 +858,8 @@ fn a_node_without_a_majority_says_so() {
     two.wait_for_members(2, 2);
     two.wait_until(|_| two.proposer().not_ready_reason().is_none());
     one.stop();
-    // "two" restarts alone: it knows its cluster but sees no member, and briefly takes the previous leader for the current
-    // one
+    // "two" restarts alone: it knows its cluster but sees no other member, and briefly believes that the previous leader
+    // still leads
     two.stop();
     two.start();
     two.wait_until(|_| {

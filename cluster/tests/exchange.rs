@@ -101,7 +101,7 @@ impl Node {
         } else {
             Bootstrap::No
         };
-        // a lease this long keeps changes from being settled by a timeout
+        // a change also takes effect when the lease of a node that lacks it runs out; a lease this long rules that out
         let timeouts = Timeouts {
             dead_node: 4 * LIMIT,
             lease: LIMIT,
@@ -333,7 +333,7 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
     let mut came = Vec::new();
     for shard in [0, 1] {
         let batch = two.batch(shard);
-        // the peer's stream has id 3, after the two shards and the tables
+        // the peer's stream has id 3: the two shards are 0 and 1, and the stream to the cluster's tables is 2
         assert_eq!((batch.from, batch.first), (ShardId(3), 1));
         assert!(matches!(&batch.items[..], [Item::Interest(interest)] if interest.filter == "t/#"));
         came.push((shard, batch));
@@ -368,7 +368,7 @@ fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
     for shard in [0, 1] {
         two.durable(shard, &two.batch(shard), &[]);
     }
-    // wait for the stall, so that a premature ack of the interest would have arrived
+    // wait until "two" regards "one" as stalled, so that a premature ack of the interest would have arrived
     two.wait_until(|_| two.replica.linked_streams().is_empty());
     let is_of_tables = |(_, ack): &(ShardId, CumulativeAck)| ack.from == ShardId(1);
     assert!(!one.take(|(_, acks, _)| Some(acks.iter().any(is_of_tables))));

@@ -95,7 +95,8 @@ impl Node {
             .expect("it is heard")
     }
 
-    /// Keeps joining until all `others` are alive. A node at a new address is accepted only a second after its death.
+    /// Keeps joining until all `others` are alive. A dead node's name is accepted at a new address only once the node has
+    /// been dead for a second.
     async fn find(&mut self, others: &[&Self]) {
         let deadline = Instant::now() + Duration::from_secs(30);
         let wanted: BTreeSet<_> = others.iter().map(|other| other.gossip.address()).collect();

@@ -38,7 +38,7 @@ struct Reported {
     bans: Vec<String>,
 }
 
-/// Counts and delays a node's incoming requests of at least `LARGE_BYTES`, which no heartbeat reaches.
+/// Counts and delays a node's incoming requests of at least `LARGE_BYTES`. Heartbeats are always smaller.
 #[derive(Debug, Default)]
 struct LargeRequests {
     /// The delay that each large request gets.
@@ -381,7 +381,7 @@ fn a_leader_that_was_alone_goes_on_when_another_one_is_back() {
         cluster.all_have(&["before"]).await;
         cluster.stop(2).await;
         cluster.stop(3).await;
-        // this entry makes the log of node 1 the longest, so no other node can be elected with its vote
+        // this entry makes the log of node 1 the longest, so node 1 votes for no other node
         let entry = ban("alone");
         let alone = cluster
             .node(1)

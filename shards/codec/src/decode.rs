@@ -76,7 +76,7 @@ pub fn decode_publish(frame: Frame<'_>, version: Version) -> Result<Publish<'_>,
     debug_assert_eq!(frame.packet_type(), packet_type::PUBLISH);
     let (dup, qos) = publish_flags(frame.flags(), version)?;
     let mut reader = Reader::new(frame.body);
-    // [MQTT-3.3.2-1] [MQTT5-3.3.2-1] the first field
+    // [MQTT-3.3.2-1] [MQTT5-3.3.2-1] the topic name is the first field
     let name = reader.binary()?;
     // [MQTT-2.3.1-5] [MQTT5-2.2.1-2]
     let packet_id = if qos == QoS::AtMostOnce {
@@ -213,7 +213,7 @@ fn check_flags(frame: Frame<'_>, version: Version) -> Result<(), DecodeError> {
     }
 }
 
-/// Protocol name and level: the version, and whether the peer is a bridge.
+/// Reads the protocol name and level. Returns the version, and whether the peer is a bridge.
 fn protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), DecodeError> {
     // [MQTT-3.1.2-1] [MQTT-3.1.2-2] [MQTT5-3.1.2-1] [MQTT5-3.1.2-2]
     let name = reader.binary()?;

@@ -5,8 +5,8 @@
 //! packets with a body write the body and put the length in front afterwards.
 //!
 //! Strings and binary data are at most 65,535 bytes in a packet that was decoded or built from checked parts. A longer one
-//! is a bug in the broker: debug builds panic, and release builds truncate it (except the topic name of a PUBLISH) so that
-//! the peer still sees whole packets.
+//! is a bug in the broker: debug builds panic, and release builds truncate it so that the peer still sees whole packets. The
+//! topic name of a PUBLISH is neither checked nor truncated.
 
 use std::borrow::Cow;
 
@@ -50,7 +50,7 @@ pub struct PublishHeader<'a> {
     pub qos: QoS,
     /// The RETAIN flag for this receiver.
     pub retain: bool,
-    /// `None` sends an empty topic name, for which the topic alias stands (5.0).
+    /// `None` sends an empty topic name, which the receiver resolves through `topic_alias` (5.0).
     pub topic: Option<TopicName<'a>>,
     /// Present exactly when the QoS is above 0 `[MQTT-2.3.1-1] [MQTT-2.3.1-5] [MQTT5-2.2.1-2] [MQTT5-2.2.1-4]`.
     pub packet_id: Option<PacketId>,
@@ -176,7 +176,7 @@ pub fn encode_ack(
     if reason == ReasonCode::SUCCESS || !version.is_v5() {
         out.extend_from_slice(&[first, 2, high, low]);
     } else {
-        // no reason string and no user properties, so Maximum Packet Size cannot be exceeded: [MQTT5-3.4.2-2]
+        // no reason string and no user properties, which the receiver's Maximum Packet Size could forbid: [MQTT5-3.4.2-2]
         // [MQTT5-3.4.2-3] [MQTT5-3.5.2-2] [MQTT5-3.5.2-3] [MQTT5-3.6.2-2] [MQTT5-3.6.2-3] [MQTT5-3.7.2-2] [MQTT5-3.7.2-3]
         out.extend_from_slice(&[first, 3, high, low, reason.0]);
     }

@@ -56,8 +56,8 @@ impl Frame<'_> {
 /// `packet_bytes_max` bounds the total, fixed header included.
 ///
 /// # Errors
-/// A malformed Remaining Length, or a packet above the maximum as soon as its fixed header shows it, so that nobody
-/// makes room for it.
+/// A malformed Remaining Length, or a packet above the maximum. The fixed header is enough for either error, so the caller
+/// never has to buffer an oversized packet.
 #[inline]
 pub fn frame<'a>(
     buf: &'a [u8],

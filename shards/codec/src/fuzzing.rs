@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What must hold for any bytes; the fuzz target and an ordinary test feed it.
+//! Checks of the codec that must pass for any input. The fuzz target and an ordinary test run them.
 
 use crate::tests::table;
 use crate::{
@@ -22,10 +22,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Reads the first byte as a version and the others as what a peer sent.
+/// Checks the codec on one input: the first byte selects the version, and the rest stands for what a peer sent.
 ///
 /// # Panics
-/// When a property does not hold.
+/// If a check fails.
 pub fn check(data: &[u8]) {
     let Some((&choice, bytes)) = data.split_first() else {
         return;

@@ -6,8 +6,8 @@ use compact_str::CompactString;
 
 use crate::{QoS, TopicName};
 
-/// The `expires_at_ms` of a message with a Message Expiry Interval of 0. It has expired for every queue and store, but is
-/// delivered to whoever can take it at once.
+/// The `expires_at_ms` of a message with a Message Expiry Interval of 0. Queues and stores treat such a message as expired,
+/// but subscribers that can take it at once still get it.
 pub const EXPIRES_AT_ONCE: u64 = 0;
 
 /// When a message with this Message Expiry Interval expires.
@@ -66,7 +66,7 @@ pub struct MessageRef<'a> {
     pub qos: QoS,
     /// The RETAIN flag that the message was published with.
     pub retain: bool,
-    /// Property bytes that travel unchanged (see `PublishProperties::forwarded`).
+    /// The encoded properties that subscribers get unchanged (see `PublishProperties::forwarded`).
     pub properties: &'a [u8],
     /// When the message expires, in the broker's calendar time (ms since 1970); `None`: never.
     pub expires_at_ms: Option<u64>,
@@ -120,7 +120,7 @@ pub struct Message {
     pub qos: QoS,
     /// The RETAIN flag that the message was published with.
     pub retain: bool,
-    /// Property bytes that travel unchanged.
+    /// The encoded properties that subscribers get unchanged.
     pub properties: Box<[u8]>,
     /// When the message expires, in the broker's calendar time (ms since 1970); `None`: never.
     pub expires_at_ms: Option<u64>,
@@ -128,7 +128,7 @@ pub struct Message {
 }
 
 impl MessageRef<'_> {
-    /// Copies what must be copied, so that the message outlives its buffer.
+    /// An owned message that outlives the buffer. A shared payload is referenced; everything else is copied.
     #[must_use]
     pub fn to_message(&self) -> Message {
         Message {

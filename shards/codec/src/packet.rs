@@ -86,7 +86,7 @@ pub struct Connect<'a> {
     pub username: Option<&'a str>,
     /// Password: any bytes.
     pub password: Option<&'a [u8]>,
-    /// Session Expiry Interval; `None` if absent, which means 0. `u32::MAX` never expires.
+    /// Session Expiry Interval; `None` if absent, which in 5.0 means 0. With `u32::MAX` the session never expires.
     pub session_expiry_secs: Option<u32>,
     /// The most unacknowledged QoS 1 and 2 messages that the client accepts; default 65,535.
     pub receive_maximum: NonZeroU16,
@@ -125,9 +125,9 @@ pub struct Will<'a> {
 /// CONNACK (section 3.2).
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConnAck<'a> {
-    /// Stored session state exists; only with success.
+    /// Whether the server has resumed an existing session. Must be false unless `reason` is Success.
     pub session_present: bool,
-    /// For 3.1 and 3.1.1 mapped to their return codes 0 to 5 when encoded.
+    /// For 3.1 and 3.1.1, encoding turns the reason into one of the return codes 0 to 5.
     pub reason: ReasonCode,
     /// The properties; ignored before 5.0.
     pub properties: ConnAckProperties<'a>,

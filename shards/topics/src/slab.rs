@@ -79,8 +79,8 @@ impl<T: Default> Slab<T> {
         item
     }
 
-    /// As [`Self::remove`], but the slot is not reused until [`Self::release_before`] is called with a later `moment`. Until
-    /// then, code that still has the slot's number reads the default value.
+    /// As [`Self::remove`], but the slot is not reused until [`Self::release_before`] is called with a later `moment` (a
+    /// logical time). Until then, code that still has the slot's number reads the default value.
     pub(crate) fn remove_at(&mut self, at: u32, moment: u64) -> T {
         self.held.push_back((moment, at));
         self.take(at)
@@ -111,7 +111,7 @@ impl<T: Default> Slab<T> {
         }
     }
 
-    /// The number of slots in use.
+    /// The number of items.
     pub(crate) fn len(&self) -> usize {
         self.len
     }

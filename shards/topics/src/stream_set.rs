@@ -44,14 +44,14 @@ impl StreamSet {
         Self::from_words(bits, 0)
     }
 
-    /// The [`ShardId::bit`] of each stream below 64. Those include all shards of this node.
+    /// The [`ShardId::bit`] of each stream below 64 in the set. The shards of this node all have numbers below 64.
     #[inline]
     #[must_use]
     pub const fn low_bits(self) -> u64 {
         self.low
     }
 
-    /// The set with the streams 0 to 63 of `low`, and 64 to 127 of `high`.
+    /// The set that has the bits of `low` as streams 0 to 63, and the bits of `high` as streams 64 to 127.
     #[inline]
     #[must_use]
     pub const fn from_words(low: u64, high: u64) -> Self {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The subscribers of one filter: added, found and removed in constant time however many there are.
 //!
-//! A subscriber stores its slot in its client's list, and that slot stores the subscriber's position here, so moving either
-//! one takes two writes.
+//! Each client has a list of its subscriptions. An entry there and its subscriber here store each other's position, so
+//! moving one means updating the other.
 
 use hashbrown::HashTable;
 
@@ -15,7 +15,7 @@ const SCAN_MAX: usize = 32;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subscriber {
     pub(crate) client: ClientKey,
-    /// Position in the client's own list.
+    /// The position of this subscription in the client's list of subscriptions.
     pub(crate) slot: u32,
     pub(crate) sub: Packed,
 }
@@ -90,7 +90,6 @@ impl SubscriberList {
         position
     }
 
-    /// Exchanges two subscribers.
     pub(crate) fn swap(&mut self, a: u32, b: u32) {
         if a == b {
             return;

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A trie of the filters with wildcards, with one node per level.
 //!
-//! The children of all nodes are in one index, keyed by (parent, level). A walk has an explicit stack, splits the topic at
-//! most one level deeper than the filters go, and visits each node at most once.
+//! The children of all nodes, except those for `+`, are in one index, keyed by (parent, level). A *walk* finds the filters
+//! that match a topic. It has an explicit stack, splits the topic at most one level deeper than the filters go, and visits
+//! each node at most once.
 
 use compact_str::CompactString;
 
@@ -14,14 +15,14 @@ const ROOT: u32 = 0;
 
 #[derive(Debug)]
 struct Node {
-    /// Empty in a `+` node and in the root.
+    /// The text of this node's level; empty in a `+` node and in the root.
     level: CompactString,
     parent: u32,
     /// The child for the level `+`, or `NONE`.
     plus: u32,
     /// The number of children other than `+`.
     literals: u32,
-    /// The entry of the filter that ends at this node, or `NONE`.
+    /// The entry (index in the table of filters) of the filter that ends at this node, or `NONE`.
     end: u32,
     /// The entry of the filter that ends with a `#` directly below this node, or `NONE`.
     hash: u32,
@@ -52,7 +53,7 @@ struct Level {
 /// must not be reused until the walk is over.
 #[derive(Debug, Default)]
 pub(crate) struct Walk {
-    /// The levels reached so far.
+    /// The topic's levels that have been split off so far.
     levels: Vec<Level>,
     /// Where the topic's next level begins; `None` when all levels are split off.
     rest: Option<usize>,
@@ -96,7 +97,7 @@ impl Trie {
         self.nodes.len() == 1 && self.nodes[ROOT].hash == NONE
     }
 
-    /// How many nodes there are.
+    /// The number of nodes, including the root.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
@@ -224,8 +225,8 @@ impl Trie {
         }
     }
 
-    /// Appends the entries of the filters that match a topic name, visiting at most `nodes_max` nodes; returns how many it
-    /// has visited.
+    /// Continues a walk that `start` began, for at most `nodes_max` nodes. Appends the entries of matching filters to
+    /// `found`, and returns how many nodes it has visited.
     pub(crate) fn walk(
         &self,
         topic: &str,

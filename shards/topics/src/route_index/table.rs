@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One stripe's hash table, which any thread may read while one writes.
+//! The hash table of one stripe (a separately locked part) of the route index. Any thread may read it while one writes.
 //!
 //! Records are only appended, and a record's filter never changes. A reader therefore finds either no record or a whole one.
 
@@ -27,23 +27,24 @@ impl<'a> Key<'a> {
         (self.hash >> u32::BITS) as usize % STRIPES
     }
 
-    /// The part of the hash that places the filter within its stripe.
+    /// The *tag*: the low half of the hash, which places the filter within its stripe.
     #[inline]
     const fn tag(self) -> u32 {
         self.hash as u32
     }
 
-    /// The size of the filter's record.
+    /// The size of the filter's record, in words.
     pub(super) const fn words(self) -> usize {
         record_words(self.filter.len())
     }
 }
 
-/// The streams in a *block*. A filter has a record for each block with subscribers, because most filters have only one
-/// stream, and because a block's members fit into one atomic word.
+/// Streams are numbered in *blocks* of this many, so that a block's members fit into one atomic word. A filter has a record
+/// only for the blocks in which it has had subscribers, because most filters have only one stream.
 const BLOCK: u8 = 32;
 
-/// The streams of one block that want a filter (low half), and those of them with a persistent subscriber (high half).
+/// The streams of one block that want a filter (low half), and those of them where a persistent session subscribes with QoS
+/// above 0 (high half).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Members(u64);
 
@@ -81,15 +82,15 @@ impl Members {
 }
 
 // The words of a record:
-/// Its [`Members`]. A record without members is *dead*, and the next rebuild drops it.
+/// The record's [`Members`]. A record without members is *dead*, and the next rebuild of the table drops it.
 const MEMBERS: usize = 0;
-/// All members that it has had in this table.
+/// All members that the record has had in this table, including the current ones.
 const FORMER_MEMBERS: usize = 1;
-/// The version of the index from which on its last loss of a member counts.
+/// The index version at which the record last lost a member. Look-ups that began at a lower version read `FORMER_MEMBERS`.
 const LOST_AT: usize = 2;
-/// Its [`Header`].
+/// The record's [`Header`].
 const HEADER: usize = 3;
-/// Its filter, padded with zeros.
+/// The first word of the record's filter, which is padded with zeros.
 const TEXT: usize = 4;
 
 const fn record_words(filter_bytes: usize) -> usize {
@@ -132,13 +133,13 @@ fn words_of(bytes: &[u8]) -> impl Iterator<Item = u64> {
     whole.iter().copied().map(u64::from_le_bytes).chain(last)
 }
 
-/// Slots whose filters one call of [`Table::list`] returns.
+/// About how many slots one call of [`Table::list`] covers.
 const LISTED_SLOTS: u64 = 32;
 
 #[derive(Debug)]
 pub(super) struct Table {
-    /// Open addressing with linear probing; at least one slot stays empty. 0, or a tag (high half) and the position of its
-    /// record plus 1.
+    /// Open addressing with linear probing; at least one slot stays empty. An empty slot is 0. Any other holds a filter's
+    /// tag (high half) and the position of its record in `words` plus 1.
     slots: Box<[AtomicU64]>,
     words: Box<[AtomicU64]>,
 }
@@ -154,15 +155,15 @@ impl Table {
         }
     }
 
-    /// The most records and words.
+    /// How many records and how many words fit into the table.
     pub(super) const fn capacity(&self) -> (usize, usize) {
         (self.slots.len() / 2, self.words.len())
     }
 
     /// The streams that want the filter, and the persistent ones, for a look-up that began at `version`.
     ///
-    /// A stream that has left since then still counts. It may have added another matching filter first, which the look-up
-    /// has already passed.
+    /// If a record has lost a member since then, all its former members count. The stream that left may first have added
+    /// another matching filter, which the look-up probed too early to see.
     #[inline]
     pub(super) fn streams(&self, key: Key<'_>, version: u64) -> (StreamSet, StreamSet) {
         let mut found = (StreamSet::EMPTY, StreamSet::EMPTY);
@@ -177,7 +178,7 @@ impl Table {
         found
     }
 
-    /// The position of the filter's record for this block, dead or alive.
+    /// The position of the filter's record for this block, even if the record has no members.
     pub(super) fn find(&self, key: Key<'_>, block: u8) -> Option<usize> {
         let mut found = None;
         self.visit(key, |at, of| {
@@ -193,7 +194,8 @@ impl Table {
         Members(self.words[at + MEMBERS].load(Ordering::Acquire))
     }
 
-    /// Changes a record. `version` is above that of every look-up that has begun.
+    /// Sets a record's members. Look-ups that began at an index version below `version` still find the members that this
+    /// call removes.
     pub(super) fn set_members(&self, at: usize, members: Members, version: u64) {
         let former = self.word(at + FORMER_MEMBERS);
         self.set_word(at + FORMER_MEMBERS, former | members.0);
@@ -212,12 +214,12 @@ impl Table {
         self.set_word(at + HEADER, self.header(at).0 & !Header::COVERED | flag);
     }
 
-    /// The size of the record at `at`.
+    /// The size of the record at `at`, in words.
     pub(super) fn words_at(&self, at: usize) -> usize {
         record_words(self.header(at).filter_bytes())
     }
 
-    /// Writes a dead record to the unused words at `at`.
+    /// Writes a record without members to the unused words at `at`, and makes it visible to readers.
     pub(super) fn write(&self, at: usize, key: Key<'_>, block: u8) {
         self.set_word(at + HEADER, Header::new(key, block).0);
         for (at, word) in (at + TEXT..).zip(words_of(key.filter)) {
@@ -243,13 +245,14 @@ impl Table {
         }
     }
 
-    /// The filters that a stream in `among` wants, for the next few tags from `first` on. Also returns how many tags that is.
+    /// The filters that a stream in `among` wants, for a short range of tags that begins at `first`. Also returns the length
+    /// of that range.
     pub(super) fn list(&self, first: u32, among: StreamSet) -> (Vec<String>, u64) {
         let tags = (LISTED_SLOTS << u32::BITS) / self.slots.len() as u64;
         let tags = tags.min((1 << u32::BITS) - u64::from(first));
         let last = first + (tags - 1) as u32;
         let mut found = Vec::new();
-        // a record lies between its home and the next empty slot
+        // a record's slot lies between the home slot of its tag and the next empty slot
         let (start, homes) = (self.home(first), self.home(last) - self.home(first));
         for step in 0..self.slots.len() {
             let slot = self.slots[(start + step) % self.slots.len()].load(Ordering::Acquire);
@@ -309,7 +312,7 @@ impl Table {
         self.slots[slot].store(u64::from(tag) << 32 | (at as u64 + 1), Ordering::Release);
     }
 
-    /// The slot at which the search for a tag begins. It rises with the tag, which [`Self::list`] relies on.
+    /// The slot at which the search for a tag begins. A higher tag never has a lower home, which [`Self::list`] relies on.
     #[inline]
     const fn home(&self, tag: u32) -> usize {
         ((tag as u64 * self.slots.len() as u64) >> u32::BITS) as usize

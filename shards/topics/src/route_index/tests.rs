@@ -46,7 +46,7 @@ fn listed(index: &RouteIndex, among: StreamSet, mut between_steps: impl FnMut())
     all
 }
 
-/// A filter whose shape differs for each number below 256.
+/// A filter whose shape (its pattern of wildcards) differs for each number below 256.
 fn of_shape(number: usize) -> String {
     let levels = (0..8).map(|level| if number >> level & 1 == 1 { "+/" } else { "a/" });
     levels.chain(["#"]).collect()
@@ -60,7 +60,8 @@ impl Dice {
         (self.0 % bound as u64) as usize
     }
 
-    /// One to `levels_max` levels, or now and then about as many as a shape can have.
+    /// One to `levels_max` random levels. One path in 20 gets 61 more in front, to come near the depth limit of a filter
+    /// shape.
     fn path(&mut self, words: &[&str], levels_max: usize) -> String {
         let deep = if self.below(20) == 0 { 61 } else { 0 };
         let mut levels = vec!["a"; deep];
@@ -83,7 +84,8 @@ impl Dice {
     }
 }
 
-/// The oracle is a partition that gets all interest, as every shard's did before there was an index.
+/// The oracle is a partition that gets all interest. The fallback is a partition that gets only what the index does not
+/// cover.
 #[test]
 fn the_index_and_its_fallback_reach_exactly_the_streams_that_a_trie_of_all_filters_reaches() {
     let streams = [1, 2, 31, 32, 63, 65, 95, 96, 99].map(ShardId);
@@ -98,7 +100,7 @@ fn the_index_and_its_fallback_reach_exactly_the_streams_that_a_trie_of_all_filte
         let mut wanted: Vec<(ShardId, String)> = Vec::new();
         let (mut expected, mut found) = (Matches::new(), Matches::new());
         let mut name = "a".to_owned();
-        // grows, churns, and shrinks to nothing
+        // the set of wanted filters grows, churns, and shrinks to nothing
         for step in 0.. {
             let additions = [8, 4, 0][(step / 400).min(2)];
             let (from, filter, any) = if dice.below(10) < additions {
@@ -123,7 +125,7 @@ fn the_index_and_its_fallback_reach_exactly_the_streams_that_a_trie_of_all_filte
                 fallback.apply_interest(from, &interest);
                 fallbacks += 1;
             }
-            // the first topic is the last one again, whose result the reader has cached
+            // the first look-up repeats the previous topic, whose result the reader has cached
             for is_new in [false, true, true] {
                 if is_new {
                     name = dice.path(&["a", "a", "eight-by", "", "$s", "z"], levels_max + 1);
@@ -160,7 +162,7 @@ fn skipping_the_walk_loses_no_receiver() {
     for seed in 0..16 {
         let mut dice = Dice(seed);
         let (index, mut reader) = index();
-        // the second one always walks
+        // the first partition may skip the walk of its trie; the second one never does
         let mut both = [0, 1].map(|_| Partition::new(OWN, 2, seed, Strategy::RoundRobin));
         for partition in &mut both {
             partition.client_changed(ClientKey(0), false, true, &mut Vec::new());
@@ -178,7 +180,8 @@ fn skipping_the_walk_loses_no_receiver() {
             };
             let parsed = TopicFilter::parse(&filter).expect("a filter");
             let (interest, mut changes) = (plain(&filter, any, false), Vec::new());
-            // a filter that once did not fit the index stays in the partitions until its removal arrives, so both may have it
+            // a filter that once did not fit the index stays in the partitions until its removal arrives, so the index and
+            // the partitions may both have it
             let is_told =
                 from == OTHER && (!index.apply(OTHER, &interest) || !any || step % 4 == 0);
             for partition in &mut both {
@@ -311,7 +314,7 @@ fn a_stream_that_changes_between_overlapping_filters_is_never_missed_by_another_
                 let _ = index.apply(OTHER, &plain(filters[next], true, true));
                 let _ = index.apply(OTHER, &plain(filters[current], false, false));
                 current = next;
-                // causes rebuilds
+                // new filters fill the index's tables, which are then rebuilt
                 let _ = index.apply(ShardId(2), &plain(&format!("x/{step}"), true, false));
             }
             is_over.store(true, Ordering::Release);
