@@ -8,7 +8,7 @@ use std::io;
 
 use super::syntax;
 
-/// Stands for each byte that is not UTF-8 while the comments are located. It is a noncharacter, so no text has it.
+/// Stands for each byte that is not UTF-8 while the comments are located. It is a noncharacter, which real text lacks.
 const STRAY: char = '\u{10ffff}';
 
 /// Windows-1252 from 0x80 to 0x9F, where Latin-1 has control characters, which YAML forbids.
@@ -19,11 +19,11 @@ const WINDOWS_1252: &str = "€?‚ƒ„…†‡ˆ‰Š‹Œ?Ž??‘’“”�
 pub(crate) enum Comments {
     /// The file has no comments.
     None,
-    /// As in YAML, so also behind a value.
+    /// As in YAML, where a comment may also follow a value on its line.
     Yaml,
     /// In lines that begin with `#`.
     HashLines,
-    /// In the lines for which this returns true. It gets them without indentation.
+    /// In the lines for which this function returns true. It is given each line without its indentation.
     Lines(fn(&str) -> bool),
     /// Anywhere between the sections of PEM. Inside a section, the base64 decoder refuses what is not ASCII.
     Pem,
@@ -94,7 +94,7 @@ fn latin1(byte: u8) -> char {
 }
 
 /// Removes byte order marks at the start of lines, and a final Ctrl-Z. Files that were joined have such marks in the
-/// middle, and `copy` on Windows ends them with Ctrl-Z.
+/// middle, and `copy` on Windows ends a joined file with Ctrl-Z.
 fn without_boms(text: &str) -> String {
     text.trim_start_matches('\u{feff}')
         .trim_end_matches('\u{1a}')

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The type that new settings go into. [`Settings`] and its structs are exhaustive, so they can gain no field.
+//! The type that new settings go into. [`Settings`] is public and exhaustive, so a new field would break its users.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,12 +16,12 @@ pub struct ExtendedSettings {
     pub base: Settings,
     /// By the id of a WebSocket listener: the reverse proxies whose `X-Forwarded-For` is believed.
     pub forwarded_from: BTreeMap<String, Vec<Cidr>>,
-    /// By the id of a TLS listener: the largest record that it sends, with header and tag.
+    /// By the id of a TLS listener: the largest TLS record that it sends, including header and authentication tag.
     pub record_bytes_max: BTreeMap<String, usize>,
     /// The file with the names of the nodes that the cluster is meant to have. `None` if it is not set, or outside
     /// cluster mode.
     pub roster_file: Option<PathBuf>,
-    /// The texts of those `notices` that say that clients get more access than a named setting suggests.
+    /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
 }
 

@@ -408,8 +408,8 @@ impl Values {
             let warning = match value {
                 Value::Path(path) => {
                     let written = path.to_string_lossy().into_owned();
-                    // log paths are expanded even if a file has the literal name, because an old log holds no data to go
-                    // on with
+                    // log paths are expanded even if a file has the literal name, because the broker does not need its
+                    // old log
                     let is_log = ROWS[index].name().starts_with("log.");
                     let expanded = match paths::expand(&written) {
                         Ok(path) if is_log => Ok(paths::Expanded {
@@ -446,8 +446,8 @@ impl Values {
         self.0.get(&table::index(name))
     }
 
-    /// Whether a flag or a variable sets `name`. Among the log's settings, such a value also overrides related keys in the
-    /// file.
+    /// Whether a flag or a variable sets `name`. Such a value can override a related key too: `--env` wins over
+    /// `log.format`.
     pub(super) fn overrides_file(&self, name: &str) -> bool {
         self.named(name)
             .is_some_and(|named| !matches!(named.origin, Origin::File { .. }))

@@ -63,10 +63,10 @@ pub(crate) use value::read_bool;
 pub struct Settings {
     /// Unique in a cluster. Defaults to the host name.
     pub node_name: String,
-    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; within the limits of
-    /// `--shards`.
+    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; at least 1 and at
+    /// most 64.
     pub shards: Option<NonZeroUsize>,
-    /// The CPUs to pin the shards to, in order and without repeats. `None`: the process's CPU affinity decides.
+    /// The CPUs to pin the shards to, in the order of the shards. `None`: the process's CPU affinity decides.
     pub cpus: Option<Vec<usize>>,
     /// Makes some HTTP routes, such as `/api/v1/node/config`, answer as comqtt does.
     pub comqtt_api: bool,
@@ -218,7 +218,7 @@ pub struct HttpSettings {
 /// A limit whose default depends on the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// The default. Each field of this type documents how its default is computed.
+    /// The default. The comment on each `Limit` field says how it is computed.
     Derived,
     None,
     Max(u64),
@@ -262,7 +262,7 @@ pub struct LimitSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     pub message_expiry_max_secs: Option<u32>,
-    /// Whether `message_expiry_max_secs` also applies to retained messages. It does only if it was set explicitly.
+    /// Whether `message_expiry_max_secs` was set explicitly. The broker does not read this field.
     pub shortens_retained: bool,
     /// `u32::MAX`: sessions may last for ever.
     pub session_expiry_max_secs: u32,
@@ -418,7 +418,7 @@ pub struct LinkTlsSettings {
     pub name: String,
 }
 
-/// The files of the dashboard's login.
+/// The files of the dashboard's login. The broker uses the same paths in `LoginSettings` instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DashboardSettings {
     pub secret_file: Option<PathBuf>,
@@ -554,7 +554,7 @@ pub(crate) fn is_action(flag: &str) -> bool {
     table::ACTIONS.iter().any(|&(name, _)| name == flag)
 }
 
-/// Whether this flag may stand without a value; None for an unknown flag.
+/// Whether this flag may stand without a value; `None` if no setting has this flag.
 pub(crate) fn flag_is_switch(flag: &str) -> Option<bool> {
     table::index_of_flag(flag).map(|index| table::ROWS[index].is_switch())
 }

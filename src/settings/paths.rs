@@ -52,7 +52,7 @@ pub(super) fn expand(written: &str) -> Result<PathBuf, String> {
     {
         return Err("the path has a ${ without its }".to_owned());
     }
-    // an empty variable counts as unset, or `${DATA}/store` would lie in the root directory
+    // an empty variable counts as unset; otherwise `${DATA}/store` would lie in the root directory
     let variable = |name: &str| {
         std::env::var(name)
             .ok()

@@ -36,7 +36,7 @@ pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T
     }
 }
 
-/// As [`read`], for a text that is at hand. `name` is the file's name in problems.
+/// As [`read`], for a text that is already in memory. `name` is the file's name in problems.
 ///
 /// # Errors
 /// The text is not YAML, or has a problem such as an unknown key or an invalid value.
@@ -65,7 +65,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     read_commented(path, Comments::None)
 }
 
-/// As [`read_text`], for a file whose comments may also be Latin-1. Those are returned in UTF-8.
+/// As [`read_text`], for a file whose comments may also be Latin-1. Such comments are converted to UTF-8.
 pub(crate) fn read_commented(path: &Path, comments: Comments) -> io::Result<String> {
     decode(&read_bytes(path)?, comments)
 }

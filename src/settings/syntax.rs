@@ -10,7 +10,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
 /// The deepest nesting of blocks and lists that is accepted. The settings need five levels.
 const DEPTH_MAX: usize = 16;
-/// Nodes that anchors and aliases may copy: the minimum, plus one for each byte of the file, up to the maximum.
+/// Anchors and aliases may copy this many nodes, plus one for each byte of the file, up to `COPIED_NODES_MAX`.
 const COPIED_NODES_MIN: usize = 100_000;
 const COPIED_NODES_MAX: usize = 4_000_000;
 /// For the limit on copied nodes, a text counts as one more node per this many bytes.
@@ -262,7 +262,7 @@ impl<'text> Reader<'text> {
             }
             let (event, span) = self.next()?;
             let mut value = self.node(event, span, depth + 1)?;
-            // use the key's line: an empty value starts where the next token does, and a block below its key
+            // use the key's line: an empty value starts at the next token, and a nested block starts below its key
             value.line = line;
             if key == "<<" && style == ScalarStyle::Plain {
                 merged = merged_pairs(value)?;

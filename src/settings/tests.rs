@@ -106,7 +106,7 @@ fn every_bound_fits_its_type() {
     }
 }
 
-/// A YAML file as a tree of blocks.
+/// The content of a YAML file: each value by its dotted key.
 #[derive(Default, Clone)]
 struct Tree(BTreeMap<String, String>);
 
@@ -454,7 +454,7 @@ fn settings_that_are_only_accepted_say_so() {
     }
 }
 
-/// Like `other_value`, but comqtt's choices of implementation have only one value here.
+/// Like `other_value`, but takes the first of a row's choices, because an unused row may have no second one.
 fn other_value_or_same(row: &Row) -> String {
     match row.kind {
         Kind::Choice(choices) => choices[0].name().to_owned(),
@@ -534,7 +534,7 @@ fn the_documented_defaults_are_the_defaults() {
         .collect();
     let mut documented = from_yaml(&uncommented);
     let mut default = from_yaml("cluster:");
-    // a listener with an explicit address binds to all interfaces, unlike the default
+    // listeners are not compared: an explicit `:1883` binds to all interfaces, and the default to loopback
     for settings in [&mut documented, &mut default] {
         settings.listeners.clear();
         settings.http = None;

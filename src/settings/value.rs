@@ -588,7 +588,7 @@ fn read_ip(text: &str) -> Option<IpAddr> {
     })
 }
 
-/// `HOST:PORT`, or `HOST`, which gets port 0. In `cluster.members`, port 0 stands for this node's own gossip port.
+/// `HOST:PORT`, or `HOST`, which gets port 0. Port 0 is later replaced with the gossip port, or with Sentinel's port.
 fn read_seed(text: &str) -> Option<Address> {
     read_peer(text).or_else(|| Address::read(&format!("{text}:0")))
 }

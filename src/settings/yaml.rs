@@ -123,7 +123,7 @@ impl Walk<'_> {
         };
         match raw {
             Some(raw) => {
-                // a key and its older alias are both set: report both lines instead of silently using one
+                // a setting may be written twice, as under its key and its alias: report both lines, and do not pick one
                 if let Some(earlier) = entries.iter().find(|entry| entry.index == index) {
                     let first = earlier.line;
                     self.refuse(line, format!("{key} is there twice, first in line {first}"));

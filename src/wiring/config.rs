@@ -113,7 +113,7 @@ fn raise_descriptors() -> u64 {
     }
 }
 
-/// An empty restore channel, for a shard without a store.
+/// A closed channel of stored state, for a shard that has no store to restore from.
 pub(crate) fn nothing() -> Restored {
     let (_, nothing) = mpsc::channel();
     nothing
@@ -150,7 +150,7 @@ fn size(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// The file descriptors that clients may not use. Counts a socket per shard and listener, as a TCP listener needs.
+/// The file descriptors that clients may not use. Assumes that each shard has its own socket per listener, as with TCP.
 fn reserved_descriptors(shards: u8, runtime: Runtime, listeners: usize) -> u64 {
     let executor = match runtime {
         Runtime::Epoll => 0,

@@ -11,8 +11,8 @@ use crate::edge::Http;
 use crate::settings::{self, Address, Cidr, ListenerSettings, ListenerSocket};
 use crate::tls::ListenerCertificates;
 
-/// Fails if two listeners have the same address. The kernel allows one process to bind an address twice, and would spread
-/// the connections over both. The settings were checked only as text; here the names are resolved.
+/// Fails if two listeners have the same TCP address. With SO_REUSEPORT both binds can succeed, and the kernel would spread
+/// the connections over both. The check of the settings did not resolve host names; this one sees the bound addresses.
 pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::Result<()> {
     let of_clients = listeners.iter();
     let of_clients = of_clients.filter_map(|of| Some((of.id.as_str(), of.bound.ip()?.into())));

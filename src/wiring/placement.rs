@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides how many shards run, on which CPUs, and with which driver.
+//! Decides how many shards run, on which CPUs, and with which runtime: epoll or glommio.
 
 use anyhow::Context;
 use corqtt_shards::{Runtime, glommio_available, locked_memory_kib};
@@ -11,7 +11,7 @@ use crate::settings::{self, Settings};
 
 /// The most shards of a node. An intent record lists shards in 64 bits, and peers accept that many streams on a link.
 const SHARDS_MAX: usize = 64;
-// a shard has a stream to each shard, to the tables and to each peer
+// a shard has a stream to each shard, to each peer, and to the cluster's replicated tables
 const _: () = assert!(SHARDS_MAX + 1 + cluster::NODES_MAX as usize <= StreamSet::CAPACITY as usize);
 
 /// The number of shards, and the CPU of each. An empty list means that the shards are not pinned.

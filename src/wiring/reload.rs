@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads the files of a running broker again: all of them at SIGHUP, and those of one part when they have changed.
+//! Reads the files of a running broker again: all of them at SIGHUP, and those of one component when they have changed.
 //!
-//! The cluster secret is read at SIGHUP only. Its rotation goes in steps that the operator times across the nodes.
+//! The cluster secret is read at SIGHUP only. The operator rotates it in steps, and decides when each node takes a step.
 
 use std::path::PathBuf;
 use std::time::{Instant, SystemTime};

@@ -21,8 +21,8 @@ const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
 
 impl Broker {
     /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the clients.
-    /// With `--leave=now` in a cluster it does neither, and other nodes publish the replicated wills. An order to leave the
-    /// cluster overrides `--leave`.
+    /// With `--leave=now` in a cluster it does neither, and other nodes publish the replicated wills. An operator's HTTP
+    /// request to leave the cluster overrides `--leave`.
     ///
     /// # Errors
     /// A phrase that completes "server stopped ...", for example when `timeout` passed with connections still open.
@@ -38,7 +38,7 @@ impl Broker {
         let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
         let bridge = self.bridge.take();
         let drained = self.drain_clients(timeout, deadline);
-        // the bridge stops last, because every disconnect produces a record
+        // the bridge stops last, because every disconnect produces a Kafka record
         if let Some(bridge) = bridge {
             bridge.stop(if is_abrupt { Instant::now() } else { deadline });
         }
@@ -128,7 +128,7 @@ impl Broker {
     }
 
     /// Stops without a drain: gives the store `STORE_ENDS_WITHIN` to commit what was acknowledged, and tells the cluster that
-    /// this node is gone. The clients' connections close when the process exits.
+    /// this node stops but stays a member. The clients' connections close when the process exits.
     fn end_now(self) -> Result<(), &'static str> {
         if let Some(store_thread) = self.store_thread {
             store_thread.stop_within(STORE_ENDS_WITHIN);

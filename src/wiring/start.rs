@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Starts the broker in phases: bind, store, shards, cluster and edge.
+//! Starts the broker in phases: bind, store, shards, cluster, and the edge thread (HTTP and `$SYS`).
 //!
 //! The MQTT and HTTP addresses are bound before the store is opened. Clients get in only after every shard has restored
 //! its sessions, and in a cluster after the node has joined, or has started cut off with `minority-start`.
@@ -83,7 +83,7 @@ impl Broker {
             anyhow::Ok(())
         })
         .context("the data of this removed node cannot be deleted")?;
-        // without a store the start is fast, and needs no startup server
+        // the startup server answers health checks while the store loads; without a store the start is fast
         let has_store = settings.storage.way != StorageWay::Memory;
         let startup_server = http.as_ref().filter(|_| has_store);
         let startup_server = startup_server.map(Http::serve_during_start).transpose();
@@ -197,7 +197,7 @@ impl<'a> Node<'a> {
             }
             None => (None, Vec::new()),
         };
-        // a shard with a restore channel waits to be told to listen, which every shard of a cluster node must do
+        // a cluster node's shards must wait for `ToShard::Listen`, and only a shard with a restore channel does
         restored.resize_with(inboxes.len(), || settings.cluster.is_some().then(nothing));
         let node = Self {
             settings,
