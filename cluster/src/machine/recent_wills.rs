@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The ids of wills that may still reach a subscriber, even if they have no row.
 //!
-//! Such a will is not announced yet, or was superseded, or was published and a copy may lie in an outbox or on a stalled
-//! link. The ids are replicated, so a node that restarts or catches up from a snapshot knows them too.
+//! Such a will is not announced yet, or is superseded (its client has connected again), or was published and may have a copy
+//! in an outbox or on a stalled link. The ids are replicated, so a node that restarts or catches up from a snapshot knows
+//! them too.
 
 use std::collections::BTreeMap;
 

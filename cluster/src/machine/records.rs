@@ -33,7 +33,7 @@ impl Records {
         replaces: u64,
     ) -> Result<(), Refusal> {
         let current = self.by_key.get(&key);
-        // a proposal whose answer was lost is applied twice, and its repeat must succeed
+        // a proposal whose answer was lost may be applied twice, and its repeat must succeed
         let is_repeat = current.is_some_and(|record| record.value == value);
         if current.map_or(0, |record| record.version) != replaces && !is_repeat {
             return Err(Refusal::OtherVersion);

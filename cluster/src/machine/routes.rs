@@ -18,8 +18,8 @@ pub(super) struct RouteRow {
 }
 
 impl Want {
-    /// The interest that remains when the node dies: a `persistent` plain route, or a group's `kept` and `offline` members,
-    /// which all count as offline then.
+    /// The interest that remains when the node dies. A plain route remains if it is `persistent`. Of a shared subscription
+    /// group, the `kept` and `offline` members remain, and all count as offline.
     pub(super) const fn after_death(self) -> Option<Self> {
         match self {
             Self::Plain { persistent: true } => Some(self),

@@ -40,8 +40,9 @@ const SNAPSHOT_VERSION: u8 = 4;
 const INITIAL_SNAPSHOT_VERSION: u8 = 3;
 
 impl Machine {
-    /// Restores the tables from a snapshot. The outputs then describe the whole state as if it were new. With `before`, the
-    /// machine that the snapshot replaces, they also report what has been removed since.
+    /// Restores the tables from a snapshot. The outputs then report the other nodes' routes, the bans, and this node's
+    /// pending work. With `before`, the machine that the snapshot replaces, the outputs also report what has been removed
+    /// since.
     ///
     /// # Errors
     /// The snapshot is malformed, or has an unknown version.
@@ -110,8 +111,8 @@ impl Machine {
         bytes.expect("tables are plain values")
     }
 
-    /// Emits outputs for what a snapshot has skipped since `before`: lifted bans, removed routes and members, bypasses of
-    /// this node, and wills that this node no longer has to publish.
+    /// Emits outputs for the changes since `before`: lifted bans, removed routes and members, bypasses of this node
+    /// (hand-overs that stopped waiting for it), and wills that this node no longer has to publish.
     fn emit_changes(&mut self, before: &Self) {
         let lifted = before.state.bans.difference(&self.state.bans);
         self.outputs.extend(lifted.map(|client_id| Output::Ban {
@@ -138,8 +139,7 @@ impl Machine {
         self.outputs.extend(void.map(|id| Output::WillVoid { id }));
     }
 
-    /// Emits outputs for the whole state as if it were new: the other nodes' routes, bans, and everything that this node has
-    /// yet to act on.
+    /// Emits outputs for the other nodes' routes, the bans, and everything that this node has yet to act on.
     fn emit_all(&mut self) {
         let me = self.me;
         for (node, row) in &self.state.nodes {

@@ -866,7 +866,7 @@ fn a_will_that_was_sent_by_a_node_taken_for_dead_is_not_sent_again() {
     cluster.deltas(A, 1, 1, &[connected("c", 1, 3), will("c", 60)]);
     cluster.dead(A, 1);
     let (first, id, _) = dues(&cluster.outputs())[0];
-    // the first node has published the will, but dies before it announces that
+    // the first assigned node has published the will, but dies before it announces that
     cluster.dead(first, 1);
     let (second, ..) = dues(&cluster.outputs())[0];
     cluster.start(first, 2, &[], &[]);

@@ -34,8 +34,8 @@ impl Machine {
         sum([metrics(&self.state.wills), due].into_iter())
     }
 
-    /// Updates the delayed wills that are due for a client that has connected again. If the session resumes, they are
-    /// cancelled `[MQTT5-3.1.3-9]`. Otherwise the old session has ended, and they are due at once. A will without a delay
+    /// Updates the due wills of a client that has connected again. If the session resumes (`goes_on`), the delayed wills are
+    /// cancelled `[MQTT5-3.1.3-9]`. Otherwise the old session has ended, and they lose their delay. A will without a delay
     /// stays due.
     pub(super) fn update_due(&mut self, client_id: &str, goes_on: bool) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
@@ -72,8 +72,9 @@ impl Machine {
         self.state.wills.insert(key, row);
     }
 
-    /// Removes a due will that was published or cancelled, whichever node reports that. A node that was wrongly declared dead
-    /// may have published the will, and the node assigned after it then need not.
+    /// Removes a due will that was published or cancelled, whichever node reports that. The report may come from a node that
+    /// was assigned to the will and then wrongly declared dead. The node that is assigned now need not publish the will
+    /// again.
     pub(super) fn will_sent(&mut self, id: WillId, client_id: &str) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;

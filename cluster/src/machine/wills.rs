@@ -17,8 +17,8 @@ pub(crate) struct PendingWill {
     pub(crate) id: WillId,
     /// The id that the will's copies carry.
     pub(crate) name: Option<u64>,
-    /// The node that publishes the will. `None` if no node is assigned, or if the will is deferred and so cancelled when its
-    /// client returns.
+    /// The node that publishes the will. `None` if no node is assigned, or if the will is deferred: its client was
+    /// redirected, and cancels the will by connecting again.
     pub(crate) publisher: Option<NodeId>,
 }
 
@@ -51,8 +51,8 @@ impl Machine {
         closing.map(|(node, _)| *node).collect()
     }
 
-    /// Tells the node of a connection that is taken over to drop that connection's will. The other connection was admitted
-    /// without waiting for that will. Does nothing below `ORDERED_WILLS`.
+    /// A connection is taken over by one that was admitted without waiting for the loser's will. If the losing connection is
+    /// on this node, emits the output that drops its will. Does nothing below protocol level `ORDERED_WILLS`.
     pub(super) fn will_too_late(
         &mut self,
         (node, connection): (NodeId, u64),
@@ -87,7 +87,7 @@ impl Machine {
         wills.filter_map(|will| publisher(will.stage)).collect()
     }
 
-    /// Whether the tables remember that a connection after that of the will `name` has had its CONNACK.
+    /// Whether the tables remember the will `name` as superseded: a later connection of its client has received a CONNACK.
     pub(crate) fn is_superseded(&self, client_id: &str, name: u64) -> bool {
         self.state.recent_wills.is_superseded(client_id, name)
     }
@@ -103,8 +103,8 @@ impl Machine {
         }
     }
 
-    /// A node has published a will that it matched at `index`. If the will is that node's row, the row is removed, or
-    /// becomes due if other nodes refuse that copy (see `bypass.rs`).
+    /// Records that `node` has published a will, which it matched against the routes as of the log index `index`. If `node`
+    /// has a row for the will, the row is removed, or becomes due if other nodes refuse that copy (see `bypass.rs`).
     pub(super) fn will_published(&mut self, node: NodeId, client_id: &str, name: u64, index: u64) {
         self.state
             .recent_wills
@@ -118,7 +118,8 @@ impl Machine {
         }
     }
 
-    /// Removes the rows of these wills, so that the death of a node does not publish them.
+    /// Records these wills as superseded by a later connection, and removes their rows, so that no node's death publishes
+    /// them.
     pub(super) fn supersede(&mut self, client_id: &str, names: Vec<u64>) {
         for will in self.pending_wills(client_id) {
             if will.name.is_some_and(|name| names.contains(&name)) {

@@ -10,7 +10,7 @@ use crate::core::Proposer;
 use crate::entry::ClientEntry;
 
 impl Member {
-    /// Proposes a ban, or its lifting. Every node informs its shard when it applies the entry.
+    /// Proposes a ban, or its lifting. When a node applies the entry, it informs the shard that owns the client id.
     pub(super) async fn ban(&self, proposer: &Proposer, client_id: &str, banned: bool) {
         let entry = ClientEntry::Ban {
             client_id: client_id.into(),

@@ -2,7 +2,7 @@
 //! Decides the shards' claims of client ids: at once, or through the cluster's log.
 //!
 //! A claim waits for its turn in the node's next batch. A claim that is refused before its turn never reaches Raft. Only a
-//! claim that times out after it was sent has to be withdrawn.
+//! claim that was sent and got no verdict has to be withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +47,9 @@ impl Member {
         });
     }
 
-    /// Whether a claim would be refused now for a temporary reason: an earlier claim of its client is open, another
-    /// user's clean session has just ended here, or the lease has lapsed so recently that an election may be under way.
+    /// Whether a claim would be refused now for a temporary reason: an earlier claim of its client is open, another user's
+    /// clean session has just ended here, or the claim needs a lease that has lapsed so recently that an election may be
+    /// under way.
     fn has_to_wait(
         &self,
         proposer: &Proposer,
@@ -79,7 +80,7 @@ impl Member {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
-        // below `LOGIN_KEYS`, a row without a login key refuses every client that has one
+        // below protocol level `LOGIN_KEYS`, a row without a login key refuses every client that has one, so omit the key
         let stays_keyless = row.as_ref().is_some_and(|row| row.user.is_none())
             && proposer.protocol_level() < ProtocolLevel::LOGIN_KEYS;
         let key = asked.username.as_deref().filter(|_| !stays_keyless);
@@ -122,7 +123,7 @@ impl Member {
         }
     }
 
-    /// Proposes a claim and answers the shard, with a refusal if the claim is not committed in time.
+    /// Proposes a claim and answers the shard, with a refusal if the proposal fails or times out.
     async fn agree(
         &self,
         proposer: &Proposer,
@@ -132,13 +133,13 @@ impl Member {
     ) {
         let entry = self.claim_entry(proposer, claim.clone(), has_will);
         let began = Instant::now();
-        // A claim that is sent has its full time, however long it was queued. Otherwise every claim of a long queue would be
-        // sent just before its deadline, and be withdrawn.
+        // A claim that is sent gets all of `claim_max`, however long it was queued. With one deadline for both waits, every
+        // claim of a long queue would be sent just before that deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
         match proposing.await {
             Ok(agreed) => {
-                // the claim stays open during this wait, so its verdict still shows whether the client has connected
-                // elsewhere
+                // the claim stays open during the wait for earlier wills, so its verdict still shows whether the client has
+                // connected elsewhere
                 if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
                     && proposer.applied_here(agreed.index).await
                 {
@@ -166,12 +167,12 @@ impl Member {
         }
     }
 
-    /// How long an entry may wait for its turn. Together with `claim_max` this stays below `connect-timeout`.
+    /// How long an entry may wait for its turn in a batch. This plus `claim_max` stays below `connect-timeout`.
     pub(super) fn queued_max(&self) -> Duration {
         self.claim_max * 4 / 5
     }
 
-    /// If another node holds the session, moves the session here and has the shard repeat its claim.
+    /// If another node holds the session, tries to move the session here. On success the shard is to repeat its claim.
     async fn after_hand_over(
         &self,
         asked: &claims::Claim,
@@ -189,8 +190,8 @@ impl Member {
         verdict
     }
 
-    /// Withdraws a claim that timed out, so that it is not granted later when its client is elsewhere. If the claim was
-    /// already granted, the shard is told and gives the client id back.
+    /// Withdraws a claim that was sent and got no verdict, so that it is not granted later when its client is elsewhere. If
+    /// the claim was already granted, the shard is told and gives the client id back.
     async fn withdraw(&self, proposer: &Proposer, asked: &claims::Claim, claim: &Claim) {
         let entry = ClientEntry::Unclaimed {
             node: claim.node,

@@ -20,8 +20,8 @@ use crate::machine::Machine;
 const UNLIKELY_WAIT: Duration = Duration::from_millis(250);
 
 impl Member {
-    /// Whether a clean CONNECT has to be claimed for the sake of wills: its own, which the client's next node must find, or
-    /// one that may still come from another node. Without a lease nothing can be claimed.
+    /// Whether wills force a clean CONNECT through a claim: the CONNECT has a will, which the client's next node must find,
+    /// or an earlier will may still come from another node. False without a lease, because nothing can be claimed then.
     pub(super) fn wills_need_claim(
         &self,
         proposer: &Proposer,
@@ -39,9 +39,9 @@ impl Member {
             && proposer.look(|tables| tables.orders_wills() && (has_will || is_elsewhere(tables)))
     }
 
-    /// Waits for the earlier wills of a client whose claim was granted at `index`. A silent node is waited for until its
-    /// lease has run out, but `claim_max` at most, and only `UNLIKELY_WAIT` if it probably has no will on the way. A will
-    /// that it retains after that gets an older timestamp than anything the new connection retains.
+    /// Waits for the earlier wills of a client whose claim was granted at `index`. The wait for a silent node lasts until
+    /// that node's lease has run out, but `claim_max` at most, and only `UNLIKELY_WAIT` if the node probably has no will on
+    /// the way. A will that the node retains later gets an older timestamp than anything the new connection retains.
     pub(super) async fn await_earlier_wills(
         &self,
         proposer: &Proposer,
@@ -111,7 +111,7 @@ impl Member {
             proposer.look(|tables| (tables.will_names(&asked.client_id), tables.will_stamp_ns()));
         names.retain(|name| *name != self.replica.will_id(number));
         if !names.is_empty() {
-            // what the connection retains must be newer than a will that has not arrived here
+            // advance the clock, so that what this connection retains is newer than a will that has not arrived here
             self.replica.saw(self.replica.stamp_at(stamp_ns));
             let connection = asked.connection;
             self.mailboxes
@@ -129,7 +129,7 @@ impl Member {
         }
     }
 
-    /// Announces that a shard has published a will at `index` and has committed the results.
+    /// Announces that a shard has published a will, matched at the log index `index`, and has committed the results.
     pub(super) fn announce_published(
         &self,
         proposer: &Proposer,

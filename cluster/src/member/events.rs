@@ -37,7 +37,7 @@ impl Member {
                     self.end_session(&client_id, epoch, fate);
                 }
                 if let Some(hand_overs) = self.hand_overs.get() {
-                    // the request is sent at once, and the shards' replies are not needed
+                    // `tidy` sends its request to the shards at once, and their replies are not needed
                     drop(hand_overs.tidy());
                 }
             }

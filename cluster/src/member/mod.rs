@@ -64,7 +64,7 @@ pub struct MemberSettings {
     pub drain_timeout: Duration,
     /// A peer whose streams hold entries and do not advance for this long is not waited for.
     pub link_stall: Duration,
-    /// A member that is unreachable or lags for so long holds up no hand-over.
+    /// Hand-overs stop waiting for a member that has been unreachable or lagging for this long.
     pub holder_timeout: Duration,
     /// Clients with clean sessions may connect although the node starts without a majority.
     pub minority_start: bool,
@@ -76,7 +76,7 @@ pub struct MemberSettings {
     pub calendar: Calendar,
     /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
     pub estates: Option<Arc<dyn OrphanedStores>>,
-    /// Receives one message when clients may connect. The sender is dropped if they never may.
+    /// Carries one message when clients may connect. The sender is dropped unused if this node is excluded before that.
     pub ready: mpsc::Sender<()>,
     /// Stops the broker when this node is excluded from its cluster. Must not block.
     pub stop_broker: fn(),
@@ -101,7 +101,7 @@ pub struct Member {
     shards: u8,
     /// Maps a client id to the shard that owns it.
     owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
-    /// How long a claim that was sent to the leader may wait for its verdict.
+    /// How long a claim or ban that was sent to the leader may wait for its answer.
     claim_max: Duration,
     /// Unset until the cluster thread has started.
     proposer: OnceLock<Proposer>,

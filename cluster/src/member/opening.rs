@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides when a starting node accepts clients.
 //!
-//! The broker is notified at most once.
+//! The broker is told at most once that clients may connect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Member {
         }
     }
 
-    /// If no lease comes in time, accepts clients anyway, but only with clean sessions.
+    /// If this node has no lease after `CUT_OFF_AFTER`, accepts clients anyway, but only with clean sessions.
     pub(super) async fn open_cut_off(self: Arc<Self>) {
         tokio::time::sleep(CUT_OFF_AFTER).await;
         let mut waiting = lock(&self.waiting);

@@ -15,7 +15,7 @@ use crate::entry::{Delta, Will};
 use crate::threads::lock;
 
 impl Member {
-    /// Handles a batch that a shard has sent on a stream: interest for the tables, or publishes for a peer.
+    /// Handles a batch that a shard has sent on a stream: changes to this node's routes, or publishes for a peer.
     pub fn handle_batch(&self, stream_id: ShardId, batch: &Batch) {
         let exchange = &self.exchange;
         if exchange.is_of_tables(stream_id) {

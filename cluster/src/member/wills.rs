@@ -27,7 +27,7 @@ impl Member {
             return;
         };
         let is_deferred = is_deferred(&will.message);
-        // publish at once: the client may reconnect with the next entry, and that does not cancel a will without a delay
+        // publish without a task: a will without a delay must go out even if the next entry reconnects its client
         if will.delay_secs == 0 && !is_deferred && self.lease.is_current() {
             lock(&self.wills).give(id, number);
             return self.send_will(proposer, client_id, will, number);
@@ -51,8 +51,8 @@ impl Member {
         lock(&self.wills).waits(id, number, waiting);
     }
 
-    /// Defers the will of a client that this node redirects. If this node stops before the wait is over, another node waits
-    /// in its place.
+    /// Defers the will of a client that this node redirects: the will is dropped if the client reconnects within
+    /// `drain-timeout`. If this node stops before the wait is over, another node waits in its place.
     pub(super) fn defer_will(
         self: &Arc<Self>,
         proposer: &Proposer,

@@ -71,8 +71,8 @@ impl OwnClients {
         Self::default()
     }
 
-    /// Begins an incarnation. The held sessions forget their epochs, because announcing them gives a new epoch to any session
-    /// that the tables lack.
+    /// Begins an incarnation. The held sessions forget their epochs (the log indexes at which this node got them), because
+    /// announcing the sessions gives a new epoch to any that the tables lack.
     pub fn begin(&mut self, incarnation: Incarnation) {
         self.incarnation = Some(incarnation);
         self.claim = 0;
@@ -269,7 +269,8 @@ impl OwnClients {
         })
     }
 
-    /// Forgets a session that the entry at `epoch` has ended or moved away, unless this node has claimed it again since.
+    /// Forgets a session that the entry at the log index `epoch` has ended or moved away, unless this node has claimed the
+    /// session again since.
     pub fn dropped(&mut self, client_id: &str, epoch: u64) {
         if self
             .held

@@ -95,7 +95,8 @@ impl OwnWills {
         {}
     }
 
-    /// Notes that a published will, matched at the log index `index`, is durable. The last announced delta removes its row.
+    /// Notes that a published will, matched at the log index `index`, is durable. The caller must have just announced the
+    /// delta that removes the will's row.
     pub fn handle_durable(&mut self, index: u64) {
         if self.pushed > self.settled {
             while self.published.pop_back_if(|(_, of)| *of >= index).is_some() {}
@@ -103,7 +104,8 @@ impl OwnWills {
         }
     }
 
-    /// The lowest log index at which this node matched a will that another node would publish again if this node died now.
+    /// The lowest log index at which this node matched a will that is published but still has a row. If this node died now,
+    /// another node would publish such a will again.
     pub(crate) fn floor(&self) -> Option<u64> {
         self.published.front().map(|(_, index)| *index)
     }

@@ -22,20 +22,20 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine};
 use crate::threads::lock;
 
-/// The most entries in one batch. Each claim adds about two rows, a will and a route, and a node announces at most 1,000 rows
-/// at a time. Larger batches would admit clients faster than their rows are announced.
+/// The most entries in one batch. Each admitted client adds about two rows (a will and a route), and a node announces at most
+/// 1,000 rows at a time. Larger batches would admit clients faster than their rows are announced.
 const BATCH_ENTRIES_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 64 << 10;
-/// Entries in flight while the cluster's protocol level has no batches. Each costs the leader a sync of its log.
+/// The most entries in flight while the cluster's protocol level has no batches. Each costs the leader a sync of its log.
 const UNBATCHED_MAX: usize = 8;
 
-/// Why a [`ClientEntry`] was not agreed on.
+/// Why the proposal of a [`ClientEntry`] gave no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// The entry's turn did not come in time. The entry will never be applied.
+    /// The entry was still queued at the caller's deadline, although a leader is reachable. The entry will never be applied.
     Overloaded,
-    /// No leader could be reached in time. The entry will never be applied.
+    /// The entry was still queued at the caller's deadline, and no leader is reachable. The entry will never be applied.
     NoLeader,
     /// The entry may have reached a leader, and may still be applied.
     InDoubt(RaftFailure),
@@ -188,8 +188,8 @@ impl Queued {
     }
 }
 
-/// The waiting entries. The queue needs no limit: each entry has a waiting caller, and abandoned entries are dropped from
-/// the front.
+/// The waiting entries. The queue needs no limit: each entry belongs to one caller, and entries whose callers have given up
+/// are dropped from the front.
 #[derive(Debug, Default)]
 struct Queue {
     urgent: VecDeque<Queued>,

@@ -57,7 +57,7 @@ impl Compaction {
         self.bytes_since_snapshot > SNAPSHOT_BYTES.max(self.snapshot_bytes)
     }
 
-    /// Entries up to this index may go once a snapshot holds them.
+    /// Entries up to this index may be purged once a snapshot holds them.
     pub(super) const fn purgeable(&self) -> Option<u64> {
         self.purgeable
     }

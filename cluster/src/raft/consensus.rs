@@ -33,7 +33,8 @@ pub type Deciding<'a, T> = BoxFuture<'a, Result<T, RaftFailure>>;
 /// One node's view of a replicated log and of the tables built from it.
 ///
 /// # Errors
-/// The methods for a leader fail on any other node. A membership change fails while another one is under way.
+/// Common causes: a method for the leader is called on another node, another membership change is under way, or Raft has
+/// stopped.
 pub trait Consensus: Send + Sync + 'static {
     /// This node's current Raft state.
     fn standing(&self) -> RaftStatus;
@@ -45,7 +46,8 @@ pub trait Consensus: Send + Sync + 'static {
     fn found(&self) -> Deciding<'_, ()>;
     /// On the leader: commits and applies an entry that [`crate::encode_entry`] has encoded.
     fn write(&self, entry: Bytes) -> Deciding<'_, Agreed>;
-    /// On the leader: returns the commit index, after a quorum has confirmed during this call that this node still leads.
+    /// On the leader: returns an index that covers all committed entries, after a quorum has confirmed during this call that
+    /// this node still leads.
     fn confirm(&self) -> Deciding<'_, u64>;
     /// On the leader: adds a node as a learner.
     fn add_learner(&self, node: NodeId) -> Deciding<'_, ()>;
@@ -176,10 +178,10 @@ impl Openraft {
     }
 }
 
-/// Gives a node that starts the time to link and hear its leader. openraft's election timer has run while the snapshot was read,
-/// so the node would stand at once, and its higher term would depose a healthy leader.
+/// Enables elections once a starting node has had time to link and hear its leader. openraft's election timer has run while
+/// the snapshot was read, so the node would otherwise stand at once, and its higher term would depose a healthy leader.
 async fn allow_elections(raft: Raft<Types>, timing: RaftTiming) {
-    // in steps, so that a stall of this thread does not use up the time
+    // sleep in steps, so that one stall of this thread does not use up the whole delay
     const HEARTBEATS: u32 = 8;
     for _ in 0..HEARTBEATS {
         tokio::time::sleep(timing.heartbeat_period()).await;

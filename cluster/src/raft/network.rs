@@ -136,8 +136,8 @@ pub(crate) struct Peer {
 
 /// Entries on their way to a peer.
 ///
-/// openraft gives them no more time than a heartbeat, and then asks again. Over a slow link or to a slow disk no copy would
-/// ever be in time, and each would delay the next. So the request outlives openraft's timeout, and the repeat takes its answer.
+/// openraft gives an append request one heartbeat interval, and then repeats it. Over a slow link or to a slow disk every
+/// attempt would time out, and would delay the next. So the first request keeps running, and the repeat takes its answer.
 #[derive(Debug)]
 struct Appending {
     vote: Vote<u64>,

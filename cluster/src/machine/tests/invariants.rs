@@ -5,7 +5,7 @@ use super::super::clients::Fate;
 use super::*;
 use crate::entry::Stage;
 
-/// An entry, such as a hand-over step or a change of membership, that is often valid for the current tables.
+/// A random entry, such as a hand-over step or a change of membership. It is often valid for the current tables.
 fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
     let tables = &cluster.machines[0];
     let id = node(1 + random.below(3));

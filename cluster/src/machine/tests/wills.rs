@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The wills of clients that connect again, and of members that hand-overs bypass.
+//! The wills of clients that connect again, and wills on bypassed members: those that a hand-over stopped waiting for.
 
 use std::sync::Arc;
 
