@@ -3,7 +3,8 @@
 //!
 //! The publishing shard chooses a shard or node, weighted by members, and the chosen shard chooses the member. On another
 //! node, the shard that receives the message first chooses among that node's shards in the same way. In these choices of a
-//! shard, disconnected members count only when no member is connected anywhere. A re-dispatch may also fall back to them.
+//! shard, disconnected members count only when no member is connected anywhere. A later choice, such as after a member did
+//! not take the message, also falls back to disconnected members if no connected one is eligible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ pub enum Strategy {
     Random,
     /// The same member until it leaves or disconnects, for the messages of one publishing shard.
     Sticky,
-    /// The same member for the same publisher, while the members do not change.
+    /// The same member for the same publisher, until a member joins, leaves, connects or disconnects.
     HashClient,
-    /// The same member for the same topic, while the members do not change.
+    /// The same member for the same topic, until a member joins, leaves, connects or disconnects.
     HashTopic,
     /// Members on the publisher's shard are preferred, and are chosen in turn.
     LocalFirst,
@@ -79,8 +80,8 @@ pub(crate) struct Group {
     /// Sorted by shard. Shards without members are left out.
     remotes: Vec<Remote>,
     strategy: Strategy,
-    /// One state for the first choice for a message published on this shard, and one for all later choices. Those are often
-    /// among fewer shards, so with a common counter some members would never be chosen.
+    /// Index 0 serves the first choice of a shard for a message published here, and index 1 all later choices. Later choices
+    /// are often among fewer shards, so with a common counter some members would never be chosen.
     turns: [Turns; 2],
     /// The round-robin counter among this shard's members.
     member_turn: u32,
@@ -141,7 +142,6 @@ impl Groups {
         self.nodes = nodes;
     }
 
-    /// The number of groups.
     pub(crate) fn len(&self) -> usize {
         self.groups.len()
     }
@@ -240,8 +240,9 @@ impl Groups {
         self.groups[at].member(online, publisher, topic, &[])
     }
 
-    /// Chooses a shard from `among` after a message's first choice. `None` if the choice is this shard, or no shard in
-    /// `among` has a member to choose. Disconnected members count only if none is connected anywhere.
+    /// Chooses a shard from `among` for a message that has already been through `choose`, here or on another node. `None` if
+    /// the choice is this shard, or no shard in `among` has a member to choose. Disconnected members count only if none is
+    /// connected anywhere.
     pub(crate) fn choose_shard(
         &mut self,
         at: u32,
@@ -254,8 +255,9 @@ impl Groups {
         self.groups[at].remote(shard, online)
     }
 
-    /// Chooses after a message's first choice, such as when a member did not take the message. In order of preference: a
-    /// connected local member, a connected remote member, a disconnected local member, a disconnected remote member.
+    /// Chooses again for a message, such as when another shard chose this one, or a member did not take the message. In order
+    /// of preference: a connected local member, a connected remote member, a disconnected local member, a disconnected remote
+    /// member.
     pub(crate) fn choose_again(
         &mut self,
         at: u32,

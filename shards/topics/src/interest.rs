@@ -17,11 +17,11 @@ impl ShardId {
     }
 }
 
-/// A shard's current interest in one filter. It is a complete state, not a difference, so a repeat changes nothing and only
-/// the newest one counts.
+/// A shard's or node's current interest in one filter. An interest is a complete state, not a difference, so a repeat
+/// changes nothing and only the newest one counts.
 ///
-/// The shard with the subscribers gives it to the node's [`RouteIndex`](crate::RouteIndex), or else sends it to every other
-/// shard, in order. A lost interest would lose messages, so SUBACK waits until those shards have applied it.
+/// The shard with the subscribers gives its interest to the node's [`RouteIndex`](crate::RouteIndex), or else sends it to
+/// every other shard, in order. A lost interest would lose messages, so SUBACK waits until those shards have applied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
     /// The whole filter, `$share/GROUP/` included.
@@ -32,7 +32,7 @@ pub struct Interest {
 
 impl Interest {
     /// An interest that changes nothing, because no filter is empty. Its acknowledgement says that the receiving shard has
-    /// sent on every message that it matched before.
+    /// forwarded every message that it matched before the barrier arrived.
     pub const BARRIER: Self = Self {
         filter: CompactString::const_new(""),
         want: Want::Plain {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One shard's subscriptions and retained messages, without input or output.
+//! One shard's subscriptions and retained messages, without I/O.
 //!
 //! ```text
 //!  subscribe, unsubscribe, client_changed ──► Partition ──► Interest: what the other shards must know
@@ -15,8 +15,8 @@
 //! bounded by the deepest filter, whatever the topic looks like.
 //!
 //! If a node has several shards, they share one [`RouteIndex`], which finds the other shards and nodes with plain
-//! subscriptions. It is the only type here with a lock, and only its writers take that lock. A partition then gets only the
-//! interest that the index leaves.
+//! subscriptions. It is the only type here with a lock, and only its writers take that lock. A partition then learns of
+//! other shards' and nodes' filters only where the index cannot cover them, as with shared groups.
 //!
 //! A *plain* subscription is one that is not shared. A [`ShardId`] names a stream, which leads to a shard, to the cluster's
 //! tables or to another node.

@@ -16,8 +16,8 @@ use crate::subscription::{ClientKey, Subscription};
 pub struct Publisher {
     /// The publisher, if it is a client of this shard.
     pub client: Option<ClientKey>,
-    /// [`Self::hash`] of the publisher's client id, as [`crate::Strategy::HashClient`] needs it. 0 without a known publisher,
-    /// such as for a will.
+    /// [`Self::hash`] of the publisher's client id, used by [`crate::Strategy::HashClient`] among others. 0 without a known
+    /// publisher, such as for a will.
     pub client_id_hash: u64,
     /// A random number, new for each message; for [`crate::Strategy::Random`].
     pub rng: u64,
@@ -89,10 +89,10 @@ pub struct Matches {
     high_persistent: u64,
     /// Shared groups, one choice each; groups with nobody to choose are left out.
     pub groups: Vec<GroupHit>,
-    /// An input, not reset by [`Self::clear`]: the most groups that choose in one step. 0 means the maximum,
+    /// An input, not reset by [`Self::clear`]: the most groups that choose a member in one step. 0 means the maximum,
     /// [`crate::GROUPS_AT_ONCE`].
     pub groups_max: usize,
-    /// Set if more groups have yet to choose, see [`crate::Partition::choose_more`].
+    /// Set if more groups have yet to choose a member, see [`crate::Partition::choose_more`].
     pub groups_left: Option<GroupsLeft>,
     /// The total length of the filters in `groups`, which may have to be sent to other shards.
     pub(crate) group_bytes: usize,
@@ -100,7 +100,7 @@ pub struct Matches {
     /// visits no nodes.
     pub looked_at: usize,
     pub(crate) ids: Vec<u32>,
-    /// (number of the hit, identifier) while hits are being gathered from several filters.
+    /// (index in `hits`, subscription identifier) while hits are being gathered from several filters.
     pub(crate) gathered_ids: Vec<(u32, u32)>,
 }
 
@@ -152,7 +152,7 @@ impl Matches {
         self.hits.is_empty() && self.streams().is_empty() && self.groups.is_empty()
     }
 
-    /// The most groups that choose in one step.
+    /// The most groups that choose a member in one step.
     pub(crate) fn groups_at_once(&self) -> usize {
         match self.groups_max {
             0 => GROUPS_AT_ONCE,
@@ -160,7 +160,7 @@ impl Matches {
         }
     }
 
-    /// Whether one more group may choose in this step.
+    /// Whether one more group may choose a member in this step.
     #[inline]
     pub(crate) fn takes_group(&self, groups_max: usize) -> bool {
         self.groups.len() < groups_max && self.group_bytes < GROUP_BYTES_AT_ONCE
@@ -182,7 +182,7 @@ impl Matches {
         self.gathered_ids.clear();
     }
 
-    /// Gives each hit its range of the gathered identifiers; linear in their number.
+    /// Moves `gathered_ids` into `ids`, so that each hit's subscription identifiers are adjacent. Takes linear time.
     pub(crate) fn arrange_ids(&mut self) {
         if self.gathered_ids.is_empty() {
             return;

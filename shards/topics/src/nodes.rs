@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Maps streams to the nodes behind them. Stream numbers differ from node to node, but some choices must be the same on all
-//! nodes.
+//! Maps streams to the nodes behind them. Stream numbers differ from node to node, but a shared group that chooses by hash
+//! must pick the same node everywhere, so it uses node ids.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -223,7 +223,7 @@ impl Partition {
                     let acknowledged = self.filters.subscribers(entry)[position as usize]
                         .sub
                         .acknowledged();
-                    // For a lone subscriber, `self.persistent` would read the client's state, which is already updated.
+                    // For a lone subscriber, `self.persistent` would read the client's new state, so use the old one.
                     let before = Want::Plain {
                         any: true,
                         persistent: match self.filters.subscribers(entry) {
@@ -574,8 +574,9 @@ impl Partition {
         }
     }
 
-    /// Finds only the non-shared subscribers, as for a message whose sender has already chosen among the shared groups.
-    /// Other shards and nodes are limited to `among`, such as this node's shards for a message from a peer.
+    /// Finds only the non-shared subscribers, as for a message whose sender has already chosen among the shared groups. Other
+    /// shards and nodes are limited to `among`, such as this node's shards for a message from a peer. Interest that only the
+    /// route index holds is not found.
     pub fn matches_plain_among(
         &mut self,
         topic: TopicName<'_>,

@@ -83,7 +83,7 @@ impl Entry {
 /// The memory of a retained message without its topic, properties and payload: the map entry and three allocations.
 const ENTRY_BYTES: usize = 192;
 
-/// Payloads of at least this size are counted separately, because their buffers may be shared with other holders.
+/// Payloads of at least this size are counted separately, because their buffers may be shared, such as with session queues.
 pub const LARGE_PAYLOAD_BYTES_MIN: usize = 2048;
 
 const fn large_bytes(message: &Message) -> usize {
@@ -129,7 +129,7 @@ impl Cursor {
 /// The position of a scan for the deletions and messages that a peer may lack, see [`Retained::survey`].
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// Include all tombstones that not every member has, not only those in the differing buckets.
+    /// Include all tombstones that some member may lack, not only those in the differing buckets.
     all_removals: bool,
     /// The number of the next tombstone. Tombstones are scanned before messages.
     removals: u64,
@@ -137,7 +137,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// A survey at its start. With `all_removals` it also yields every tombstone that not all members have.
+    /// A survey at its start. With `all_removals` it also yields every tombstone that some member may lack, whatever its
+    /// hash bucket.
     #[must_use]
     pub fn new(all_removals: bool) -> Self {
         Self {
@@ -494,7 +495,7 @@ impl Retained {
         self.large_bytes
     }
 
-    /// The estimated memory of the retained messages, including the table.
+    /// The estimated memory of the retained messages, including the map but not the tombstones.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.key_bytes + self.messages.len() * ENTRY_BYTES

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One index for a whole node that says which shards and peers subscribe to each plain filter.
 //!
-//! The index is a hash table keyed by the filter's text, beside a list of the wildcard [shapes](Shape) in use. A look-up
-//! writes the topic in each shape and probes for that text. The texts are compared, so hash collisions change no result.
+//! The index is a hash table keyed by the filter's text, beside a list of the wildcard [shapes](Shape) in use. For each
+//! shape, a look-up builds the one filter that would match the topic, and probes for that text: the topic `a/b` and the shape
+//! of `x/+` give `a/+`. The texts are compared, so hash collisions change no result.
 //!
 //! Readers take no lock. A writer locks one of the table's stripes, and changes records in place with atomic stores. A stripe
-//! that is full or mostly dead is rebuilt and swapped in; the old one is freed when its last look-up ends.
+//! that is full or mostly unused is rebuilt and swapped in; the old one is freed when its last look-up ends.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +28,7 @@ use shape::Shape;
 use stripe::Stripe;
 use table::{Key, Members, Table};
 
-/// The table is split into this many stripes, so that writers seldom meet and a rebuild copies little.
+/// The table is split into this many stripes, so that writers seldom need the same lock and a rebuild copies little.
 const STRIPES: usize = 256;
 /// The most wildcard shapes at a time, and so the most probes of a look-up beside the one for the topic itself.
 const SHAPES_MAX: usize = 64;
@@ -43,7 +44,7 @@ pub struct RouteIndex {
     version: Padded<AtomicU64>,
     /// A bit for each shard with retained messages in transit, see [`Self::retaining`].
     retaining: Padded<AtomicU64>,
-    /// How many live records look-ups do not cover.
+    /// The number of records with subscribers whose filter a look-up may miss, because its shape could not be listed.
     uncovered: Padded<AtomicUsize>,
     stripes: Box<[Padded<Mutex<Stripe>>]>,
     /// For each of the layout's shapes, how many stripes use it. The lock also serialises changes of the layout, and is taken
@@ -53,7 +54,7 @@ pub struct RouteIndex {
     bytes: Box<[Padded<AtomicUsize>]>,
 }
 
-/// What a look-up reads. It keeps one layout from start to end.
+/// The shapes and tables that look-ups read. A look-up uses the same layout from start to end.
 #[derive(Clone, Debug)]
 struct Layout {
     shapes: Vec<Shape>,
@@ -72,7 +73,7 @@ fn lock<T>(mutex: &Padded<Mutex<T>>) -> MutexGuard<'_, T> {
 }
 
 impl RouteIndex {
-    /// An empty index for a node with so many shards. `hash_seed` must be secret from clients.
+    /// An empty index for a node with `shards` shards. `hash_seed` must be secret from clients.
     ///
     /// # Panics
     /// Unless there are 1 to 64 shards.
@@ -96,11 +97,12 @@ impl RouteIndex {
         }
     }
 
-    /// Records the interest of a shard or peer. Every look-up that begins afterwards sees it.
+    /// Records the interest of a shard or peer. If this returns true, every look-up that begins afterwards sees the interest.
     ///
-    /// Returns false if look-ups do not cover the filter: a shared one, or one whose shape has found no room. The caller then
-    /// gives the interest to every shard's [`Partition`](crate::Partition). The answer for a filter stays the same for as
-    /// long as `from` wants it, so the end of an interest takes the same way as its beginning.
+    /// Returns false if look-ups do not cover the filter, such as a shared one, or one with a new shape while `SHAPES_MAX`
+    /// shapes are in use. The caller then gives the interest to every shard's [`Partition`](crate::Partition). The answer for
+    /// a filter stays the same for as long as `from` wants it, so the partitions that were told of an interest are also told
+    /// of its end.
     #[must_use]
     pub fn apply(&self, from: ShardId, interest: &Interest) -> bool {
         let (Want::Plain { any, persistent }, Ok(filter)) =
@@ -156,12 +158,12 @@ impl RouteIndex {
         is_covered
     }
 
-    /// The shards that may have matched a retained message before the caller's last [`Self::apply`], and whose topic's shard
-    /// may not have that message yet. A new subscription would get it neither live nor as a retained message, unless it
-    /// waits for these shards.
+    /// The shards that may have matched a retained message before the caller's last [`Self::apply`], while the shard that
+    /// stores the topic may not have the message yet. Unless a new subscription waits for these shards, it could get the
+    /// message neither live nor as a retained message.
     ///
-    /// A shard sets its bit before it reads `version`, and a subscriber reads the bits after it has raised `version`. All
-    /// four accesses are sequentially consistent, so one of the two sees the other.
+    /// The publishing shard sets its bit before it reads `version`, and the subscribing shard reads the bits after it has
+    /// raised `version`. All four accesses are sequentially consistent, so at least one shard sees the other's write.
     #[must_use]
     pub fn retaining(&self) -> StreamSet {
         StreamSet::from_bits(self.retaining.0.load(Ordering::SeqCst))

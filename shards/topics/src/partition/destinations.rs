@@ -22,7 +22,7 @@ pub struct Destinations {
 
 impl Partition {
     /// Where a message to `topic` may go. Unlike [`Self::matches`], this does not advance the rotation of shared groups, so
-    /// it can be called before a message is accepted.
+    /// it can be called before a message is accepted. Interest that only the route index holds is not found.
     pub fn destinations(&mut self, topic: TopicName<'_>) -> Destinations {
         self.find(topic);
         let mut to = Destinations::default();

@@ -17,15 +17,15 @@ const LONG_MAX: usize = 16;
 pub struct Asker {
     /// A number of the caller's choice, the same for each step of a look-up.
     pub id: u64,
-    /// The asker is one of many, and may have to wait until other multi-step look-ups have finished.
+    /// The asker may have to wait until other multi-step look-ups have finished. Set for numerous askers, such as clients.
     pub is_patient: bool,
 }
 
 /// The result of one step of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The look-up is complete. If [`Partition::matches`] or [`Partition::matches_plain_among`] is called next, it needs
-    /// no trie walk.
+    /// The look-up is complete. If [`Partition::matches`] or [`Partition::matches_plain_among`] is called next for the same
+    /// topic, that call needs no trie walk.
     Last,
     /// The look-up is incomplete, and the same asker has to call again.
     More {
@@ -46,7 +46,8 @@ pub(super) struct LookUp {
     visited: usize,
     walk: Walk,
     long: Vec<Long>,
-    /// A patient asker has found no slot in `long`, so a new patient asker must not take the next free slot.
+    /// A patient asker was refused a slot in `long`. While this is set, a patient asker gets no slot on its first step, so
+    /// that newcomers do not overtake the waiting askers.
     is_crowded: bool,
     /// How many filters were added or removed so far. Serves as a logical clock.
     pub(super) changes: u64,
@@ -75,8 +76,8 @@ impl Partition {
         self.look_up_unless(topic, asker, goes_on, || false)
     }
 
-    /// As [`Self::look_up`], but saves the walk if `has_no_subscriber` knows that no plain subscription of this shard matches
-    /// `topic`, and the partition holds no other filters.
+    /// As [`Self::look_up`], but may skip the trie walk if the partition holds only this shard's plain subscriptions.
+    /// `has_no_subscriber` returns true if it is certain that none of those matches `topic`.
     #[inline]
     pub fn look_up_unless(
         &mut self,
@@ -92,8 +93,8 @@ impl Partition {
         self.step(topic.as_str(), asker, goes_on, is_known)
     }
 
-    /// Caches an empty result for a topic without plain subscribers. Returns false if a shared group or another shard's
-    /// filter might match.
+    /// Caches an empty result for a topic without plain subscribers. Returns false if a shared group, or a filter of another
+    /// shard or node, might match.
     fn skip(&mut self, topic: TopicName<'_>) -> bool {
         if self.groups.len() > 0 || !self.remotes.is_empty() {
             return false;
@@ -113,7 +114,7 @@ impl Partition {
             match begun {
                 Some(at) if !is_known && state.long[at].topic == topic => return self.go_on(at),
                 Some(_) => self.give_up(asker.id),
-                // without a slot, the progress of a first step could not be saved
+                // without a slot in `long` the walk's progress could not be saved, so do not start the walk
                 None if goes_on && !is_known && !self.has_slot(asker) => {
                     self.look_up.is_crowded = true;
                     return Step::More { nodes: 0 };

@@ -10,8 +10,8 @@ use hashbrown::HashMap;
 
 use super::Stamp;
 
-/// The most tombstones that a shard keeps outside a cluster, at about 100 bytes each. A busy shard makes as many in about
-/// thirty passes of its event loop.
+/// The most tombstones that a shard keeps outside a cluster, at about 100 bytes each. A busy shard can make that many in
+/// about thirty passes of its event loop.
 const REMOVED_MAX: usize = 16 * 1024;
 /// The most tombstones that a shard keeps in a cluster, where absent members need them too, and the limit on their topics'
 /// bytes.
@@ -20,8 +20,8 @@ const SHARED_BYTES_MAX: usize = 8 << 20;
 /// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
 const ON_ITS_WAY_MAX: u64 = 60 * 1_000_000_000;
 
-/// The recent tombstones, bounded in number and in age by the stamps' own clock. They are keyed by a 64-bit topic hash, so
-/// colliding topics would share one tombstone.
+/// The recent tombstones, bounded in number and age. Age is measured against the stamp of the tombstone being added.
+/// Tombstones are keyed by a 64-bit topic hash, so colliding topics would share one tombstone.
 #[derive(Debug, Default)]
 pub(super) struct Removed {
     stamps: HashMap<u64, Stamp, foldhash::fast::RandomState>,
@@ -94,8 +94,8 @@ impl Removed {
         self.passed.is_some_and(|passed| stamp.time <= passed)
     }
 
-    /// Whether a message that this shard lacks must have been deleted, although its tombstone was evicted. All members had
-    /// the message at one time, so a node that was away is now bringing it back.
+    /// Whether a message with this stamp, which this shard lacks, must have been deleted and its tombstone evicted. All
+    /// members once had a message this old, so its absence means a deletion that the sender missed.
     pub(super) fn is_forgotten(&self, stamp: Stamp) -> bool {
         stamp.time <= self.floor
             && self.is_passed(stamp)

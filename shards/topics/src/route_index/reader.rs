@@ -15,7 +15,7 @@ use crate::stream_set::StreamSet;
 /// Writing and hashing this many bytes of a filter costs about as much as visiting a trie node.
 const BYTES_PER_LOOK: usize = 256;
 
-/// A shard's view of the [`RouteIndex`]. It takes no lock, and allocates only when a topic is longer than all before.
+/// A shard's view of the [`RouteIndex`]. A reader takes no lock, and reuses its buffers.
 #[derive(Debug)]
 pub struct RouteReader {
     index: Arc<RouteIndex>,
@@ -27,7 +27,7 @@ pub struct RouteReader {
     version: u64,
     /// The result for `topic`, without this shard: all streams, and the persistent ones.
     found: (StreamSet, StreamSet),
-    /// Whether `topic` matches a filter of this shard.
+    /// Whether the look-up of `topic` found a filter of this shard.
     has_found_own: bool,
     /// The cost of look-ups that no [`Matches`] has reported yet.
     looked_at: usize,
@@ -62,8 +62,8 @@ impl RouteReader {
     /// The other shards and the peers with a plain filter that matches `topic`, and those of them where a persistent session
     /// subscribes with QoS above 0.
     ///
-    /// The result is exact, unless a matching filter loses a stream during the look-up. It may then include streams that
-    /// wanted that filter earlier.
+    /// Filters for which `RouteIndex::apply` returned false may be missed. If a stream unsubscribes from a matching filter
+    /// during the look-up, the result may include streams that wanted that filter earlier.
     #[inline]
     pub fn find(&mut self, topic: TopicName<'_>) -> (StreamSet, StreamSet) {
         let version = self.index.version.0.load(Ordering::SeqCst);
@@ -94,8 +94,8 @@ impl RouteReader {
         self.is_retaining
     }
 
-    /// Enters [`RouteIndex::retaining`] before the look-up for a retained message, or leaves it once the topics' shards have
-    /// all such messages.
+    /// Adds this shard to [`RouteIndex::retaining`], or removes it. Add it before the look-up for a retained message. Remove
+    /// it once all its retained messages have reached the shards that store their topics.
     pub fn set_retaining(&mut self, is_retaining: bool) {
         let (shards, own) = (&self.index.retaining.0, self.own.bit());
         match (self.is_retaining, is_retaining) {

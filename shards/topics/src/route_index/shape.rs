@@ -15,7 +15,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// `None` for a filter of more than 64 levels.
+    /// `None` for a filter of more than 64 levels, not counting a `#`.
     pub(super) fn of(filter: TopicFilter<'_>) -> Option<Self> {
         let mut shape = Self {
             pluses: 0,
@@ -68,7 +68,7 @@ impl Shape {
     }
 }
 
-/// Finds where each level of a topic ends. Stops after one level more than any shape has.
+/// Finds where each level of a topic ends. Stops after one level more than a shape can have.
 pub(super) fn find_level_ends(topic: &[u8], ends: &mut Vec<usize>) {
     ends.clear();
     for (at, byte) in topic.iter().enumerate() {

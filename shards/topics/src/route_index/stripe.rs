@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::shape::Shape;
 use super::table::{Key, Table};
 
-/// The size of the smallest table that has held a record. Filters that come and go then seldom cause a rebuild.
+/// The least capacity of a rebuilt table, in records and in 64-bit words. With this much room, a few filters that come
+/// and go seldom cause a rebuild.
 const RECORDS_MIN: usize = 15;
 const WORDS_MIN: usize = 128;
 
@@ -26,7 +27,7 @@ pub(super) struct Stripe {
     table: Arc<Table>,
     /// All records of the table.
     used: Count,
-    /// The records with members.
+    /// The records that some stream subscribes to. The others are *dead*.
     live: Count,
     /// The shapes of the live records that look-ups cover, each with its number of records; never 0.
     shapes: Vec<(Shape, usize)>,
@@ -56,7 +57,7 @@ impl Stripe {
         is_full
     }
 
-    /// Appends a dead record after [`Self::make_room`], and returns its position.
+    /// Appends a dead record (one without subscribers) after [`Self::make_room`], and returns its position.
     pub(super) fn append(&mut self, key: Key<'_>, block: u8) -> usize {
         let at = self.used.words;
         self.table.write(at, key, block);
@@ -65,14 +66,15 @@ impl Stripe {
         at
     }
 
-    /// Counts a dead record that is about to get a member.
+    /// Counts a record as live, before it gets its first subscribing stream.
     pub(super) fn revive(&mut self, at: usize, is_covered: bool) {
         self.table.set_covered(at, is_covered);
         self.live.records += 1;
         self.live.words += self.table.words_at(at);
     }
 
-    /// Counts a record that has lost its last member. Returns whether the table was rebuilt to free memory.
+    /// Counts a record as dead, after it has lost its last subscribing stream. Returns whether the table was rebuilt to
+    /// free memory.
     pub(super) fn bury(&mut self, at: usize) -> bool {
         self.live.records -= 1;
         self.live.words -= self.table.words_at(at);
