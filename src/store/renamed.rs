@@ -27,7 +27,7 @@ pub(super) fn warn_of_directories(settings: &Settings, is_store: Option<fn(&Path
     }
 }
 
-/// Warns of other nodes' stores. A cluster's nodes share a prefix, so there a store counts only if it has sessions, and
+/// Warns of other nodes' stores. In a cluster such stores are normal, so one is reported only if it has sessions, and
 /// either its heartbeat is old or this node may found a new cluster.
 pub(super) fn warn_of_redis_stores(settings: &Settings, place: &str, others: &[OtherStore]) {
     let is_hidden = |other: &&OtherStore| match &settings.cluster {
@@ -44,7 +44,7 @@ pub(super) fn warn_of_redis_stores(settings: &Settings, place: &str, others: &[O
     }
 }
 
-/// If `path` has no data: the same path with another node's name in place of `name`, which has data and is not in use.
+/// If `path` has no data, finds a path that has data, is not in use, and differs only in the component `name`.
 fn of_another_name(path: &Path, name: &str, has_data: fn(&Path) -> bool) -> Option<PathBuf> {
     if has_data(path) {
         return None;

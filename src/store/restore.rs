@@ -606,8 +606,8 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
 }
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
-/// queued here for that session's non-shared subscriptions. If the forwarding record covers the message, it joins that
-/// record's late messages.
+/// queued here for that session's non-shared subscriptions. If the session was still to get the message from this node,
+/// the message is added to the forwarding record's `late` list, to be forwarded.
 fn apply_forwarding_records(
     engine: &dyn Engine,
     all: &mut [Replay],
@@ -641,7 +641,7 @@ fn apply_forwarding_records(
     })
 }
 
-/// Whether an intent record still covers the non-shared subscriptions of a client whose id has this `hash`.
+/// Whether the message has yet to be offered to the client's non-shared subscriptions. `hash` is that of `client_id`.
 fn is_pending_for(intent: &IntentRecord, client_id: &str, hash: u64) -> bool {
     intent.shards & intent.plain & shard_of(hash, intent).bit() != 0
         && intent.only.as_deref().is_none_or(|only| only == client_id)
@@ -652,7 +652,7 @@ fn shard_of(hash: u64, intent: &IntentRecord) -> ShardId {
     ShardId((hash % u64::from(intent.of.max(1))) as u8)
 }
 
-/// The committed queue of a client that an intent record delivers to.
+/// What the replay of intent records knows of a receiver's queue.
 struct KnownQueue {
     prefix: Vec<u8>,
     /// The highest sequence number in the queue.

@@ -2,8 +2,8 @@
 //! Tombstones: the stored removals of retained messages, which keep a returning peer from undoing a removal. Only a
 //! cluster node creates them.
 //!
-//! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value the time of the removal's
-//! stamp. Like every row of that table it is a name with a number, so releases without tombstones read the store too.
+//! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value is the time of the removal.
+//! Every value in that table is a number, so releases without tombstones can still read the store.
 //!
 //! * A tombstone is committed together with its removal, and is deleted when its topic gets a new retained message.
 //! * The oldest tombstones are deleted when there are too many, or their keys are too large in total. The limits can be
@@ -81,7 +81,7 @@ impl Tombstones {
                 retain: true,
                 ..Message::placeholder()
             });
-            // the origin only breaks ties, and a removal wins them
+            // the origin is not stored: it only orders stamps of equal time, and the highest lets the removal win
             let (time, origin) = (*time, u64::MAX);
             let stamp = Stamp { time, origin };
             Some(Op::Retained { message, stamp })

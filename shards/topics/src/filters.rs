@@ -34,7 +34,7 @@ enum Subscribers {
     Many(u32),
 }
 
-// A million filters must fit into 200 MB together with their clients' lists.
+// A million filters must fit into 200 MB, including each client's list of its subscriptions.
 const _: () = assert!(size_of::<Entry>() == 48);
 
 impl Entry {
@@ -59,7 +59,8 @@ impl Default for Entry {
 #[derive(Debug, Default)]
 struct Many {
     list: SubscriberList,
-    /// How many of the subscribers are persistent sessions with QoS above 0, for which a publisher must wait.
+    /// How many of the subscribers are persistent sessions with QoS above 0. A publisher's acknowledgement waits until the
+    /// message is stored for them.
     persistent: u32,
 }
 

@@ -7,8 +7,8 @@
 //!   <prefix>:<node>:<table>:keys  every key, with score 0
 //! ```
 //!
-//! * A commit is one atomic script. Redis refuses it from a writer with an older epoch (`start`), which fences a
-//!   process that was taken for dead.
+//! * A commit is one atomic script. Each new writer raises the epoch (`start`), and the script refuses a commit from
+//!   another epoch. That locks out (fences) a process that was taken for dead.
 //! * Commits are numbered, and the script ignores a number that is not above the last one. A commit whose answer was
 //!   lost can thus be sent again, and a late one from an old connection changes nothing.
 //! * If Redis has a lower number than it had confirmed, it has lost commits: it restarted from an older file, or a
@@ -51,7 +51,7 @@ const FIRST_PAGE_ROWS: usize = 16;
 /// The most prefixes that one round trip fetches, and the most rows that it fetches of each.
 const PREFIXES_MAX: usize = 4096;
 const PREFIX_ROWS: usize = 64;
-/// The size limit of one page of a scan, or of one prefetch of prefixes. The last row or prefix may exceed it.
+/// The size limit of one answer: a page of a scan, or a round trip's prefixes. The last row or prefix may exceed it.
 const PAGE_BYTES: usize = 1 << 20;
 /// A commit's rows are split into script arguments of about this size. Redis accepts at most 512 MiB per argument.
 const PART_BYTES: usize = 64 << 20;
@@ -107,9 +107,9 @@ pub(crate) struct Redis {
     recent: ReplayBuffer,
     /// Lost commits were replayed, so earlier reads may have missed their rows.
     has_stale_reads: Cell<bool>,
-    /// The size of all rows (bytes) up to which commits may exceed `maxmemory`; a commit that removes a row may go
-    /// further. Set at a broker's start and when Redis is found full, until a probe finds room. Like the reserve of an
-    /// embedded store, this lets clients connect and empty their queues.
+    /// Commits may ignore `maxmemory` while all rows together are below this size (bytes), so that clients can connect and
+    /// empty their queues. A commit that removes a row may do so at any size. Set at a broker's start and when Redis is
+    /// found full; `None` once a probe has found room.
     overdraft: Cell<Option<u64>>,
     used_bytes: Cell<u64>,
     fetched: Fetched<Option<Vec<u8>>>,
@@ -118,7 +118,7 @@ pub(crate) struct Redis {
     pages: RefCell<Option<PageCache>>,
     /// How many replicas must have a commit before it counts as durable.
     replicas: u8,
-    /// The restore is over. A restore's commits do not wait for replicas, because the next restore would repeat them.
+    /// Commits wait for `replicas`. False during the restore: if its commits are lost, the next restore repeats them.
     serves: bool,
     /// This is the orphaned store of another node.
     is_adopter: bool,
@@ -181,7 +181,7 @@ impl Redis {
         }
         log::info!(place = redis.place; "connected to redis service");
         if writes && redis.replicas > 0 {
-            // a denied WAIT would stall every acknowledgement
+            // fail now if Redis denies WAIT, which would later stall every acknowledgement
             let mut wait = cmd("WAIT");
             redis
                 .connection
@@ -230,7 +230,7 @@ impl Redis {
         Ok(())
     }
 
-    /// Lets commits exceed `maxmemory` by the size of a reserve, unless an overdraft is set already.
+    /// Lets the rows grow by `RESERVE_BYTES` regardless of `maxmemory`, unless an overdraft is set already.
     pub(crate) fn allow_overdraft(&self) {
         if self.overdraft.get().is_none() {
             let ceiling = self.used_bytes.get() + RESERVE_BYTES;
@@ -397,7 +397,7 @@ impl Redis {
         self.pages.borrow().as_ref()?.find(table, key)
     }
 
-    /// A page with the rows from `from` on. It may begin earlier.
+    /// A page with the rows from `from` on. A page from the cache may begin earlier.
     fn page(&self, table: Table, from: &[u8], rows_max: usize) -> Result<Arc<Page>> {
         if let Some(page) = self.cached_page(table, from) {
             return Ok(page);
@@ -475,7 +475,7 @@ impl Engine for Redis {
             self.forget_reads(Table::ALL);
             self.connection.connect()?;
             if let Err(error) = self.replay_lost_commits() {
-                // without a connection, the next attempt checks again
+                // disconnect, so that the next call tries the replay again
                 self.connection.disconnect();
                 return Err(error);
             }
@@ -497,7 +497,7 @@ impl Engine for Redis {
     }
 
     fn probe_space(&self) -> Result<()> {
-        // without a connection, the next commit finds out
+        // without a connection, leave it to the next commit to find out whether Redis is full
         if self.has_overdraft_left() || !self.connection.is_connected() {
             return Ok(());
         }

@@ -11,8 +11,9 @@ use super::connection::Lua;
 /// confirmed number, 1 to exceed `maxmemory`, then the rows as MessagePack arrays of table, key, and value or false.
 /// Returns the size of all rows in bytes, -1 if an earlier commit is lost, or false if the epoch differs.
 ///
-/// Redis checks `maxmemory` only at a script's first write, and not for a deletion. Redis cannot roll back, so each command is
-/// first tried without effect: one that is denied must not fail in the middle.
+/// Redis checks `maxmemory` only at a script's first write, and not if that is a deletion. So the script exceeds the limit by
+/// beginning with a dummy deletion. Redis cannot roll back, so each write command is first tried without effect: a denied
+/// command then fails before any row has changed.
 pub(super) static COMMIT: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new(
         r"

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the operator should know about the server and its keys. Hosted Redis may deny every command here.
+//! Finds other nodes' stores and risky Redis settings, for warnings. Hosted Redis may deny INFO, CONFIG and SCAN.
 
 use std::collections::{BTreeSet, HashMap};
 

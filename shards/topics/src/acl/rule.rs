@@ -19,7 +19,7 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// From comqtt's `access`; a number without a meaning denies.
+    /// From the `access` number in rules of the comqtt broker. Any number but 1, 2 or 3 denies.
     #[must_use]
     pub const fn from_number(access: i64) -> Self {
         match access {
@@ -66,13 +66,13 @@ pub(super) fn fits_a_level(name: &str) -> bool {
 
 /// A topic filter and a permission.
 ///
-/// A malformed rule, whose text is no topic filter, grants nothing. What it refuses, it refuses for the most that it could mean:
-/// all topics below its well-formed leading levels.
+/// A malformed rule, whose text is no topic filter, grants nothing. It refuses as if its first malformed level were a final
+/// `#`: a `Deny` for `a/b#/c` denies `a/#`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rule {
     filter: Box<str>,
     permission: Permission,
-    /// The filter has `%u` or `%c`, which stand for the client's names.
+    /// The filter has a `%u` or `%c` that stands for a client's name. False for a literal rule.
     has_names: bool,
     /// The rule is a `pattern` line of mosquitto, which ranks below the other rules in mosquitto's matching.
     is_pattern: bool,

@@ -14,8 +14,8 @@ pub enum Matching {
     Longest,
     /// As `Longest`, and a rule also matches all topics below it (`prefix-match`).
     LongestPrefix,
-    /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action; patterns come last. A leading wildcard matches
-    /// no `$` topic, and a subscription is granted if a part of it may be read.
+    /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action. Patterns count only if no other rule decides.
+    /// A leading wildcard matches no `$` topic, and a subscription is granted if a part of it may be read.
     Mosquitto,
 }
 
