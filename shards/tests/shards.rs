@@ -30,7 +30,7 @@ use client::{Client, DEADLINE, connect_bytes, publish_bytes, subscribe_bytes};
 struct Setup {
     shards: u8,
     runtime: Runtime,
-    /// The auth provider and the store answer late and out of order. Cumulative acks come late, but in order.
+    /// The auth provider and the store answer late and out of order. Acks between shards come late, but in order.
     doubles: bool,
 }
 
@@ -365,7 +365,7 @@ fn a_large_fan_out_keeps_order_and_is_acknowledged() {
         for group in 0..SUBSCRIBERS / 500 {
             let open = |n| {
                 let mut client = Client::open(broker.address);
-                // persistent sessions, so that publishers wait for them
+                // persistent sessions, so that the publisher's acknowledgement waits until they have the message
                 let id = format!("s{}", group * 500 + n);
                 let mut bytes = connect_bytes(4, &id, 0x00, &[]);
                 bytes.extend(subscribe_bytes(1, "all", 1));

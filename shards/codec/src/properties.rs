@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Property blocks that stay borrowed bytes: user properties, and what a PUBLISH carries (section 2.2.2).
+//! Property blocks (section 2.2.2), kept as the bytes of the wire: user properties, and the properties of a PUBLISH or will.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -38,7 +38,7 @@ pub(crate) mod id {
     pub(crate) const SHARED_AVAILABLE: u8 = 0x2A;
 }
 
-/// The largest Subscription Identifier, that of a Variable Byte Integer.
+/// The largest Subscription Identifier, which is the largest value of a Variable Byte Integer.
 pub const SUBSCRIPTION_ID_MAX: u32 = 268_435_455;
 
 /// A bit set of the properties that may occur only once and that a block has had so far.
@@ -69,7 +69,7 @@ struct RawProperty<'a> {
     value: &'a [u8],
 }
 
-/// Walks a block; ends at the first byte that is no property, which a checked block does not have.
+/// Iterates over the properties of a block. Stops at the first malformed property; a checked block has none.
 #[derive(Clone, Copy)]
 struct RawProperties<'a>(&'a [u8]);
 
@@ -206,8 +206,8 @@ impl<'a> Iterator for UserPropertiesIter<'a> {
 
 /// The properties of a PUBLISH or a will.
 ///
-/// Most of them travel to subscribers unchanged `[MQTT5-3.3.2-4]`; those stay the bytes they were, and only what the
-/// broker itself acts on is a field.
+/// Most properties travel to subscribers unchanged `[MQTT5-3.3.2-4]`, so the block is kept as bytes. Three values are also
+/// decoded into fields.
 #[derive(Clone, Copy, Default)]
 pub struct PublishProperties<'a> {
     /// The checked block, without its length.
@@ -228,7 +228,7 @@ pub struct PublishProperties<'a> {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Own {
     count: u32,
-    /// The byte ranges of the first two such properties. A client may not send more than two.
+    /// The byte ranges of the first two such properties. A valid block from a client has at most two.
     ranges: [(u32, u32); 2],
     subscription_ids: bool,
 }
@@ -438,7 +438,8 @@ impl<'a> PublishProperties<'a> {
     }
 }
 
-/// Whether a property is not forwarded unchanged: it applies only between one client and this broker, or is counted down.
+/// Whether a property is not forwarded unchanged: it applies only between one client and this broker, or it is the message
+/// expiry, which the broker counts down.
 #[inline]
 const fn is_own(id: u8) -> bool {
     matches!(
@@ -501,8 +502,8 @@ impl fmt::Display for InvalidProperty {
 
 impl std::error::Error for InvalidProperty {}
 
-/// Builds the property block of a message, for publishers and wills that do not come from the wire, and of user
-/// properties for every packet.
+/// Builds a property block: the properties of a PUBLISH or will that does not come from the wire, or the user properties of
+/// any packet.
 #[derive(Clone, Debug, Default)]
 pub struct PropertiesBuf {
     raw: Vec<u8>,
@@ -576,10 +577,10 @@ impl PropertiesBuf {
         self.push(id::TOPIC_ALIAS, &alias.to_be_bytes())
     }
 
-    /// One more Subscription Identifier, 1 to [`SUBSCRIPTION_ID_MAX`].
+    /// Adds a Subscription Identifier, 1 to [`SUBSCRIPTION_ID_MAX`].
     ///
     /// # Errors
-    /// Out of range.
+    /// If `id` is out of that range.
     pub fn subscription_id(&mut self, id: u32) -> Result<&mut Self, InvalidProperty> {
         if id == 0 || id > SUBSCRIPTION_ID_MAX {
             return Err(InvalidProperty);
@@ -589,10 +590,10 @@ impl PropertiesBuf {
         Ok(self)
     }
 
-    /// One more User Property.
+    /// Adds a User Property.
     ///
     /// # Errors
-    /// Too long or with U+0000.
+    /// If the name or the value is too long or contains U+0000.
     pub fn user_property(&mut self, name: &str, value: &str) -> Result<&mut Self, InvalidProperty> {
         let (name, value) = (checked(name)?, checked(value)?);
         self.raw.push(id::USER_PROPERTY);

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs: consecutive PUBLISH packets that differ only in packet id and payload.
 //!
-//! A packet of a run has the bytes of a header that was decoded already, so a comparison replaces its validation.
+//! Only the first packet of a run is decoded. The later packets are validated by comparing their header bytes with the first
+//! one's.
 
 use crate::{Frame, PacketId, Publish, frame};
 
@@ -18,7 +19,7 @@ pub struct PublishRun<'a> {
     rest: &'a [u8],
 }
 
-/// What is particular to one packet of a [`PublishRun`].
+/// The fields in which the packets of a [`PublishRun`] differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunPacket<'a> {
@@ -31,8 +32,8 @@ pub struct RunPacket<'a> {
 }
 
 impl<'a> PublishRun<'a> {
-    /// The run behind `publish`, which was decoded from `frame`, if `rest` begins with one. A packet above
-    /// `packet_bytes_max` ends the run.
+    /// Returns a run if `rest`, the input after `publish`, begins with a complete packet of the same flags, topic and
+    /// properties. `publish` was decoded from `frame`. A packet above `packet_bytes_max` ends the run.
     #[inline]
     #[must_use]
     pub fn behind(
@@ -75,7 +76,7 @@ impl<'a> PublishRun<'a> {
             packet_id = Some(PacketId::new(u16::from_be_bytes(*id))?);
             body = rest;
         }
-        // the two usual cases save a call of `memcmp`
+        // the two usual cases, no property block and an empty one, need no call of `memcmp`
         let payload = match self.properties {
             [] => body,
             [0] => body.strip_prefix(&[0])?,

@@ -89,7 +89,7 @@ impl<'a> TopicName<'a> {
 /// Whether `bytes` has a wildcard or NUL. Every published topic passes here, so this tests eight bytes at a time.
 #[inline]
 fn has_special(bytes: &[u8]) -> bool {
-    // `+` (0x2B) and `#` (0x23) differ in one bit
+    // `+` (0x2B) and `#` (0x23) differ only in bit 0x08, so one comparison without that bit finds both
     let Some(&last) = bytes.last_chunk::<8>() else {
         return bytes.iter().any(|&b| b == 0 || b & !0x08 == b'#');
     };

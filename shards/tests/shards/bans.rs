@@ -121,7 +121,7 @@ fn in_a_cluster_a_ban_counts_once_it_is_agreed_on() {
     while answers.len() < 2 {
         replies.wait(&mut answers, Some(DEADLINE));
     }
-    // the order that the cluster decided against gets no answer
+    // the first request, which the cluster decided against, gets no answer
     assert_eq!(answers.len(), 2);
     broker.drain(());
 }

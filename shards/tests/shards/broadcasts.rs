@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A broadcast is a message for many offline sessions. Its copies reach the store over several commits (*slices*), and its
-//! publisher is acknowledged after the last.
+//! A broadcast is a message with many subscribers on one shard. Its copies for offline sessions may be spread over several
+//! commits, one *slice* in each. The publisher is acknowledged only when all copies are durable.
 
 use corqtt_port::store::Op;
 use corqtt_session::Change;
@@ -10,11 +10,12 @@ use super::*;
 
 const SESSIONS: usize = 100;
 const MESSAGES: usize = 600;
-/// The most broadcast copies in one commit: those that went in directly, a slice, and the rest of the slice's last session.
+/// The most copies in one commit: up to 8192 that enter the batch directly, a slice of 8192 deferred copies, and the
+/// remaining copies of the slice's last session.
 const COMMIT_COPIES_MAX: usize = 2 * 8192 + MESSAGES;
 
-/// A broker with offline subscribers of `all` on the first shard. From the first copy on, its store answers only when the
-/// test tells it to.
+/// A broker with offline subscribers of `all` on the first shard. From the first batch with a copy of a message on, the
+/// store answers only when the test tells it to.
 fn fleet(shards: u8) -> (Recording, Broker) {
     let store = Recording::default();
     let broker = store.broker(shards, |_| {});
@@ -39,7 +40,8 @@ pub(super) fn copies(ops: &[Op]) -> usize {
     ops.iter().filter(|op| is_enqueued(op)).count()
 }
 
-/// How many messages every session has in these batches, in order and without a gap.
+/// The number of messages that these batches store for every session. Checks that each session's messages are in order and
+/// without a gap.
 fn complete(batches: &[Vec<Op>]) -> usize {
     let mut last = HashMap::new();
     for op in batches.iter().flatten() {
@@ -84,7 +86,7 @@ fn pubacks(client: &mut Client) -> usize {
 
 #[test]
 fn a_broadcast_is_acknowledged_when_all_its_copies_are_kept() {
-    // a large message takes several turns
+    // the fan-out of a large message takes several turns
     for (shard, bytes) in [(0, 1), (1, 1), (0, 32 << 10), (1, 32 << 10)] {
         let (store, broker) = fleet(2);
         let mut publisher = broadcast(&broker, &store, shard, &vec![0; bytes]);

@@ -13,8 +13,8 @@ use super::client::{connect_bytes, packet, publish_bytes, subscribe_bytes};
 use super::frozen::Frozen;
 use super::*;
 
-/// The interval by which a shard delays the commit of a few in-flight messages, in case their clients acknowledge them first.
-/// `ACKS_HOLD` is the delay for the acknowledgements of stored messages.
+/// How long a shard waits before it commits a few in-flight messages, in case the subscribers acknowledge them first.
+/// `ACKS_HOLD` is how long it waits before it commits subscribers' acknowledgements of stored messages.
 const INTERVAL: Duration = Duration::from_millis(16);
 const ACKS_HOLD: Duration = Duration::from_millis(200);
 
@@ -53,7 +53,8 @@ impl Recording {
         })
     }
 
-    /// A broker of one shard with streams to the cluster state and to a peer (stream 2), and the receiver of both.
+    /// A broker of one shard in a cluster. Also returns the mailbox that gets what the shard sends to the cluster state
+    /// (stream 1) and to a peer (stream 2).
     fn member(&self) -> (Broker, Receiver<ToShard>) {
         let (mailbox, end) = mailbox::blocking();
         let broker = Broker::on(
@@ -336,7 +337,7 @@ const fn is_settled(op: &Op) -> bool {
     matches!(op, Op::Settled { .. })
 }
 
-/// Whether the operation is an intent record without a publisher.
+/// Whether the operation is an intent record (a note that a message has yet to be delivered) that names no publisher.
 const fn is_moved(op: &Op) -> bool {
     matches!(op, Op::Owed { publisher, .. } if publisher.is_none())
 }
@@ -432,7 +433,8 @@ fn two_on_loan(broker: &Broker, guest_on: u64) -> Client {
     guest
 }
 
-/// Checks that the client gets both messages, and that the store removes them only after its acknowledgements.
+/// Checks that the client gets the two messages of `two_on_loan`, and that the store removes them only after the client has
+/// acknowledged them. `given_up` counts the removals.
 fn expect_on_loan(store: &Recording, client: &mut Client, given_up: impl Fn(&[Vec<Op>]) -> usize) {
     let ids = [0; 2].map(|_| {
         let (kind, body) = client.packet();
@@ -454,7 +456,8 @@ fn a_message_that_a_clean_session_is_given_stays_in_the_store_until_its_client_h
         let broker = store.broker(2, |_| {});
         let mut guest = two_on_loan(&broker, guest_on);
         let first = on_shard(0, "first");
-        // the messages stay with `first` if the guest is on its shard, and otherwise in an intent record
+        // the store keeps the messages in the session of `first` if the guest is on the same shard, and otherwise in intent
+        // records
         let given_up = |batches: &[Vec<Op>]| -> usize {
             let of_one = |ops: &Vec<Op>| match guest_on {
                 0 => count(&of(ops, &first), is_dequeued),
@@ -759,7 +762,7 @@ fn a_connect_without_its_connack_changes_nothing() {
     // a crash now would leave the session with its former expiry
     assert_eq!(store.batches()[before].iter().find_map(expiry), Some(600));
     drop(again);
-    // the shard hands over its next batch only after it has heard that the previous one is durable
+    // the store's answer is still held, so the shard sends no further batch while it notices that `again` has closed
     let mut other = broker.client("other");
     other.send(&[0xC0, 0]);
     assert_eq!(other.packet(), (0xD0, vec![]));
@@ -857,7 +860,7 @@ fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
             assert_eq!(publisher.packet(), (0x40, vec![0, 7]));
             assert_eq!(broker.store.batches().len(), before);
 
-            // the client never acknowledges this message, so the commit releases its PUBACK
+            // the subscriber never acknowledges this message, so the publisher's PUBACK waits for the commit
             broker.send(&mut publisher, &publish_bytes(0x32, "t", 8, b"never"));
             broker.expect_silence(&mut publisher);
             broker.advance(INTERVAL);
@@ -1056,7 +1059,8 @@ fn a_refused_message_leaves_no_record_of_its_packet_id() {
 
 #[test]
 fn a_packet_id_is_free_in_the_store_before_its_message_is_refused() {
-    // [MQTT5-4.3.3-9] the client may reuse the packet id, and after a crash that next message would count as a repeat
+    // [MQTT5-4.3.3-9] the client may reuse the packet id. If the store still had the id after a crash, the new message would
+    // count as a repeat
     let store = Recording::default();
     let broker = store.broker(2, |config| {
         config.session.queue_full = QueueFull::Reject;
@@ -1141,7 +1145,7 @@ fn a_shared_message_that_is_passed_on_has_a_record_before_its_publisher_hears() 
 fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept() {
     let store = Recording::default();
     store.hold(true);
-    // the test plays the second shard, which believes that the first shard still has a member
+    // the test plays the second shard, which believes that the first shard still has a member of the shared group
     let (mailbox, end) = mailbox::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
@@ -1208,7 +1212,8 @@ fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept()
 
 #[test]
 fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
-    // [MQTT5-3.3.1-5] a repeat after a crash is not retained again
+    // [MQTT5-3.3.1-5] after a crash the publisher's repeat is not retained, so the intent record must have the message to
+    // retain
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
     let mut publisher = Client::open(broker.address);
@@ -1233,7 +1238,8 @@ fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
     assert!(find(|op| matches!(op, Op::Retained { .. })) <= settled);
 }
 
-/// The receiving shard needs the timestamp to skip the same message in its subscribers' retained pages.
+/// The receiving shard needs the retained message's timestamp, so that a new subscriber does not get the message both live
+/// and as a retained one.
 #[test]
 fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
     let store = Recording::default();
@@ -1327,7 +1333,7 @@ fn a_publisher_whose_packet_id_has_no_room_is_told_at_once() {
 
 #[test]
 fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
-    // [MQTT-4.3.3-2] before 5.0 a refused publisher repeats it, and that is a new message to everybody
+    // [MQTT-4.3.3-2] before 5.0 a refused publisher sends the message again, and subscribers that have it would get it twice
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
     let subscribers = [0, 1].map(|shard| {
@@ -1498,7 +1504,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
     let mut again = Client::open(broker.address);
     again.send(&persistent_connect("c", false, 600, 9));
     assert_eq!(client.packet().0, 0xE0);
-    // a batch of many operations collects while the store commits the previous batch
+    // the other clients' PUBRECs make the next batch long while the store commits the batch with this CONNECT
     let before = store.batches().len();
     store.answer(&broker);
     store.await_that(|batches| batches.len() > before);
@@ -1607,7 +1613,7 @@ fn the_store_hears_that_a_subscription_has_all_though_nothing_is_retained_any_mo
         let told: Vec<_> = batches.iter().flatten().filter_map(handling).collect();
         told == [RetainHandling::Send, RetainHandling::DontSend]
     });
-    // a subscription without retained messages costs only one operation
+    // a subscription that matches no retained message is stored once, not twice as above
     client.send(&subscribe_v5("nothing"));
     store.await_that(|batches| batches.iter().flatten().filter_map(handling).count() == 3);
     expect_silence(&mut publisher);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Packets made at random from the model, encoded and decoded again.
+//! Random packets, encoded and decoded again.
 
 use std::num::NonZeroU16;
 

@@ -12,7 +12,7 @@ const PAIRS: [(Version, &[u8], &[u8]); 5] = [
         b"\x32\x05\0\x01t\0\x02",
     ),
     (Version::V5, b"\x30\x05\0\x01t\0x", b"\x30\x06\0\x01t\0yz"),
-    // a payload format
+    // with a Payload Format Indicator
     (
         Version::V5,
         b"\x32\x09\0\x01t\0\x01\x02\x01\x01x",

@@ -280,7 +280,7 @@ pub(crate) fn valid() -> Vec<Valid> {
         }),
     );
 
-    // PUBLISH: with QoS 0 without a packet id [MQTT-2.3.1-5] [MQTT5-2.2.1-2]
+    // PUBLISH: QoS 0 has no packet id [MQTT-2.3.1-5] [MQTT5-2.2.1-2]
     for version in [V31, V311] {
         row("QoS 0", version, b"\x30\x07\x00\x03a/bhi", Packet::Publish(publish(QoS::AtMostOnce, None)));
         row("QoS 1, DUP and RETAIN", version, b"\x3b\x09\x00\x03a/b\x00\x0ahi", {
@@ -757,7 +757,7 @@ pub(crate) fn invalid() -> Vec<Invalid> {
         b"\x10\x17\x00\x04MQTT\x05\x06\x00\x3c\x00\x00\x01c\x03\x23\x00\x01\x00\x01w\x00\x00",
         E::PropertyNotAllowed,
     );
-    // the usual code for this error, 0x94, is not allowed in CONNACK [MQTT5-3.2.2-8]
+    // not `TopicAliasZero`, because its reason code 0x94 is not allowed in CONNACK [MQTT5-3.2.2-8]
     row(
         "alias 0 in a will",
         V5,

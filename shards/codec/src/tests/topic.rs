@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Section 4.7, and 4.8.2 of 5.0.
+//! Topic names and filters (section 4.7), and shared filters (section 4.8.2 of 5.0).
 
 use crate::{InvalidTopic, TopicFilter, TopicName};
 
