@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An auth provider that denies access, at once and late.
+//! Tests with an auth provider that denies access, and that answers either at once or late.
 
 use std::cell::Cell;
 
@@ -222,7 +222,7 @@ fn filters_are_denied_one_by_one() {
                 let body = [&expected[..2], properties, &expected[2..]].concat();
                 let mut got = client.packet();
                 if got.0 & 0xF0 == 0x30 {
-                    // the retained message follows the SUBACK
+                    // the first SUBSCRIBE's retained message may come before the second SUBACK
                     assert_eq!(got.1[2..7], *b"yes/a");
                     got = client.packet();
                 }
@@ -235,14 +235,14 @@ fn filters_are_denied_one_by_one() {
         connect.extend(text("old"));
         old.send(&packet(0x10, &connect));
         assert_eq!(old.packet().0, 0x20);
-        // 3.1 has no code to say that the second filter is refused (section 3.8 of 3.1)
+        // 3.1 has no code for a refused filter, so the second one is reported as granted (section 3.8 of 3.1)
         old.send(&subscribe(3, 7, &["yes/b", "no/a"]));
         assert_eq!(old.packet(), (0x90, vec![0, 7, 1, 1]), "{setup:?}");
         broker.drain((publisher, old));
     });
 }
 
-/// A will is authorized when it is due.
+/// When a will is due, the auth provider is asked whether its topic may be published to.
 #[test]
 fn a_will_that_is_denied_is_not_sent() {
     each(&ALL, |setup| {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The shards' events, and an operator's queries about a client. In setups with `doubles`, events come late.
+//! The events that shards report, and an operator's queries about a client. Setups with `doubles` delay the events.
 
 use corqtt_port::admin::Client as Known;
 use corqtt_port::events::Event;

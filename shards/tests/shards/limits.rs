@@ -159,7 +159,7 @@ fn who_publishes_too_fast_is_read_no_faster_than_that() {
         let mut other = broker.client("other");
         let mut client = Client::open(broker.address);
         let mut connect = connect_bytes(4, "hasty", 0x02, &[]);
-        // a keep-alive of a second, which must not end a client that is not read
+        // a keep-alive of one second, which must not expire while the rate limit keeps the broker from reading
         connect[11] = 1;
         client.send(&connect);
         assert_eq!(client.packet(), (0x20, vec![0, 0]));
@@ -319,7 +319,7 @@ fn what_the_process_takes_beside_is_memory_that_clients_do_not_have() {
     let mut waiting = 0;
     while broker.limited("memory-max") == 0 {
         publisher.send(&publish_bytes(0x32, "t", 1, &payload));
-        // a connection with a partial packet is closed when memory is full
+        // once memory is full, the broker may close the publisher for its partly read packet
         let Some((first, _)) = publisher.try_packet() else {
             break;
         };
@@ -426,7 +426,7 @@ fn what_is_half_sent_is_closed_where_it_takes_too_much_memory() {
         assert!(broker.limited("memory-max") > 0);
         other.send(&[0xC0, 0]);
         assert_eq!(other.packet().0, 0xD0, "everybody else goes on");
-        // the connections that fit into the limit may stay; the others have got a reason code
+        // at most five of the partial packets fit into 4 MiB, so the other connections are closed
         broker.until_limited("memory-max-read", 16 - 4 * 4 / 3);
         let refused = attackers
             .into_iter()
@@ -452,7 +452,7 @@ fn who_does_not_read_is_closed_where_memory_is_full() {
     let broker = Broker::with(setup(1, Runtime::Epoll, false), |config| {
         config.limits.memory_bytes_max = 8 << 20;
     });
-    // a mebibyte of output waits for each of these clients
+    // these clients never read, so up to about 1 MiB of output piles up for each
     let deaf: Vec<_> = (0..16)
         .map(|n| broker.subscriber(&format!("deaf-{n}"), "flood", 0))
         .collect();
@@ -470,7 +470,8 @@ fn who_does_not_read_is_closed_where_memory_is_full() {
     broker.drain((deaf, flooder, late));
 }
 
-/// The subscribers' shard counts almost nothing, because large payloads count on their publisher's shard.
+/// The subscribers' shard counts almost nothing for their unread output, because large payloads count on their publisher's
+/// shard.
 #[test]
 fn who_does_not_read_is_closed_where_another_shard_counts_the_messages() {
     const DEAF: usize = 16;
@@ -559,7 +560,7 @@ fn full_memory_is_a_full_queue_and_refuses_new_clients() {
                 break;
             }
         }
-        // 1 MiB less the reserves, for messages that take 1,000 to 1,500 bytes each
+        // 1 MiB less the broker's reserves, divided by the 1,000 to 1,500 bytes that each message takes
         assert!((540..=810).contains(&sent), "{setup:?}: {sent}");
         assert!(broker.dropped("memory-max") > 0);
         assert_eq!(retain(&mut publisher, "r", &[b'x'; 4096]), TOO_MUCH);
@@ -696,7 +697,7 @@ fn a_large_message_for_many_slow_readers_counts_once() {
         .map(|n| broker.subscriber(&format!("r{n}"), "image", 0))
         .collect();
     let mut publisher = broker.client("publisher");
-    // more than the kernel buffers for each reader; counted once per reader, it would be 16 times memory-max
+    // 4 MiB is more than the kernel buffers for a reader; counted once per reader, it would be 16 times memory-max
     for _ in 0..4 {
         publisher.send(&publish_bytes(0x30, "image", 0, &vec![b'x'; 1 << 20]));
     }

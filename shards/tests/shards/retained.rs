@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is retained and what comes live, seen by one subscriber.
+//! Which retained and live messages a subscriber gets, and in what order.
 
 use std::collections::HashSet;
 
@@ -32,7 +32,7 @@ fn what_is_published_after_suback_comes_behind_what_was_retained() {
     });
 }
 
-/// Each message has to come either live or in a retained page.
+/// A message that races with a SUBSCRIBE has to arrive, either live or as a retained message.
 #[test]
 fn what_is_retained_while_somebody_subscribes_comes() {
     let broker = Broker::start(setup(2, Runtime::Epoll, false));
@@ -87,7 +87,7 @@ fn who_reads_slowly_gets_all_that_is_retained() {
     broker.drain((publisher, subscriber));
 }
 
-/// The packets have filters with several pages, repeated filters, and filters with nothing retained.
+/// The packets include a filter that matches many retained messages, repeated filters, and a filter that matches none.
 #[test]
 fn a_packet_of_several_filters_gets_what_each_retains() {
     each(&ALL, |setup| {
@@ -163,7 +163,7 @@ fn a_packet_of_thousands_of_filters_gets_each_message_once() {
         assert_eq!(subscriber.packet().0, 0x90);
         let got: HashSet<_> = retained.iter().map(|_| subscriber.message().0).collect();
         assert_eq!(got, retained.iter().cloned().collect(), "{setup:?}");
-        // this subscription's message comes after all the others, so none of those came twice
+        // a duplicate of an earlier message would arrive before this subscription's message
         subscriber.subscribe(2, "many/0", 0);
         assert_eq!(subscriber.message().0, "many/0");
         broker.drain(publisher);
@@ -194,7 +194,7 @@ fn subscribes_again_and_again(first: &[u8], again: &[u8], times: usize) {
         }
         let mut subscriber = Client::open(broker.address);
         let mut connect = text("MQTT");
-        // Receive Maximum 1, and it never acknowledges
+        // Receive Maximum 1, and the subscriber never acknowledges
         connect.extend([5, 2, 0, 0, 3, 0x21, 0, 1]);
         connect.extend(text("subscriber"));
         subscriber.send(&packet(0x10, &connect));
@@ -216,7 +216,8 @@ fn subscribes_again_and_again(first: &[u8], again: &[u8], times: usize) {
     });
 }
 
-/// A connection is taken over while its SUBACK may still wait for other shards' pages. The session can subscribe again.
+/// A connection is taken over while its SUBACK may still wait for other shards' retained messages. The session can
+/// subscribe again.
 #[test]
 fn a_connection_that_ends_during_the_first_look_leaves_nothing_behind() {
     each(&ALL, |setup| {
@@ -255,7 +256,7 @@ fn a_connection_that_ends_during_the_first_look_leaves_nothing_behind() {
     });
 }
 
-/// The client has Receive Maximum 10, and leaves in the middle: it disconnects, or is taken over.
+/// The client has Receive Maximum 10. While retained messages still wait for it, it disconnects or is taken over.
 #[test]
 fn a_session_gets_what_its_last_connection_had_no_room_for() {
     each(&ALL, |setup| {
@@ -282,7 +283,7 @@ fn a_session_gets_what_its_last_connection_had_no_room_for() {
         client.send(&subscribe_to(&[0, 1, 0], filters.into_iter(), 1));
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0, 1, 1]));
         let mut got = HashSet::new();
-        // a message that was in flight at a reconnect comes twice, so count distinct topics
+        // some messages come twice, such as those in flight at a reconnect, so count distinct topics
         while got.len() < topics as usize {
             let (_, body) = client.packet();
             let end = 2 + usize::from(body[1]);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a subscription needs of other shards, given the node's route index.
+//! Subscriptions across shards, and the route index: the node's table of which shards subscribe to each filter.
 
 use corqtt_port::inspect::{Request, Response, Scan, Search};
 
@@ -53,7 +53,7 @@ fn a_filter_beyond_the_limit_on_shapes_gets_its_messages_once() {
         let filters = (1..100).flat_map(|shape| subscribe_bytes(1, &of_shape(shape), 0));
         frozen.send(&mut inventor, &filters.collect::<Vec<_>>());
         let topic = of_shape(0);
-        // first a filter for which the index has no room, then also one that it has
+        // the index holds at most 64 shapes (wildcard positions): first a shape that no longer fits, then a known one
         for filter in [of_shape(200), of_shape(1)] {
             frozen.send(&mut subscriber, &subscribe_bytes(1, &filter, 0));
             assert_eq!(subscriber.packet().0, 0x90);

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Consecutive messages of one publisher and topic are matched once, and fare as if each had come alone.
+//! A run is consecutive messages of one publisher, topic and QoS, which a shard matches only once. Each must still be
+//! delivered as if it had come alone.
 
 use crate::client::{packet, text};
 
@@ -32,7 +33,7 @@ fn client_v5(broker: &Broker, id: &str) -> Client {
 
 #[test]
 fn every_message_keeps_its_topic_payload_and_place() {
-    // a run of more than one batch, then short ones that the topic, the QoS or a large payload ends
+    // first a run too long for one batch between shards; then short runs, ended by a new topic or QoS or by a large payload
     let messages: Vec<(u8, &str, Vec<u8>)> = (0..1000_usize)
         .map(|n| {
             let is_early = n < 700;

@@ -75,8 +75,8 @@ impl ManualShard {
         })
     }
 
-    /// Runs turns until `amount` of the metrics is `end`, alternating between a turn that may change it by at most
-    /// [`STEP_MAX`] and a call of `between`.
+    /// Runs turns until `amount(metrics)` is `end`. Alternates between a turn, which may change the amount by at most
+    /// [`STEP_MAX`], and a call of `between`.
     fn steps(
         &mut self,
         end: u64,

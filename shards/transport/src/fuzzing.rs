@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What must hold for any bytes of a socket, however they are cut; the fuzz target and ordinary tests feed it.
+//! Checks what must hold for any bytes from a socket, however they are split into reads. The fuzz target and ordinary tests
+//! supply the bytes.
 
 use std::io::Write;
 use std::sync::{Arc, OnceLock};
@@ -159,7 +160,7 @@ fn check_proxy(bytes: &[u8]) {
     assert!(whole != Ok(None) || bytes.len() < proxy::HEADER_BYTES_MAX);
 }
 
-/// Server terms with a certificate for `localhost`, and a client configuration that trusts it. Created once.
+/// A server configuration with a certificate for `localhost`, and a client configuration that trusts it. Created once.
 fn tls_ends() -> &'static (Terms, Arc<ClientConfig>) {
     static ENDS: OnceLock<(Terms, Arc<ClientConfig>)> = OnceLock::new();
     ENDS.get_or_init(|| {
@@ -192,7 +193,7 @@ fn tls_client() -> ClientConnection {
     ClientConnection::new(tls_ends().1.clone(), name).expect("a configuration that serves")
 }
 
-/// The most memory that TLS may hold for a peer: a handshake message, and the read that it came with.
+/// The most memory that TLS may hold for a peer: a handshake message and one read, doubled for the buffer's spare capacity.
 const TLS_KEPT_BYTES_MAX: usize = 2 * (64 + 64) * 1024;
 
 /// Arbitrary bytes never complete a handshake and take bounded memory. Closing afterwards sends nothing.
@@ -400,7 +401,7 @@ fn check_client(commands: &[u8], cuts: u8) {
             14 => 0xffff,
             _ => 0x1_0000,
         };
-        // one large frame is enough, and keeps a run short
+        // only the first frame may be large, which keeps the check fast
         let payload_bytes = if i == 0 {
             payload_bytes
         } else {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The layers between the bytes of a socket and the bytes of MQTT, without input or output.
+//! The layers between the bytes of a socket and the bytes of MQTT. They do no I/O themselves.
 //!
 //! ```text
 //!              ┌───────────────── Transport ─────────────────┐

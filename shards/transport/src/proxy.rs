@@ -28,7 +28,7 @@ const V2_FIXED_BYTES: usize = 16;
 
 const _: () = assert!(V2_SIGNATURE.len() + 4 == V2_FIXED_BYTES);
 
-/// Whether the bytes begin as a header of either version does.
+/// Whether `bytes` begin with the whole signature of either version.
 #[must_use]
 pub fn is_header(bytes: &[u8]) -> bool {
     bytes.starts_with(V1_SIGNATURE) || bytes.starts_with(V2_SIGNATURE)
@@ -68,13 +68,13 @@ pub enum ProxyError {
     Command,
     /// Version 2: a family and protocol that do not exist.
     Family,
-    /// Version 2: a client over datagrams.
+    /// Version 2: the client uses a datagram protocol such as UDP, which is not supported.
     Datagram,
     /// Version 2: shorter than the addresses of its family.
     TooShort,
     /// Version 2: longer than [`HEADER_BYTES_MAX`].
     TooLong,
-    /// Version 2: an extension extends beyond the header, has the wrong size, or is a second checksum.
+    /// Version 2: an extension extends beyond the header, or a checksum has the wrong size or comes twice.
     Extension,
     /// Version 2: the checksum says that the header is damaged.
     Checksum,
@@ -110,10 +110,10 @@ impl std::error::Error for ProxyError {}
 
 /// Reads the header from `bytes`, which begin with the connection's first byte; `None`: more of them are needed.
 ///
-/// Once it found a header or an error, further bytes don't change that.
+/// Once a call has found a header or an error, so does every call with further bytes.
 ///
 /// # Errors
-/// When no header can begin with these bytes.
+/// When the bytes do not begin a valid header of a supported kind and size.
 pub fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     if begins(bytes, V1_SIGNATURE) {
         parse_v1(bytes)

@@ -93,7 +93,7 @@ struct Front {
 /// to `socket_out` is written to the socket in order. After an error, only the bytes already appended may be sent.
 #[derive(Debug)]
 pub struct Transport {
-    /// `None` once the client's address is known.
+    /// `None` if neither a PROXY header nor a reverse proxy's request is awaited.
     front: Option<Box<Front>>,
     source: Option<SocketAddr>,
     // Boxed, because rustls' state takes a kilobyte, which a plain WebSocket should not pay for.
@@ -142,7 +142,8 @@ impl Transport {
         self
     }
 
-    /// Plain bytes of a client whose TLS was terminated elsewhere, with the certificate (DER) that was verified there.
+    /// A transport without layers, for a client whose TLS was terminated elsewhere. It only holds the certificate (DER)
+    /// that was verified there.
     #[must_use]
     pub const fn terminated_elsewhere(certificate: Box<[u8]>) -> Self {
         Self {
@@ -155,7 +156,7 @@ impl Transport {
     }
 
     /// Processes bytes from the socket, and may overwrite them. Appends MQTT bytes to `mqtt`, and the layers' responses to
-    /// `socket_out`. `wall_ms` is the current time.
+    /// `socket_out`. `wall_ms` is the current calendar time.
     ///
     /// # Errors
     /// The connection is over; `socket_out` ends with what the peer should still be told.
@@ -321,7 +322,7 @@ impl Transport {
         }
     }
 
-    /// Whether no layer is left: the socket carries plain MQTT from here on, and this value may be dropped.
+    /// Whether this value may be dropped: the socket carries plain MQTT from here on, and no certificate is held.
     #[must_use]
     pub const fn is_transparent(&self) -> bool {
         self.front.is_none()

@@ -45,7 +45,7 @@ pub enum TlsError {
 impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // rustls shows this kind in its Debug form
+            // rustls would print this cause in its Debug form
             Self::Rustls(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 write!(f, "TLS: invalid peer certificate: {cause}")
             }
@@ -72,7 +72,7 @@ const MESSAGE_BYTES: usize = 512;
 /// The limit on a peer's buffered, incomplete data: enough for a handshake message of 64 KiB with its record overhead, plus
 /// one more record. Without it, tiny or padded records could make the broker hold a thousand times as much.
 const PARTIAL_BYTES_MAX: usize = 160 * 1024;
-/// Plain bytes of a record, at most.
+/// The most plaintext that one record holds (bytes).
 const FRAGMENT_BYTES_MAX: usize = 16 * 1024;
 
 /// One connection's TLS.
@@ -247,7 +247,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Encrypts `plain`, appending records to `socket`. Only once established.
+    /// Encrypts `plain`, appending records to `socket`. Call this only after the handshake.
     ///
     /// # Errors
     /// When the key is used up.
@@ -279,7 +279,8 @@ impl Tls {
         result
     }
 
-    /// Runs rustls over the peer's bytes until it needs more. Returns how many bytes were consumed.
+    /// Runs rustls over the peer's bytes until it needs more, and then writes or closes if `aim` says so. Returns how many
+    /// bytes were consumed.
     fn process(
         &mut self,
         bytes: &mut [u8],

@@ -14,7 +14,7 @@
 //!   frame (125 bytes) is buffered, and nothing between frames.
 //! * The result does not depend on how the bytes were split into reads, except that at most 16 pings of a read are answered,
 //!   the last ping included.
-//! * No extension is negotiated, so the frames of a fragmented message are passed on without being joined.
+//! * No extension, such as compression, is negotiated, so the frames of a fragmented message need not be joined.
 
 use std::sync::Arc;
 
@@ -68,9 +68,9 @@ impl WebSocket {
     /// response, pongs and the reply to Close to `answer`.
     ///
     /// # Errors
-    /// When the peer broke a rule. `mqtt` and `answer` hold the results up to the error, and `answer` ends with an HTTP
-    /// error or a Close frame, unless Close was sent before. Send it and close the connection; further calls return the same
-    /// error.
+    /// When the upgrade is refused, or a frame is invalid. `mqtt` and `answer` hold the results up to the error, and
+    /// `answer` ends with an HTTP error or a Close frame, unless Close was sent before. Send `answer` and close the
+    /// connection; further calls return the same error.
     pub fn handle_bytes(
         &mut self,
         socket: &mut [u8],
@@ -80,7 +80,8 @@ impl WebSocket {
         self.handle_forwarded_bytes(socket, mqtt, answer, None)
     }
 
-    /// As [`WebSocket::handle_bytes`]. `forwarding`: the request comes from a reverse proxy.
+    /// As [`WebSocket::handle_bytes`]. Pass `forwarding` if the peer is a trusted reverse proxy; the client's address
+    /// from the request is then stored in `forwarding`.
     pub(crate) fn handle_forwarded_bytes(
         &mut self,
         socket: &mut [u8],
@@ -128,8 +129,8 @@ impl WebSocket {
         matches!(&self.stage, Stage::Open(frames) if !frames.close_sent())
     }
 
-    /// Whether the peer has sent Close and the reply is in `answer`, or [`WebSocket::close`] came before the upgrade.
-    /// Further bytes are ignored, and the connection can be closed once the reply is written.
+    /// Whether the peer has sent Close, or [`WebSocket::close`] came before the upgrade. Further bytes are ignored, and the
+    /// connection can be closed once the pending output is written.
     #[must_use]
     pub const fn is_ended(&self) -> bool {
         matches!(self.stage, Stage::Ended)

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Publishers that fill the path to a live peer wait, while others continue. The tests play the peer.
+//! Publishers that fill the path (the queue) to a live peer have to wait, while others continue. The tests play the peer.
 
 use super::*;
 use crate::broadcasts::{commit, copies, is_enqueued};
@@ -14,10 +14,10 @@ const CLEAN: Want = Want::Plain {
 /// reserved for small messages.
 const FILLING_BYTES: usize = 1 << 20;
 
-/// One shard whose first peer is linked and wants `t/#`.
+/// A node of one shard, whose first peer is linked and subscribes to `t/#`.
 struct Sending {
     member: Member,
-    /// (item, first payload byte) of the messages that have reached the peer and that the test has not taken yet.
+    /// The messages that have reached the peer and that the test has not taken yet, as (item number, first payload byte).
     arrived: RefCell<VecDeque<(u64, u8)>>,
 }
 
@@ -57,7 +57,7 @@ impl Sending {
         wait_until(|| self.member.broker.limited("peer-behind") >= times);
     }
 
-    /// The next message that reaches the peer: its item and its number.
+    /// Takes the next message that reaches the peer. Returns its item number in the stream, and its first payload byte.
     fn next(&self) -> (u64, u8) {
         let mut arrived = self.arrived.borrow_mut();
         if arrived.is_empty() {
@@ -148,7 +148,7 @@ fn acknowledgements_and_pings_overtake_a_held_message_and_nothing_else_does() {
     for number in 0..3 {
         let (kind, body) = client.packet();
         assert_eq!(parse(kind, &body).1, [number]);
-        // the next message comes only after this PUBACK
+        // only one message may be in flight, so the next one comes only if the shard handles this PUBACK
         client.send(&[0x40, 2, body[5], body[6]]);
         client.send(&publish_bytes(0x30, "t/1", 0, &[3 + number]));
     }

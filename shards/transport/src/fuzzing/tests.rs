@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The fuzz target's property over random and mutated bytes, the same in every run.
+//! Runs the fuzz target's check on random and mutated inputs, which are generated from fixed seeds.
 
 use super::{SUBJECTS, Subject, check, seeds};
 

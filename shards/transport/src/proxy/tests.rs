@@ -8,7 +8,7 @@ fn source(text: &str) -> Option<SocketAddr> {
     Some(text.parse().unwrap())
 }
 
-/// The header at the beginning of `bytes`, which must be found with its last byte and not before.
+/// Parses the header that `bytes` begin with, and checks that no shorter prefix yields a header or an error.
 fn parsed(bytes: &[u8]) -> Header {
     let header = parse(bytes).unwrap().unwrap();
     for end in 0..header.bytes {
@@ -18,7 +18,7 @@ fn parsed(bytes: &[u8]) -> Header {
     header
 }
 
-/// How many bytes had to come until they were refused.
+/// The length of the shortest prefix of `bytes` that is refused, and the error.
 fn refused(bytes: &[u8]) -> (usize, ProxyError) {
     for end in 0..=bytes.len() {
         match parse(&bytes[..end]) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! All layers on top of each other, spoken to from the outside.
+//! Tests of the stacked layers, through the public methods of `Transport`.
 
 use std::io::{Read, Write};
 

@@ -89,7 +89,7 @@ fn limit(extension: (usize, &[u8])) -> Option<usize> {
         .then_some(bytes)
 }
 
-/// Begins a new record with each handshake message of a flight that is not encrypted yet.
+/// Rewrites the unencrypted start of `flight`, the server's handshake output, so that each message begins a new record.
 ///
 /// rustls joins the messages of a TLS 1.2 flight and cuts them anywhere. Some small clients cannot join the parts of a
 /// message, so one that fits a record must not be cut.

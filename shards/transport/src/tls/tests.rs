@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A rustls client and [`Tls`] face to face.
+//! Tests of [`Tls`] against a rustls client, in memory.
 
 use std::io::{Read, Write};
 
@@ -108,7 +108,7 @@ impl Pair {
         }
     }
 
-    /// Both ends after a handshake, of a client without a certificate.
+    /// Both ends after a handshake in which the client showed no certificate.
     fn established(cut: usize) -> Self {
         let authority = Authority::new();
         let config = client_config(&authority, None, &VERSIONS);
@@ -117,7 +117,7 @@ impl Pair {
         pair
     }
 
-    /// Moves bytes until neither end has any; the server's error ends it.
+    /// Passes bytes between client and server until neither has any to send, or until the server fails.
     fn talk(&mut self) -> Result<(), TlsError> {
         self.talk_with(b"")
     }
@@ -166,7 +166,7 @@ impl Pair {
     }
 }
 
-/// Some day of 2026; certificates here are valid for all times.
+/// A day in 2026, on which the test certificates are valid.
 pub(crate) const NOW_MS: u64 = 1_790_000_000_000;
 const CUTS: [usize; 3] = [1, 7, usize::MAX];
 pub(crate) const VERSIONS: [&SupportedProtocolVersion; 2] =
