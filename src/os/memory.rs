@@ -6,6 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use corqtt_shards::RESIDENT_CODE_BYTES;
+
 use crate::settings::Limit;
 
 /// Allocations of at least this size are mapped separately unless the heap has room. Mapped blocks return to the kernel as
@@ -48,7 +50,8 @@ pub(crate) fn trim() {
     }
 }
 
-/// The resident anonymous memory of this process (bytes), which excludes mapped files. 0 if `/proc` does not report it.
+/// The resident memory of this process (bytes), without the code for which `memory-max` sets room aside. 0 if `/proc` does
+/// not report it.
 #[must_use]
 pub(crate) fn taken() -> u64 {
     // the file stays open, so that it can be read when the process has no file descriptor left
@@ -56,8 +59,13 @@ pub(crate) fn taken() -> u64 {
     let mut status = [0; 4096];
     let read = STATUS.as_ref().map(|file| file.read_at(&mut status, 0));
     let read = read.and_then(Result::ok).unwrap_or(0);
-    let status = String::from_utf8_lossy(&status[..read]);
-    kibibytes(&status, "RssAnon:").unwrap_or(0)
+    taken_in(&String::from_utf8_lossy(&status[..read]))
+}
+
+/// [`taken`], from the text of `/proc/self/status`. How much code is resident depends on the build and the page cache.
+fn taken_in(status: &str) -> u64 {
+    let bytes = |name| kibibytes(status, name).unwrap_or(0);
+    bytes("RssAnon:") + bytes("RssFile:").saturating_sub(RESIDENT_CODE_BYTES)
 }
 
 /// The effective `memory-max` in bytes, by default half of [`available`]; 0 for no limit.
@@ -210,6 +218,14 @@ mod tests {
     #[test]
     fn this_machine_has_some() {
         assert!(available() > 64 * MIB);
+    }
+
+    #[test]
+    fn code_counts_only_beyond_the_room_that_is_set_aside() {
+        let status = |file| format!("RssAnon:\t    5120 kB\nRssFile:\t   {file} kB\n");
+        assert_eq!(taken_in(&status(12 * 1024)), 5 * MIB);
+        assert_eq!(taken_in(&status(22 * 1024)), 11 * MIB);
+        assert_eq!(taken_in(""), 0);
     }
 
     #[test]

@@ -19,9 +19,9 @@ const MARGIN_PART: u64 = 16;
 /// The memory of the process without clients (bytes). At most 1/`PROCESS_PART` of `memory-max` is set aside for it.
 pub(super) const PROCESS_BYTES: u64 = 16 << 20;
 const PROCESS_PART: u64 = 6;
-/// The most that is set aside for the program's own resident pages (bytes). They get 1/`CODE_PART` of what `memory-max` has
-/// above `SMALL_BYTES`: a smaller limit cannot cover the process anyway.
-const CODE_BYTES: u64 = 16 << 20;
+/// The most of `memory-max` that is set aside for the program's resident code (bytes).
+pub const RESIDENT_CODE_BYTES: u64 = 16 << 20;
+/// Code gets 1/`CODE_PART` of what `memory-max` has above this: a smaller limit cannot cover the process anyway.
 const SMALL_BYTES: u64 = 32 << 20;
 const CODE_PART: u64 = 6;
 const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
@@ -64,7 +64,8 @@ impl Memory {
             // itself
             bytes_max => {
                 let process = PROCESS_BYTES.min(bytes_max / PROCESS_PART);
-                let code = CODE_BYTES.min(bytes_max.saturating_sub(SMALL_BYTES) / CODE_PART);
+                let code = bytes_max.saturating_sub(SMALL_BYTES) / CODE_PART;
+                let code = code.min(RESIDENT_CODE_BYTES);
                 bytes_max - bytes_max / MARGIN_PART - process - code
             }
         };
