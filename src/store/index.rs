@@ -62,9 +62,19 @@ pub(crate) struct WriteBatch {
     retain_intents: BTreeSet<RetainIntent>,
     /// The retained messages that this batch removes: the newest removal's stamp by topic hash.
     removals: HashMap<u64, Stamp>,
+    /// A failed commit may have written some of the rows, so none counts as new.
+    is_retry: bool,
 }
 
 impl WriteBatch {
+    /// A batch for operations that a failed commit may have written already.
+    pub(crate) fn for_retry() -> Self {
+        Self {
+            is_retry: true,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.tables.iter().all(BTreeMap::is_empty)
     }
@@ -105,7 +115,7 @@ impl WriteBatch {
 
     /// Sets a row whose key the store is known not to have.
     fn set_new(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
-        self.write(table, key, value, true);
+        self.write(table, key, value, !self.is_retry);
     }
 
     fn write(&mut self, table: Table, key: &[u8], value: Vec<u8>, is_new: bool) {

@@ -1203,6 +1203,8 @@ struct EngineState {
     /// With `is_full` no row can be added outside the meta table. With `is_stuck` every commit fails.
     is_full: bool,
     is_stuck: bool,
+    /// The next commit writes its rows, and then finds the disk full.
+    fails_sync: bool,
     /// The reserve file. If it is set, a full disk has room again once the file is gone.
     reserve: Option<PathBuf>,
     is_broken: bool,
@@ -1298,6 +1300,10 @@ impl Engine for FakeEngine {
                 Some(value) => drop(state.tables.insert((table, key.into()), value.into())),
                 None => drop(state.tables.remove(&(table, key.to_vec()))),
             }
+        }
+        if std::mem::take(&mut state.fails_sync) {
+            (state.is_full, state.is_closed) = (true, true);
+            return Err(EngineError::Full("full".to_owned()));
         }
         Ok(())
     }
@@ -1565,6 +1571,27 @@ fn a_full_disk_leaves_what_was_answered_in_its_order() {
     writer.stop().with_state(|state| {
         let left: Vec<_> = state.tables.keys().map(|(table, _)| *table).collect();
         assert_eq!(left, [Table::Meta, Table::Meta, Table::Sessions]);
+    });
+}
+
+#[test]
+fn what_a_failed_commit_wrote_is_removed_by_its_retry() {
+    let engine = FakeEngine::default();
+    engine.with_state(|state| (state.always_syncs, state.fails_sync) = (true, true));
+    let writer = RunningWriter::new(engine, StorageSync::Every(Duration::from_millis(1)), 0);
+    let entry = enqueued("a", 1, message("topic", None), None);
+    writer.put(0, 1, vec![session("a", u32::MAX), entry]);
+    writer.expect(0, &[durable(1), Answer::Full(true)]);
+    writer.put(0, 2, vec![dequeued("a", 1)]);
+    // both batches are in the retry
+    let backlog = &writer.metrics.backlog;
+    writer
+        .engine
+        .wait_for(|_| (backlog.load(std::sync::atomic::Ordering::Relaxed) == 3).then_some(()));
+    writer.engine.with_state(|state| state.is_full = false);
+    writer.expect(0, &[durable(2), Answer::Full(false)]);
+    writer.stop().with_state(|state| {
+        assert!(state.tables.keys().all(|(table, _)| *table != Table::Queue));
     });
 }
 

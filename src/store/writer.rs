@@ -503,7 +503,10 @@ impl Writer {
             .fetch(&mut ops().filter_map(keys_read_by).flatten())?;
         self.engine
             .fetch_prefixes(ops().filter_map(prefixes_scanned_by).flatten().collect())?;
-        let mut writes = WriteBatch::default();
+        let mut writes = match self.full {
+            Some(_) => WriteBatch::for_retry(),
+            None => WriteBatch::default(),
+        };
         let mut edit = self.index.edit(&*self.engine, &mut writes);
         for op in ops() {
             edit.apply(op)?;
