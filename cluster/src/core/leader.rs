@@ -71,15 +71,14 @@ impl Shared {
     /// announced any rows counts after `dead-node-timeout` of silence.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
+        let timeouts = self.raft.look(|tables| tables.timeouts());
+        let dead_node = timeouts.unwrap_or(self.settings.timeouts).dead_node;
         let is_dead = |row: &NodeRow| match row.boot {
             // a node that is heard again is not dead, although its row says so until it has caught up
             Some(_) => {
                 row.is_dead && row.node != self.me && !self.silence(row.node, began, now).is_zero()
             }
-            None => {
-                row.node != self.me
-                    && self.silence(row.node, began, now) >= self.settings.timeouts.dead_node
-            }
+            None => row.node != self.me && self.silence(row.node, began, now) >= dead_node,
         };
         let dead = rows.iter().filter(|row| is_dead(row));
         dead.map(|row| (row.node, row.boot)).collect()
