@@ -194,7 +194,7 @@ impl Builder<'_> {
             }) => {
                 if !is_node_name(name) {
                     self.problems.push(origin.problem(format_args!(
-                        "{name:?} is not a node name; expected up to 128 letters, digits, dots, dashes and underscores"
+                        "{name:?} is not a node name; expected up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first"
                     )));
                 }
                 name.clone()

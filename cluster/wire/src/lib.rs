@@ -77,7 +77,7 @@ impl fmt::Display for InvalidWire {
         match self {
             Self::Version(version) => write!(
                 f,
-                "a stream of version {version}, this node knows {VERSION}: it needs the release of its peers"
+                "a stream or will of version {version}, this node knows {VERSION} and {WILL_VERSION}: it needs the release of its peers"
             ),
             Self::Header => f.write_str("a stream's header that cannot be read"),
             Self::Entry(at) => write!(f, "entry {at} of a frame cannot be read"),

@@ -65,7 +65,7 @@ fn a_banned_client_id_is_closed_and_refused_until_it_is_let_in_again() {
         assert_eq!(there.packet().0, 0x20);
         let mut other = broker.client("good");
         assert_eq!(done(&ask(&broker, || Ask::Ban("bad".into()))), 1);
-        // [MQTT5-3.14.1-1] DISCONNECT with the reason, then the connection closes
+        // [MQTT5-3.14.4-2] DISCONNECT with the reason, then the connection closes
         there.expect_goodbye(0x98);
         there.expect_end();
         let refused = knock(&broker, 5, "bad").expect("CONNACK");
