@@ -228,7 +228,10 @@ pub fn decode_publishes(
     let items = count.saturating_sub(known) as usize;
     let mut batch = Batch {
         items: Vec::with_capacity(items),
-        text: Vec::with_capacity(rest.len().min(items * SHARED_PAYLOAD_BYTES_MIN)),
+        text: Vec::with_capacity(
+            rest.len()
+                .min(items * (ENTRY_BYTES_MIN + SHARED_PAYLOAD_BYTES_MIN)),
+        ),
         is_awaited,
         ..Batch::new(from, first + u64::from(known.min(count)))
     };
@@ -269,6 +272,7 @@ fn take_payloads(
     batch: &mut Batch,
 ) -> u32 {
     let (mut count, mut bytes) = (0, *rest);
+    let text_start = batch.text.len();
     while count < count_max
         && let Some((&[a, b, c, d, e, f], behind)) = bytes.split_first_chunk()
         && let flags = u16::from_le_bytes([a, b])
@@ -276,29 +280,22 @@ fn take_payloads(
         && flags & !FIELDLESS == 0
         && length < SHARED_PAYLOAD_BYTES_MIN
         && let Some(qos) = QoS::from_bits((flags & QOS) as u8)
-        && let Some((payload, behind)) = behind.split_at_checked(length)
+        && let Some(behind) = behind.get(length..)
     {
-        let small = batch.put_text(payload);
+        let end = (text_start + rest.len() - behind.len()) as u32;
         batch.items.push(Item::Publish(Publish {
-            topic: topic.clone(),
-            properties: 0..0,
-            small,
-            large: None,
+            small: end - length as u32..end,
             qos,
             retain: flags & RETAIN != 0,
-            expires_at_ms: None,
-            publisher: before.publisher,
             plain: flags & PLAIN != 0,
-            groups: 0..0,
-            id: None,
-            is_owed: false,
             passed_on: passed_on(flags),
-            retained: None,
             index: before.index,
-            label: None,
+            ..Publish::new(topic.clone(), before.publisher)
         }));
         (count, bytes) = (count + 1, behind);
     }
+    // one copy of the whole entries is cheaper than one copy for each payload
+    batch.put_text(&rest[..rest.len() - bytes.len()]);
     *rest = bytes;
     count
 }

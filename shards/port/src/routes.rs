@@ -147,6 +147,30 @@ impl Serial {
 }
 
 impl Publish {
+    /// An empty QoS 0 message for non-shared subscriptions.
+    #[inline(always)]
+    #[must_use]
+    pub const fn new(topic: Range<u32>, publisher: u64) -> Self {
+        Self {
+            topic,
+            properties: 0..0,
+            small: 0..0,
+            large: None,
+            qos: QoS::AtMostOnce,
+            retain: false,
+            expires_at_ms: None,
+            publisher,
+            plain: true,
+            groups: 0..0,
+            id: None,
+            is_owed: false,
+            passed_on: 0,
+            retained: None,
+            index: 0,
+            label: None,
+        }
+    }
+
     /// The serial by which the receiver recognises a repeat.
     #[inline]
     #[must_use]
@@ -271,22 +295,15 @@ impl Batch {
             self.put_text(payload.bytes)
         };
         Publish {
-            topic,
             properties,
             small,
             large,
             qos: message.qos,
             retain: message.retain,
             expires_at_ms: message.expires_at_ms,
-            publisher,
             plain,
             groups: self.put_groups(groups),
-            id: None,
-            is_owed: false,
-            passed_on: 0,
-            retained: None,
-            index: 0,
-            label: None,
+            ..Publish::new(topic, publisher)
         }
     }
 

@@ -161,7 +161,14 @@ impl Shard {
         self.match_forwarded(message, publisher, is_node, &mut matches);
         let mut run = self.begin_run(matches, publisher, Source::Shard(from));
         let work_left_min = self.budget.left() - WORK_PER_LOOK;
-        let mut publish = first;
+        let options = |shard: &mut Self| Routed {
+            receipt: shard.inbound.writes(from).receipt(),
+            ignores_full_store: is_node || first.passed_on > 0,
+            passed_on: first.passed_on + u8::from(is_node),
+            index: first.index,
+            ..Routed::default()
+        };
+        let (mut publish, mut routed) = (first, options(self));
         let continues = loop {
             let message = MessageRef {
                 topic: message.topic,
@@ -174,20 +181,15 @@ impl Shard {
             let id = self.forwarded_id(publish, is_node);
             if !self.pass_through(&run, &message, id) {
                 let item = batch.first + *next as u64 - 1;
-                let mut routed = Routed {
-                    receipt: self.inbound.writes(from).receipt(),
-                    ignores_full_store: is_node || first.passed_on > 0,
-                    passed_on: first.passed_on + u8::from(is_node),
-                    index: first.index,
-                    ..Routed::default()
-                };
                 let resume = || Next::Batches { from, item };
                 self.route_in_run(&mut run, &message, id, resume, &mut routed);
+                // a message that leaves nothing to wait for leaves `routed` fit for the next one
                 if !routed.is_done() {
                     self.finish_item(from, item, &routed, false);
-                }
-                if routed.continues {
-                    break true;
+                    if routed.continues {
+                        break true;
+                    }
+                    routed = options(self);
                 }
             }
             let has_budget = self.budget.left() > work_left_min && !self.budget.is_half_spent();

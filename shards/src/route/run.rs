@@ -56,8 +56,11 @@ impl Shard {
         message: &MessageRef<'_>,
         id: Option<MessageId>,
     ) -> bool {
-        run.only_stream
-            .is_some_and(|to| self.outbound[to].repeat_last(message, id))
+        // not `is_some_and`, whose closure is too large to be inlined
+        match run.only_stream {
+            Some(to) => self.outbound[to].repeat_last(message, id),
+            None => false,
+        }
     }
 
     /// Gives a message of the run to its streams and local subscribers. If that sets `routed.continues`, a fan-out has

@@ -71,6 +71,8 @@ pub(crate) struct Stream {
     /// A batch was sent without waking its receiver.
     owes_wake: bool,
     batch: Option<Batch>,
+    /// Bytes of the unsent batch's payloads that have buffers of their own.
+    shared_bytes: usize,
     /// Batches that the receiver has returned for reuse. Freeing on one thread and allocating on another costs locks and
     /// page faults.
     emptied: Vec<Batch>,
@@ -115,6 +117,7 @@ impl Stream {
             retains: false,
             owes_wake: false,
             batch: None,
+            shared_bytes: 0,
             awaiting_done: VecDeque::new(),
             awaiting: VecDeque::new(),
             given_up: 0,
@@ -185,7 +188,7 @@ impl Stream {
     pub(crate) fn outstanding(&self) -> Volume {
         Volume {
             items: self.next - 1 - self.released(),
-            bytes: (self.held_bytes + self.batch.as_ref().map_or(0, bytes_of)) as u64,
+            bytes: (self.held_bytes + self.unsent_bytes()) as u64,
         }
     }
 
@@ -195,6 +198,10 @@ impl Stream {
             items: self.released(),
             bytes: self.released_bytes,
         }
+    }
+
+    fn unsent_bytes(&self) -> usize {
+        self.batch.as_ref().map_or(0, Batch::bytes) + self.shared_bytes
     }
 
     fn batch(&mut self, me: ShardId) -> &mut Batch {
@@ -236,7 +243,13 @@ impl Stream {
         self.to.push_quietly(ToShard::Emptied(me, batch));
     }
 
+    #[inline]
     fn push(&mut self, me: ShardId, item: Item) -> u64 {
+        self.shared_bytes += match &item {
+            Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
+            Item::Retain(message, _) => message.size(),
+            Item::Interest(_) => 0,
+        };
         self.batch(me).items.push(item);
         self.next += 1;
         self.next - 1
@@ -310,22 +323,15 @@ impl Stream {
         let properties = batch.put_text(message.properties);
         let small = batch.put_text(message.payload.bytes);
         batch.items.push(Item::Publish(Publish {
-            topic,
             properties,
             small,
-            large: None,
             qos: message.qos,
             retain: message.retain,
             expires_at_ms: message.expires_at_ms,
-            publisher,
-            plain: true,
-            groups: 0..0,
             id,
-            is_owed: false,
             passed_on,
-            retained: None,
             index,
-            label: None,
+            ..Publish::new(topic, publisher)
         }));
         self.next += 1;
         true
@@ -476,7 +482,7 @@ impl Stream {
         };
         self.retains = false;
         self.last_size = (batch.items.len().min(BATCH_ITEMS_MAX), batch.text.len());
-        let bytes = bytes_of(&batch);
+        let bytes = batch.bytes() + std::mem::take(&mut self.shared_bytes);
         let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
         self.held.push_back((self.next - 1, bytes, floor));
         self.held_bytes += bytes;
@@ -543,16 +549,6 @@ impl Stream {
         assert_eq!(held.sum::<usize>(), self.held_bytes);
         assert!(self.held.iter().is_sorted_by_key(|(last, ..)| last));
     }
-}
-
-/// Bytes of a batch, including the payloads that have buffers of their own.
-fn bytes_of(batch: &Batch) -> usize {
-    let apart = batch.items.iter().map(|item| match item {
-        Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
-        Item::Retain(message, _) => message.size(),
-        Item::Interest(_) => 0,
-    });
-    batch.bytes() + apart.sum::<usize>()
 }
 
 #[cfg(test)]
