@@ -54,8 +54,15 @@ impl Shard {
         // shard's removal from an intent record
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));
-        let is_one_commit =
-            self.persistence.has_store() && (routed.has_intent || has_record && is_exactly_once);
+        // so must a will's removal, because no intent record covers the groups that have yet to choose
+        let is_will_with_groups = source == Source::Broker
+            && outgoing.message().qos > QoS::AtMostOnce
+            && matches.groups_left.is_some();
+        let is_one_commit = self.persistence.has_store()
+            && (routed.has_intent
+                || routed.has_watermark
+                || has_record && is_exactly_once
+                || is_will_with_groups);
         if is_one_commit {
             self.persistence.batch_mut().begin_atomic();
         }

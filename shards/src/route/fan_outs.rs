@@ -74,7 +74,9 @@ impl FanOuts {
     /// Whether the broker's own messages, such as wills, have used up their half of `FAN_OUTS_MAX`.
     pub(crate) fn is_full_for_broker(&self) -> bool {
         let is_own = |fan_out: &&FanOut| fan_out.source == Source::Broker;
-        self.running.iter().filter(is_own).count() >= FAN_OUTS_MAX / 2
+        // finished ones count, or a stream of wills could put off their commit for ever
+        let all = self.running.iter().chain(&self.finished);
+        all.filter(is_own).count() >= FAN_OUTS_MAX / 2
     }
 
     /// The indexes of the Raft log at which the running fan-outs' messages were matched.

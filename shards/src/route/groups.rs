@@ -92,6 +92,12 @@ impl Shard {
         among: StreamSet,
         routed: &mut Routed,
     ) -> bool {
+        // each node publishes its `$SYS` topics to its own clients only
+        let among = if corqtt_topics::is_system(outgoing.message().topic.as_str()) {
+            among & self.config.local_shards()
+        } else {
+            among
+        };
         let reachable = self.reachable();
         [among & reachable, among - reachable]
             .into_iter()

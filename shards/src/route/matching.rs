@@ -220,6 +220,16 @@ impl Shard {
                     };
                     self.deliver(client, outgoing, grant, routed);
                 }
+                // a `$SYS` message goes to a member on this node, or to none
+                Choice::Shard { shard, .. }
+                    if self.config.is_node(shard)
+                        && corqtt_topics::is_system(outgoing.message().topic.as_str()) =>
+                {
+                    let (filter, here) = (&*group.filter, self.config.local_shards());
+                    if !self.leave_to_shard(filter, outgoing, publisher, here, routed) {
+                        self.deliver_to_group(filter, outgoing, publisher, &[], here, routed);
+                    }
+                }
                 // a group prefers a reachable member to one on a peer that is down
                 Choice::Shard { shard, .. }
                     if !self.is_reachable(shard)
@@ -343,7 +353,7 @@ impl Shard {
         left
     }
 
-    /// Publishes a will. Returns whether that has added anything to this shard's store batch so far.
+    /// Publishes a will. Returns whether that may add anything to this shard's open store batch.
     pub(crate) fn publish_will(&mut self, will: Will) -> bool {
         let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
@@ -357,7 +367,7 @@ impl Shard {
         )
     }
 
-    /// Publishes a message as the broker. Returns whether that has added anything to this shard's store batch so far.
+    /// Publishes a message as the broker. Returns whether that may add anything to this shard's open store batch.
     pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
         let mut routed = self.route(
             message.as_ref(),
@@ -366,7 +376,10 @@ impl Shard {
             will,
             || Next::Nothing,
         );
-        let is_stored = routed.stored || routed.intent.is_some();
+        // the later steps of a fan-out may store copies too
+        let may_store_later =
+            routed.continues && message.qos > QoS::AtMostOnce && self.persistence.has_store();
+        let is_stored = routed.stored || routed.intent.is_some() || may_store_later;
         if let Some(serial) = routed.will_serial(routed.matched) {
             self.cluster.send(ToCluster::Marked(serial));
             if is_stored {

@@ -546,6 +546,26 @@ fn a_groups_message_goes_back_where_only_its_sender_has_members() {
 }
 
 #[test]
+fn a_sys_message_stays_on_its_node_although_a_group_has_members_elsewhere() {
+    let member = Member::start(setup(1, Runtime::Epoll, false));
+    member.replica.set_linked(member.nodes[0].stream, true);
+    member.wants(0, 1, "$share/g/$SYS/#", ONE_MEMBER);
+    member.wants(0, 2, "t", PLAIN);
+    let uptime = || std::iter::once(("$SYS/broker/uptime".to_owned(), b"1".to_vec()));
+    member.broker.system(uptime());
+    let mut client = member.broker.client("c");
+    client.send(&publish_bytes(0x30, "t", 0, b"behind it"));
+    assert_eq!(member.nodes[0].publish().2, "t");
+    // a member on this node gets every one
+    let mut here = member.subscriber("here", "$share/g/$SYS/#", 0);
+    for _ in 0..2 {
+        member.broker.system(uptime());
+        assert_eq!(here.message().0, "$SYS/broker/uptime");
+    }
+    member.broker.drain((client, here));
+}
+
+#[test]
 fn a_groups_message_does_not_go_to_a_node_that_is_not_there() {
     each(&SOME, |setup| {
         let member = Member::start(setup);

@@ -391,6 +391,37 @@ fn a_mark_is_committed_with_its_effects_before_the_peer_hears_of_it() {
 }
 
 #[test]
+fn the_watermark_of_a_peers_will_is_committed_with_all_copies() {
+    const SUBSCRIBERS: usize = 9;
+    let storing = StoringNode::start(false);
+    let member = &storing.member;
+    for number in 0..SUBSCRIBERS {
+        let mut client = Client::open(member.broker.address);
+        client.send(&connect_bytes(4, &format!("c{number}"), PERSISTENT, &[]));
+        assert_eq!(client.packet().0, 0x20);
+        client.send(&subscribe_bytes(1, "w", 1));
+        if number == 0 {
+            let (_, item, _) = member.tables.interest();
+            member.ack(&member.tables, SHARD, item, item, &[]);
+        }
+        assert_eq!(client.packet().0, 0x90);
+        client.send(&[0xE0, 0]);
+        client.expect_end();
+    }
+    member.publish_changed(1, 0, 1, "w", true, "", |publish| {
+        // a step of the fan-out makes only two copies of this size
+        publish.large = Some(vec![0; 1 << 20].into());
+        publish.label = Some(Arc::new(Label {
+            serial: Some(Serial::of_will(9)),
+            ..Label::default()
+        }));
+    });
+    let ops = storing.batch_with(|op| matches!(op, Op::Marked { .. }));
+    assert_eq!(enqueued(&ops).len(), SUBSCRIBERS);
+    storing.member.broker.drain(());
+}
+
+#[test]
 fn the_new_holder_commits_what_was_matched_from_the_cut_on_before_it_answers() {
     let storing = StoringNode::shadowing();
     storing.arrive(1, CAME - 1);
@@ -548,6 +579,59 @@ fn a_will_of_a_dead_node_stays_a_row_until_it_is_committed() {
     };
     storing.expect_row_until_commit(|| storing.send(message));
     storing.member.broker.drain(());
+}
+
+#[test]
+fn a_will_for_many_groups_is_committed_whole_before_its_row_goes() {
+    // three steps of a fan-out
+    const GROUPS: u64 = 10_000;
+    // with `persistent_from` at 0, the first step stores its copies; otherwise only a later one may
+    for persistent_from in [0, GROUPS / 2] {
+        let storing = StoringNode::start(true);
+        let (member, peer) = (&storing.member, &storing.member.nodes[0]);
+        let interest = |number| {
+            Item::Interest(Interest {
+                filter: format!("$share/{number}/w").as_str().into(),
+                want: Want::Group {
+                    online: 1,
+                    offline: 0,
+                    persistent: number >= persistent_from,
+                },
+            })
+        };
+        member.shard(SHARD).push(ToShard::Batch(Batch {
+            items: (0..GROUPS).map(interest).collect(),
+            is_awaited: true,
+            ..Batch::new(peer.stream, 2)
+        }));
+        peer.await_durable(SHARD, GROUPS + 1);
+        let will = Will {
+            message: Arc::new(Message {
+                topic: "w".into(),
+                qos: QoS::AtLeastOnce,
+                ..Message::placeholder()
+            }),
+            delay_secs: 0,
+            expiry_secs: None,
+            name: 9,
+        };
+        storing.expect_row_until_commit(|| {
+            storing.send(FromCluster::Will {
+                client_id: "c".into(),
+                username: None,
+                will,
+                number: 1,
+                is_known: false,
+            });
+        });
+        let first = storing.batch_with(is_posted);
+        let groups = first.iter().map(|op| match op {
+            Op::Posted(entry) => entry.groups.len() as u64,
+            _ => 0,
+        });
+        assert!(groups.sum::<u64>() >= GROUPS - persistent_from);
+        storing.member.broker.drain(());
+    }
 }
 
 #[test]
