@@ -20,7 +20,7 @@ use crate::clock;
 use crate::cost::Cost;
 use crate::tls::SERVER_NAME;
 
-const PACKET_BYTES_MAX: u16 = 6550;
+const PACKET_BYTES_MAX: u16 = 6547;
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// About what one turn of a busy shard gives a link.
 const WRITE_BYTES: usize = 64 << 10;

@@ -36,8 +36,9 @@ const LINK_WINDOW_BYTES: u32 = 80 * STREAM_WINDOW_BYTES;
 const SHARDS_MAX: u32 = 64;
 // quinn announces freed window space only once it amounts to an eighth of the window
 const _: () = assert!(LINK_WINDOW_BYTES / 8 * 7 > SHARDS_MAX * STREAM_WINDOW_BYTES);
-/// The upper bound of MTU discovery. quinn passes ten packets to the kernel in one call, which takes at most 65,507 bytes.
-const PACKET_BYTES_MAX: u16 = 65_507 / 10;
+/// The upper bound of MTU discovery. quinn passes ten packets to the kernel in one call. With the headers of UDP, IPv6 and
+/// Ethernet they must stay below a device's usual `gso_max_size` of 64 KiB, or the kernel handles them one by one.
+const PACKET_BYTES_MAX: u16 = (u16::MAX - (8 + 40 + 14)) / 10;
 /// How many QUIC streams the dialer may have open on a link: one per shard, plus one per request.
 const STREAMS_MAX: u32 = 1024;
 /// The timeout of a dial, and of an accepted link's handshake and hello.

@@ -252,8 +252,12 @@ pub fn keys_of_secrets<S: AsRef<[u8]>>(
     Ok(keys.collect())
 }
 
+/// Prefers AES-128, which every QUIC implementation has, and which costs less per message than the default, AES-256.
 fn crypto() -> Arc<CryptoProvider> {
-    Arc::new(provider::default_provider())
+    let mut crypto = provider::default_provider();
+    let suites = &mut crypto.cipher_suites;
+    suites.sort_by_key(|suite| *suite != provider::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(crypto)
 }
 
 type ServerBuilder = rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier>;
