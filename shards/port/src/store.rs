@@ -201,6 +201,14 @@ struct Piece {
     gone: usize,
 }
 
+impl Piece {
+    #[cold]
+    fn give_buffer(&mut self, to: &mut Vec<Option<Op>>) {
+        *to = std::mem::take(&mut self.ops);
+        to.clear();
+    }
+}
+
 impl Ops {
     const PIECE: usize = 1024;
 
@@ -229,15 +237,15 @@ impl Ops {
     }
 
     /// As [`Self::remove`], and returns the operation.
-    #[inline]
+    // always inlined, because an operation is large and costly to move
+    #[inline(always)]
     pub fn take(&mut self, slot: usize) -> Option<Op> {
         let piece = self.pieces.get_mut(slot / Self::PIECE)?;
         let op = piece.ops.get_mut(slot % Self::PIECE)?.take()?;
         self.gone += 1;
         piece.gone += 1;
         if piece.gone == Self::PIECE {
-            self.emptied = std::mem::take(&mut piece.ops);
-            self.emptied.clear();
+            piece.give_buffer(&mut self.emptied);
         }
         Some(op)
     }

@@ -6,6 +6,7 @@
 //!                     └─────► effects ──── wait ─────────────┴──► Session::apply
 //! ```
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, PacketId, QoS};
@@ -89,7 +90,46 @@ pub(crate) struct Journal {
     pub(crate) unreceived: Vec<Receipt>,
 }
 
+thread_local! {
+    /// An empty journal for reuse. Every stored message needs a journal twice, each time only until the shard takes it.
+    static SPARE: Cell<Option<Box<Journal>>> = const { Cell::new(None) };
+}
+
 impl Journal {
+    #[inline]
+    pub(crate) fn begin() -> Box<Self> {
+        SPARE.take().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn finish(mut self: Box<Self>) -> (Changes, Vec<Effect>, Vec<Receipt>) {
+        let Self {
+            changes,
+            effects,
+            unreceived,
+        } = std::mem::take(&mut *self);
+        SPARE.set(Some(self));
+        (changes, effects, unreceived)
+    }
+
+    /// The sequence number of a dequeued message, if that is all that the journal has.
+    #[inline]
+    pub(crate) fn only_dequeued(&self) -> Option<u64> {
+        match self.changes[..] {
+            [Change::Dequeued { seq }] if self.effects.is_empty() && self.unreceived.is_empty() => {
+                Some(seq)
+            }
+            _ => None,
+        }
+    }
+
+    /// Ends a journal that has only changes, without taking them.
+    #[inline]
+    pub(crate) fn discard(mut self: Box<Self>) {
+        self.changes.clear();
+        SPARE.set(Some(self));
+    }
+
     #[inline]
     pub(crate) fn enqueued(
         &mut self,

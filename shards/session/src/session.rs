@@ -511,7 +511,7 @@ impl Session {
     #[inline]
     pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
         self.durable
-            .then(|| &mut **self.journal.get_or_insert_with(Box::default))
+            .then(|| &mut **self.journal.get_or_insert_with(Journal::begin))
     }
 
     /// Records for the store that a message has left the session.
@@ -528,7 +528,7 @@ impl Session {
         self.note_dequeued(seq);
         // for a durable session, the store's commit resolves the receipt instead
         if !self.durable && receipt != Receipt::default() {
-            let journal = self.journal.get_or_insert_with(Box::default);
+            let journal = self.journal.get_or_insert_with(Journal::begin);
             journal.unreceived.push(receipt);
         }
     }
@@ -545,9 +545,18 @@ impl Session {
     #[inline]
     pub fn take_changes(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
         match self.journal.take() {
-            Some(journal) => (journal.changes, journal.effects, journal.unreceived),
+            Some(journal) => journal.finish(),
             None => Default::default(),
         }
+    }
+
+    /// A cheaper [`Session::take_changes`] for its usual result after a PUBACK: one [`Change::Dequeued`](crate::Change::Dequeued)
+    /// and nothing else. Returns that message's sequence number, and takes nothing in any other case.
+    #[inline]
+    pub fn take_only_dequeued(&mut self) -> Option<u64> {
+        let seq = self.journal.as_ref()?.only_dequeued()?;
+        self.journal.take()?.discard();
+        Some(seq)
     }
 
     /// Starts restoring a session from a store or another node. Add the messages with [`Session::restore_message`], in the

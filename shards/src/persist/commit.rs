@@ -29,6 +29,10 @@ impl Shard {
     #[inline(never)]
     fn take_changes(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
+        if let Some(seq) = slot.session.take_only_dequeued() {
+            let batch = self.persistence.batch_mut();
+            return batch.push_dequeued(session, || slot.client_id(), seq);
+        }
         let (changes, effects, unreceived) = slot.session.take_changes();
         let generation = slot.generation;
         let now_ms = self.now.mono_ms;

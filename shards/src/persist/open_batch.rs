@@ -161,6 +161,7 @@ impl OpenBatch {
     /// Adds a change from a session's journal, or cancels the message that the change dequeues.
     ///
     /// `client_id` clones an `Arc`, so it is called only for a change that is added.
+    #[inline(always)]
     pub(super) fn push_change(
         &mut self,
         session: SessionSlot,
@@ -179,20 +180,7 @@ impl OpenBatch {
                 self.in_flight.insert(session, *seq, position);
                 self.delay.is_slow(session, now_ms)
             }
-            Change::Dequeued { seq } => {
-                if let Some(position) = self.in_flight.remove(session, *seq) {
-                    if let Some(Op::Changed {
-                        change: Change::Enqueued { message, .. },
-                        ..
-                    }) = self.ops.take(position as usize)
-                    {
-                        corqtt_session::recycle(message);
-                    }
-                    self.delay.handle_cancelled(session, position as usize);
-                    return;
-                }
-                false
-            }
+            Change::Dequeued { seq } => return self.push_dequeued(session, client_id, *seq),
             _ => true,
         };
         self.ops.push(Op::Changed {
@@ -202,6 +190,31 @@ impl OpenBatch {
         if ends_hold {
             self.delay.end();
         }
+    }
+
+    /// Cancels the message `seq` if it is in flight in this batch, and otherwise adds its removal. Neither ends the hold.
+    #[inline]
+    pub(super) fn push_dequeued(
+        &mut self,
+        session: SessionSlot,
+        client_id: impl FnOnce() -> Arc<str>,
+        seq: u64,
+    ) {
+        let Some(position) = self.in_flight.remove(session, seq) else {
+            self.ops.push(Op::Changed {
+                client_id: client_id(),
+                change: Change::Dequeued { seq },
+            });
+            return;
+        };
+        if let Some(Op::Changed {
+            change: Change::Enqueued { message, .. },
+            ..
+        }) = self.ops.take(position as usize)
+        {
+            corqtt_session::recycle(message);
+        }
+        self.delay.handle_cancelled(session, position as usize);
     }
 
     /// What to do with the batch now. A batch whose operations were all cancelled is not held.
