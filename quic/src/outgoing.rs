@@ -31,7 +31,8 @@ pub struct Outgoing {
     /// The applied Raft log index to report. `applied_sent` is the highest index reported on the current link.
     applied: u64,
     applied_sent: u64,
-    /// The total of bytes that links accepted while the oldest frame was the last one polled. See [`Self::progress`].
+    /// A running total of the bytes that links accepted for whichever frame was then the oldest, until a later frame was
+    /// polled. See [`Self::progress`].
     oldest_written_bytes: u64,
 }
 

@@ -6,8 +6,11 @@
 //!                 ▼                                                          │
 //!   waiting ──► write batch ──► commit ──► "durable" to each shard in it ────┘
 //!      ▲                          │ disk full
-//!      └─────── retry ◄───────────┘   in the space of the reserve; if that fails, deletions go first
+//!      └─────── retry ◄───────────┘
 //! ```
+//!
+//! On a full disk, the store frees the space that it had set aside (the reserve) and retries. If the commit still does not
+//! fit, the batches that only delete are committed ahead of the others.
 //!
 //! Unless `storage-sync` is `always`, redb's batches are answered before their commit.
 //!

@@ -127,8 +127,9 @@ impl Broker {
         }
     }
 
-    /// Stops without a drain: gives the store `STORE_ENDS_WITHIN` to commit what was acknowledged, and tells the cluster that
-    /// this node stops but stays a member. The clients' connections close when the process exits.
+    /// Stops at once, instead of a drain or after one has timed out: gives the store `STORE_ENDS_WITHIN` to commit what was
+    /// acknowledged, and tells the cluster that this node stops but stays a member. The clients' connections close when the
+    /// process exits.
     fn end_now(self) -> Result<(), &'static str> {
         if let Some(store_thread) = self.store_thread {
             store_thread.stop_within(STORE_ENDS_WITHIN);

@@ -104,8 +104,8 @@ impl OwnWills {
         }
     }
 
-    /// The lowest log index at which this node matched a will that is published but still has a row. If this node died now,
-    /// another node would publish such a will again.
+    /// The lowest log index at which this node looked up the subscribers of a published will that is still in the cluster's
+    /// tables. If this node died now, another node would publish such a will again, so hand-overs must allow for it.
     pub(crate) fn floor(&self) -> Option<u64> {
         self.published.front().map(|(_, index)| *index)
     }

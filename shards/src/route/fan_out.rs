@@ -50,7 +50,7 @@ impl Shard {
             let session = &self.sessions[connection.session].session;
             is_stored_session = session.is_durable();
         }
-        // a QoS 2 message's stored packet id or dedup watermark must be in one commit with all copies, and so must this
+        // a dedup watermark, or a QoS 2 message's stored packet id, must be in one commit with all copies, and so must this
         // shard's removal from an intent record
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));

@@ -409,7 +409,7 @@ fn the_watermark_of_a_peers_will_is_committed_with_all_copies() {
         client.expect_end();
     }
     member.publish_changed(1, 0, 1, "w", true, "", |publish| {
-        // a step of the fan-out makes only two copies of this size
+        // at 1 MiB, a step of the fan-out serves only two subscribers, so this will takes several steps
         publish.large = Some(vec![0; 1 << 20].into());
         publish.label = Some(Arc::new(Label {
             serial: Some(Serial::of_will(9)),
