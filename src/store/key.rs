@@ -61,9 +61,12 @@ impl Deref for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for (own, its) in self.head.as_chunks().0.iter().zip(other.head.as_chunks().0) {
+        // not `zip`, parts of which are not inlined across codegen units
+        let (own, its) = (self.head.as_chunks().0, other.head.as_chunks().0);
+        for at in 0..own.len() {
+            let (own, its) = (u64::from_be_bytes(own[at]), u64::from_be_bytes(its[at]));
             if own != its {
-                return u64::from_be_bytes(*own).cmp(&u64::from_be_bytes(*its));
+                return own.cmp(&its);
             }
         }
         self.long.cmp(&other.long)
