@@ -14,7 +14,7 @@ use corqtt_codec::{
 use corqtt_port::auth::{Action, Verdict};
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
-use corqtt_topics::{ShardId, Subscription};
+use corqtt_topics::Subscription;
 
 use crate::limits::limited::Limited;
 use crate::mqtt::filters::{Filters, Subscribing, Wanted, filter_work, part, wanting};
@@ -523,11 +523,7 @@ impl Shard {
         );
         if let Some(key) = key {
             let waiter = self.sessions.waiter(session, key);
-            for (shard, item) in interest {
-                let shard = ShardId(shard);
-                self.outbound[shard].wait_done(item, waiter);
-                self.metrics.waits_for_stream(shard, item);
-            }
+            self.await_interest(&interest, waiter);
             if stored {
                 self.persistence.wait(waiter);
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
 use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
-use corqtt_topics::{Publisher, ShardId, Subscription};
+use corqtt_topics::{Publisher, Subscription};
 
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
@@ -221,10 +221,7 @@ impl Shard {
         let interest = self.outbound.unconfirmed_interest();
         let ticket = self.begin_order(caller, None);
         let waiter = self.operators.expect(ticket, interest.len());
-        for (stream, item) in interest {
-            self.outbound[ShardId(stream)].wait_done(item, waiter);
-            self.metrics.waits_for_stream(ShardId(stream), item);
-        }
+        self.await_interest(&interest, waiter);
         self.confirm_order(ticket, false);
     }
 

@@ -12,6 +12,7 @@ use corqtt_topics::{Matches, Publisher, ShardId, Stamp, StreamSet};
 use crate::cluster::post::PeerMessage;
 use crate::persist::forwards::Forward;
 use crate::route::routed::Routed;
+use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -55,6 +56,14 @@ impl Shard {
     /// Tells the other shards and the cluster what changed in the interest of this shard.
     pub(crate) fn spread_interest(&mut self) {
         self.router.spread_changes(self.me, &mut self.outbound);
+    }
+
+    /// Resolves `waiter` once for each (stream, item) of `interest`, when the stream's receiver has applied that change.
+    pub(crate) fn await_interest(&mut self, interest: &[(u8, u64)], waiter: Waiter) {
+        for &(stream, item) in interest {
+            self.outbound[ShardId(stream)].wait_done(item, waiter);
+            self.metrics.waits_for_stream(ShardId(stream), item);
+        }
     }
 
     /// Whether the message goes to `shard` only after a commit. That holds if `waits` is set and the message [needs an intent
