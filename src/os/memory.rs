@@ -50,22 +50,36 @@ pub(crate) fn trim() {
     }
 }
 
-/// The resident memory of this process (bytes), without the code for which `memory-max` sets room aside. 0 if `/proc` does
-/// not report it.
+/// The resident anonymous memory of this process (bytes), which excludes mapped files. 0 if `/proc` does not report it.
 #[must_use]
 pub(crate) fn taken() -> u64 {
+    from_status(anonymous)
+}
+
+/// [`taken`], plus the resident code beyond the room that `memory-max` sets aside for it. How much code is resident depends
+/// on the build and the page cache.
+#[must_use]
+pub(crate) fn taken_with_code() -> u64 {
+    from_status(anonymous_and_code)
+}
+
+/// Applies `parse` to the text of `/proc/self/status`.
+fn from_status(parse: fn(&str) -> u64) -> u64 {
     // the file stays open, so that it can be read when the process has no file descriptor left
     static STATUS: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/status").ok());
     let mut status = [0; 4096];
     let read = STATUS.as_ref().map(|file| file.read_at(&mut status, 0));
     let read = read.and_then(Result::ok).unwrap_or(0);
-    taken_in(&String::from_utf8_lossy(&status[..read]))
+    parse(&String::from_utf8_lossy(&status[..read]))
 }
 
-/// [`taken`], from the text of `/proc/self/status`. How much code is resident depends on the build and the page cache.
-fn taken_in(status: &str) -> u64 {
-    let bytes = |name| kibibytes(status, name).unwrap_or(0);
-    bytes("RssAnon:") + bytes("RssFile:").saturating_sub(RESIDENT_CODE_BYTES)
+fn anonymous(status: &str) -> u64 {
+    kibibytes(status, "RssAnon:").unwrap_or(0)
+}
+
+fn anonymous_and_code(status: &str) -> u64 {
+    let code = kibibytes(status, "RssFile:").unwrap_or(0);
+    anonymous(status) + code.saturating_sub(RESIDENT_CODE_BYTES)
 }
 
 /// The effective `memory-max` in bytes, by default half of [`available`]; 0 for no limit.
@@ -223,9 +237,9 @@ mod tests {
     #[test]
     fn code_counts_only_beyond_the_room_that_is_set_aside() {
         let status = |file| format!("RssAnon:\t    5120 kB\nRssFile:\t   {file} kB\n");
-        assert_eq!(taken_in(&status(12 * 1024)), 5 * MIB);
-        assert_eq!(taken_in(&status(22 * 1024)), 11 * MIB);
-        assert_eq!(taken_in(""), 0);
+        assert_eq!(anonymous_and_code(&status(12 * 1024)), 5 * MIB);
+        assert_eq!(anonymous_and_code(&status(22 * 1024)), 11 * MIB);
+        assert_eq!(anonymous_and_code(""), 0);
     }
 
     #[test]

@@ -77,12 +77,13 @@ pub(crate) fn config(
 
 /// The function with which the shards measure the process's memory.
 fn taken_bytes(settings: &Settings) -> fn() -> u64 {
-    // under a small `memory-max`, the headroom would leave too little for clients
-    let has_room = memory::limit(settings.limits.memory_bytes) >= 4 * QUIC_HEADROOM_BYTES;
-    if settings.has_quic() && has_room {
-        || memory::taken() + QUIC_HEADROOM_BYTES
-    } else {
+    // under a small `memory-max`, code and headroom would leave too little for clients
+    if memory::limit(settings.limits.memory_bytes) < 4 * QUIC_HEADROOM_BYTES {
         memory::taken
+    } else if settings.has_quic() {
+        || memory::taken_with_code() + QUIC_HEADROOM_BYTES
+    } else {
+        memory::taken_with_code
     }
 }
 
