@@ -54,10 +54,12 @@ impl Shard {
         // shard's removal from an intent record
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));
-        // so must a will's removal, because no intent record covers the groups that have yet to choose
+        // so must a will's removal, because no intent record covers the groups that have yet to choose; the number of such
+        // wills per commit is bounded, because take-overs could otherwise put off the commit for ever
         let is_will_with_groups = source == Source::Broker
             && outgoing.message().qos > QoS::AtMostOnce
-            && matches.groups_left.is_some();
+            && matches.groups_left.is_some()
+            && !self.fan_outs.is_full_for_broker();
         let is_one_commit = self.persistence.has_store()
             && (routed.has_intent
                 || routed.has_watermark
