@@ -1587,7 +1587,7 @@ fn what_a_failed_commit_wrote_is_removed_by_its_retry() {
     let backlog = &writer.metrics.backlog;
     writer
         .engine
-        .wait_for(|_| (backlog.load(std::sync::atomic::Ordering::Relaxed) == 3).then_some(()));
+        .wait_for(|_| (backlog.load(Ordering::Relaxed) == 3).then_some(()));
     writer.engine.with_state(|state| state.is_full = false);
     writer.expect(0, &[durable(2), Answer::Full(false)]);
     writer.stop().with_state(|state| {

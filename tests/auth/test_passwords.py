@@ -88,9 +88,12 @@ def test_a_right_password_overtakes_a_flood_of_wrong_ones(open_site, tmp_path, s
     site = users_file(open_site, tmp_path, {"ann": "secret", "bob": "secret"})
     with contextlib.ExitStack() as stack:
         flood = begin(stack, site, [(name.format(number), f"guess{number}") for number in range(400)], source)
-        assert flood[0].expect(CONNACK).reason == BAD_LOGIN
+        # the shards read these connections in any order, so the first one may be last in the queue
+        wires = {wire.socket: wire for wire in flood}
+        (first, *_), _, _ = select.select(wires, [], [], DEADLINE)
+        assert wires[first].expect(CONNACK).reason == BAD_LOGIN
         assert site.login(("ann", "secret")) == ACCEPTED
-        answered, _, _ = select.select([wire.socket for wire in flood], [], [], 0)
+        answered, _, _ = select.select(wires, [], [], 0)
         assert len(answered) < len(flood) / 2
 
 
