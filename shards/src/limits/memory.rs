@@ -11,9 +11,10 @@ use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 /// A shard reports its memory to the others when it has changed by this many bytes, or by 1/`GRAIN_PART` of a small limit.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
-/// How often the shards together may ask the kernel for the process's memory (ms): normally, and while memory is full.
+/// How often the shards together may ask the kernel for the process's memory (ms): normally, and from half of the limit on,
+/// because a flood can fill the other half within the normal pause.
 const LOOK_MS: u64 = 100;
-const LOOK_FULL_MS: u64 = 10;
+const LOOK_HIGH_MS: u64 = 5;
 /// 1/`MARGIN_PART` of `memory-max` is left free.
 const MARGIN_PART: u64 = 16;
 /// The memory of the process without clients (bytes). At most 1/`PROCESS_PART` of `memory-max` is set aside for it.
@@ -23,7 +24,7 @@ const PROCESS_PART: u64 = 6;
 pub const RESIDENT_CODE_BYTES: u64 = 16 << 20;
 /// Code gets 1/`CODE_PART` of what `memory-max` has above this: a smaller limit cannot cover the process anyway.
 const SMALL_BYTES: u64 = 32 << 20;
-const CODE_PART: u64 = 6;
+const CODE_PART: u64 = 4;
 const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
 
 /// A shard's memory account. Other threads change `large_bytes` too, when they drop a buffer that this shard has made.
@@ -137,8 +138,8 @@ impl Memory {
 
     /// How long a measurement of the process's memory is good (ms), with the node at `total` bytes.
     pub(super) const fn measuring_pause_ms(&self, total: u64) -> u64 {
-        if total >= self.maximum {
-            LOOK_FULL_MS
+        if total >= self.maximum / 2 {
+            LOOK_HIGH_MS
         } else {
             LOOK_MS
         }
