@@ -229,6 +229,23 @@ impl Member {
         client
     }
 
+    /// Leaves `count` offline sessions that subscribe to `filter` with QoS 1, on a node of one shard.
+    fn offline_subscribers(&self, count: usize, filter: &str) {
+        for number in 0..count {
+            let mut client = Client::open(self.broker.address);
+            client.send(&connect_bytes(4, &format!("s{number}"), 0, &[]));
+            assert_eq!(client.packet().0, 0x20);
+            client.send(&subscribe_bytes(1, filter, 1));
+            if number == 0 {
+                let (shard, item, _) = self.tables.interest();
+                self.ack(&self.tables, shard, item, item, &[]);
+            }
+            assert_eq!(client.packet().0, 0x90);
+            client.send(&[0xE0, 0]);
+            client.expect_end();
+        }
+    }
+
     /// Tells all shards that the peer `node` has subscribers for `filter`. `first` is the item's number on the stream.
     fn wants(&self, node: usize, first: u64, filter: &str, want: Want) {
         for shard in 0..self.broker.inboxes.len() {

@@ -276,19 +276,7 @@ fn a_peer_hears_that_its_broadcasts_are_kept_when_the_backlog_is_written() {
         |_| {},
         |ports| ports.store = Box::new(store.clone()),
     );
-    for number in 0..SESSIONS {
-        let mut client = Client::open(member.broker.address);
-        client.send(&connect_bytes(4, &format!("s{number}"), 0, &[]));
-        assert_eq!(client.packet().0, 0x20);
-        client.send(&subscribe_bytes(1, "all", 1));
-        if number == 0 {
-            let (_, item, _) = member.tables.interest();
-            member.ack(&member.tables, SHARD, item, item, &[]);
-        }
-        assert_eq!(client.packet().0, 0x90);
-        client.send(&[0xE0, 0]);
-        client.expect_end();
-    }
+    member.offline_subscribers(SESSIONS, "all");
     store.hold_from(is_enqueued);
     for number in 1..=MESSAGES {
         member.publish(0, 0, number, "all", true, "");

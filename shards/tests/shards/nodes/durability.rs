@@ -395,19 +395,7 @@ fn the_watermark_of_a_peers_will_is_committed_with_all_copies() {
     const SUBSCRIBERS: usize = 9;
     let storing = StoringNode::start(false);
     let member = &storing.member;
-    for number in 0..SUBSCRIBERS {
-        let mut client = Client::open(member.broker.address);
-        client.send(&connect_bytes(4, &format!("c{number}"), PERSISTENT, &[]));
-        assert_eq!(client.packet().0, 0x20);
-        client.send(&subscribe_bytes(1, "w", 1));
-        if number == 0 {
-            let (_, item, _) = member.tables.interest();
-            member.ack(&member.tables, SHARD, item, item, &[]);
-        }
-        assert_eq!(client.packet().0, 0x90);
-        client.send(&[0xE0, 0]);
-        client.expect_end();
-    }
+    member.offline_subscribers(SUBSCRIBERS, "w");
     member.publish_changed(1, 0, 1, "w", true, "", |publish| {
         // at 1 MiB, a step of the fan-out serves only two subscribers, so this will takes several steps
         publish.large = Some(vec![0; 1 << 20].into());
