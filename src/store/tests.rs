@@ -1577,22 +1577,26 @@ fn a_full_disk_leaves_what_was_answered_in_its_order() {
 #[test]
 fn what_a_failed_commit_wrote_is_removed_by_its_retry() {
     let engine = FakeEngine::default();
-    engine.with_state(|state| (state.always_syncs, state.fails_sync) = (true, true));
+    engine.with_state(|state| state.always_syncs = true);
     let writer = RunningWriter::new(engine, StorageSync::Every(Duration::from_millis(1)), 0);
-    let entry = enqueued("a", 1, message("topic", None), None);
-    writer.put(0, 1, vec![session("a", u32::MAX), entry]);
-    writer.expect(0, &[durable(1), Answer::Full(true)]);
-    writer.put(0, 2, vec![dequeued("a", 1)]);
+    let is_queued = |state: &EngineState| state.tables.keys().any(|key| key.0 == Table::Queue);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    writer
+        .engine
+        .wait_for(|state| (!state.commits.is_empty()).then_some(()));
+    writer.engine.with_state(|state| state.fails_sync = true);
+    writer.put(0, 2, vec![enqueued("a", 1, message("topic", None), None)]);
+    writer.expect(0, &[durable(1), durable(2), Answer::Full(true)]);
+    writer.engine.with_state(|state| assert!(is_queued(state)));
+    writer.put(0, 3, vec![dequeued("a", 1)]);
     // both batches are in the retry
     let backlog = &writer.metrics.backlog;
     writer
         .engine
-        .wait_for(|_| (backlog.load(Ordering::Relaxed) == 3).then_some(()));
+        .wait_for(|_| (backlog.load(Ordering::Relaxed) == 2).then_some(()));
     writer.engine.with_state(|state| state.is_full = false);
-    writer.expect(0, &[durable(2), Answer::Full(false)]);
-    writer.stop().with_state(|state| {
-        assert!(state.tables.keys().all(|(table, _)| *table != Table::Queue));
-    });
+    writer.expect(0, &[durable(3), Answer::Full(false)]);
+    writer.stop().with_state(|state| assert!(!is_queued(state)));
 }
 
 #[test]
