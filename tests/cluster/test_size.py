@@ -17,7 +17,6 @@ from harness.cluster import get
 # with so many shards, the streams to all peers have numbers above 63
 SHARDS_MAX = 64
 NODES = 16
-PLACEMENTS = 30
 
 pytestmark = pytest.mark.full
 
@@ -82,5 +81,5 @@ def test_16_nodes_form_a_cluster_and_deliver_each_message_once(own_cluster):
         for world in worlds:
             world.loop = worlds[0].loop
         draw, choices = random.Random(SEED), factors(NODES)
-        for _ in range(PLACEMENTS):
+        for _ in range(100):
             deliver(worlds, {name: draw.choice(values) for name, values in choices.items()})
