@@ -26,9 +26,10 @@
 # takes drain, leave, now; flag --leave
 #leave: drain
 
-# where sessions, retained messages and queues are kept
+# where sessions, retained messages and queues are kept; unless this key is set, a storage-path that holds
+# corqtt.redb stays on redb
 # takes memory/0, redb/1/bolt, fjall/2/badger, redis/3; flag --storage-way
-#storage-way: redb
+#storage-way: fjall
 
 # directory of the embedded store
 # takes a path; flag --storage-path; default: data/<node name>
@@ -166,12 +167,17 @@ mqtt:
     # time from accept to the end of CONNECT
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
     #connect-timeout: 10s
-    # messages queued per session; 0 = no limit
+    # messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit
     # takes a whole number
     #queue-messages: 100000
-    # bytes queued per session; 0 = no limit
+    # bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #queue-bytes: 64MiB
+    # bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0
+    # = no limit
+    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: half of the free disk space and
+    # the store's size together, and at least what is queued at start; with redis, memory-max
+    #queued-bytes:
     # what happens to a message for a full queue
     # takes drop-oldest, drop-new, reject, disconnect
     #queue-full: drop-oldest
@@ -197,9 +203,9 @@ mqtt:
     # bytes of topic aliases per connection and direction; an alias counts as its topic plus 64; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #alias-bytes: 64KiB
-    # memory for sessions, messages and connections; near it, queues count as full, stalled connections are
-    # closed and new clients are refused; retained messages may use half of it, small ones three quarters; 0 =
-    # no limit
+    # memory for sessions, messages and connections; near it, queues that are not stored count as full,
+    # stalled connections are closed and new clients are refused; retained messages may use half of it, small
+    # ones three quarters; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: half of the machine's or the
     # cgroup's memory
     #memory-max:
@@ -373,7 +379,7 @@ mqtt:
   # set it equally on every node
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
   #holder-timeout: 30s
-  # bytes kept for each peer that is down; at most a quarter of memory-max
+  # bytes kept for each peer that is down
   # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 1048576 to 18446744073709551615 bytes
   #outbox-bytes: 1GiB
   # what happens to messages for a full outbox

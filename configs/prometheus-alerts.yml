@@ -38,6 +38,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses publishes that need the store"
+      - alert: CorqttStoredQueuesNearLimit
+        expr: corqtt_store_queued_bytes / (corqtt_store_queued_max_bytes > 0) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near queued-bytes, where queue-full applies to its longest queues"
+      - alert: CorqttStoreReadsFail
+        expr: increase(corqtt_store_read_failures_total[2m]) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read its store, so stored queues wait"
+      - alert: CorqttStoreRowsDamaged
+        expr: increase(corqtt_store_damaged_rows_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost messages in damaged rows; its log names the clients"
       - alert: CorqttAuthSourceDown
         expr: corqtt_auth_source_up == 0
         for: 1m

@@ -9,6 +9,7 @@
 #   scripts/crash.sh --power=cut             as if the machine had lost its power: what was not synced is dropped or torn
 #   scripts/crash.sh --outage=30              redis is gone for half a minute, the broker is not
 #   scripts/crash.sh --reject                with small queues that refuse messages
+#   scripts/crash.sh --small-pages           with pages of a few messages, so that every queue is paged
 #   scripts/crash.sh --table                 whether the table in docs/delivery-guarantees.md is right: a few kills for each cell
 #   scripts/crash.sh --store=redb --seed=N   repeats a run
 #

@@ -72,6 +72,16 @@ KEEPING = {
         "Self::Plain { persistent: true } => Some(self),",
         "Self::Plain { persistent: true } => None,",
     ),
+    "page-skips-message": (
+        "shards/session/src/deliver/paging.rs",
+        "paged.range.first = upto + 1;",
+        "paged.range.first = upto + 2;",
+    ),
+    "pages-after-cut-not-fetched": (
+        "cluster/src/handover/take.rs",
+        "if has_queue {\n            self.fetch_pages(from, client_id, (began, Some(cut)), &mut received)",
+        "if has_queue && cut == 0 {\n            self.fetch_pages(from, client_id, (began, Some(cut)), &mut received)",
+    ),
 }
 # these need a node that stays away: corqtt-simulation --absence
 ABSENCE = {

@@ -34,8 +34,10 @@ impl ProtocolLevel {
     pub const LARGE_CLUSTERS: Self = Self(3);
     /// Nodes compare a hash of their retained messages' digests before the digests themselves.
     pub const DIGEST_HASHES: Self = Self(3);
+    /// A long queue moves to another node in pages, before its session.
+    pub const PAGED_MOVES: Self = Self(4);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::LARGE_CLUSTERS;
+    pub const SUPPORTED: Self = Self::PAGED_MOVES;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

@@ -240,7 +240,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The effective outbox limit. An outbox is in memory too, so the limit is at most a quarter of `memory-max`.
+    /// The limit for what an outbox has in memory: at most a quarter of `memory-max`.
     pub(crate) fn outbox_bytes(&self) -> u64 {
         match self.memory_bytes_max {
             0 => self.outbox_bytes_max,

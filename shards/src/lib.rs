@@ -67,8 +67,14 @@ pub use shard::{Ports, Shard};
 /// | suback | before a SUBACK or UNSUBACK that waited is written |
 /// | forward | a message's intent record is durable, before other shards get the message |
 /// | settled | another shard's items are durable, before their cumulative ack |
+/// | page | a page of a stored queue has come |
+/// | lend | a page of an ended session's queue was passed on, before its commit |
+/// | stage | a page of a session that moves here has come, before its commit |
+/// | discard | the store has deleted a part of a discarded queue |
+/// | migrate | the store has committed a step of its migration |
 #[cfg(feature = "doubles")]
-pub(crate) fn crash_point(name: &str) {
+#[doc(hidden)]
+pub fn crash_point(name: &str) {
     use std::sync::OnceLock;
     use std::sync::atomic::{AtomicU64, Ordering};
     static WANTED: OnceLock<Option<(String, u64)>> = OnceLock::new();
@@ -87,5 +93,6 @@ pub(crate) fn crash_point(name: &str) {
 }
 
 #[cfg(not(feature = "doubles"))]
+#[doc(hidden)]
 #[inline]
-pub(crate) const fn crash_point(_name: &str) {}
+pub const fn crash_point(_name: &str) {}

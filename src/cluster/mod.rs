@@ -27,6 +27,7 @@ use corqtt_port::departure::Directions;
 use corqtt_port::mailbox;
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::orphan::OrphanedStores;
+use corqtt_port::paging::{MoveReply, ToPager};
 use corqtt_port::replica::{Difference, ReplicaState};
 use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_shards::ToShard;
@@ -59,7 +60,13 @@ pub(crate) struct ClusterMailboxes {
     requests: Receiver<ToCluster>,
     /// Until when the shards may trust the replicated tables.
     pub(crate) lease: Arc<LeaseGrant>,
+    /// The shards' mailboxes for pages; none without a store. `page_replies` is the mailbox for their replies.
+    pub(crate) pagers: Vec<Sender<ToPager>>,
+    page_replies: (Sender<PageReply>, Receiver<PageReply>),
 }
+
+/// A ticket and the reply to its step.
+type PageReply = (u64, MoveReply);
 
 impl ClusterMailboxes {
     /// Creates the mailboxes of one node.
@@ -79,6 +86,9 @@ impl ClusterMailboxes {
             claims,
             requests,
             lease: Arc::default(),
+            pagers: Vec::new(),
+            page_replies: mailbox::polled()
+                .context("no file descriptor for the pages of moving sessions")?,
         })
     }
 }
@@ -365,6 +375,12 @@ pub(crate) fn attend(
     shards: usize,
 ) -> Arc<HandOvers> {
     let hand_overs = member.attend(proposer);
+    let (reply_to, replies) = mailboxes.page_replies;
+    hand_overs.move_in_pages(mailboxes.pagers, reply_to);
+    let asker = hand_overs.clone();
+    proposer.spawn(each(replies, move |(ticket, reply)| {
+        asker.handle_move_reply(ticket, reply)
+    }));
     for (stream, receiver) in (shards as u8..).zip(mailboxes.receivers) {
         let (member, stream) = (member.clone(), ShardId(stream));
         proposer.spawn(each(receiver, move |message| match message {

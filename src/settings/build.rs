@@ -17,7 +17,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use self::mqtt::{capabilities, compatibilities};
+use self::mqtt::{capabilities, compatibilities, limit};
 use self::storage::redis;
 use super::choices::{BridgeWay, Leave, Runtime};
 use super::error::Problem;
@@ -26,7 +26,7 @@ use super::layers::{Named, Origin, Sources, Values};
 use super::value::Value;
 use super::{
     BridgeSettings, DashboardSettings, ExtendedSettings, Notice, Settings, SettingsError,
-    shared_addresses,
+    StoredQueueLimits, shared_addresses,
 };
 
 impl Sources<'_> {
@@ -142,6 +142,8 @@ impl Builder<'_> {
                 false,
             ));
         }
+        let queued_bytes = limit(values, "mqtt.limits.queued-bytes");
+        let stored_queues = StoredQueueLimits::of(&settings, queued_bytes);
         match SettingsError::of(self.problems) {
             Some(error) => Err(error),
             None => Ok(ExtendedSettings {
@@ -150,6 +152,7 @@ impl Builder<'_> {
                 record_bytes_max,
                 roster_file,
                 access_warnings,
+                stored_queues,
             }),
         }
     }

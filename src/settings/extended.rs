@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::PathBuf;
 
-use super::{Cidr, Settings, SettingsError, host_name, layers};
+use super::{Cidr, Limit, Settings, SettingsError, host_name, layers};
 use crate::settings::command_line::Args;
 
 /// [`Settings`], and the keys that it has no field for. `named`, `notices` and `in_force` in `base` cover those keys too.
@@ -23,6 +23,49 @@ pub struct ExtendedSettings {
     pub roster_file: Option<PathBuf>,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
+    /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
+    pub stored_queues: StoredQueueLimits,
+}
+
+/// The limits of the queues of stored sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredQueueLimits {
+    /// The messages in one queue. `None`: no limit.
+    pub messages: Option<u64>,
+    /// The bytes in one queue. `None`: no limit.
+    pub bytes: Option<u64>,
+    /// The bytes in all queues of the node. Derived: half of the free disk space and the store's size together, and at
+    /// least what is queued at start; with Redis, `memory-max`.
+    pub node_bytes: Limit,
+}
+
+impl StoredQueueLimits {
+    /// `queue-messages` and `queue-bytes` replace the defaults only if they were set explicitly.
+    pub(super) fn of(settings: &Settings, node_bytes: Limit) -> Self {
+        let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
+        let mut limits = Self {
+            node_bytes,
+            ..Self::default()
+        };
+        if is_named("mqtt.limits.queue-messages") {
+            limits.messages = settings.limits.queue_messages;
+        }
+        if is_named("mqtt.limits.queue-bytes") {
+            limits.bytes = settings.limits.queue_bytes;
+        }
+        limits
+    }
+}
+
+impl Default for StoredQueueLimits {
+    fn default() -> Self {
+        Self {
+            messages: None,
+            bytes: Some(1 << 30),
+            node_bytes: Limit::Derived,
+        }
+    }
 }
 
 impl ExtendedSettings {
@@ -51,6 +94,7 @@ impl ExtendedSettings {
 impl From<Settings> for ExtendedSettings {
     fn from(base: Settings) -> Self {
         Self {
+            stored_queues: StoredQueueLimits::of(&base, Limit::Derived),
             base,
             forwarded_from: BTreeMap::new(),
             record_bytes_max: BTreeMap::new(),

@@ -49,7 +49,7 @@ pub use choices::{
 };
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
-pub use extended::ExtendedSettings;
+pub use extended::{ExtendedSettings, StoredQueueLimits};
 pub use value::{Address, Cidr, Host, Level, Secret};
 
 #[expect(deprecated, reason = "the paths of release 0.2.0")]

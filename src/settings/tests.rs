@@ -891,10 +891,56 @@ fn an_empty_cluster_block_switches_cluster_mode_on() {
 }
 
 #[test]
-fn the_defaults_are_redb_and_two_listeners() {
+fn the_defaults_are_fjall_and_two_listeners() {
     let settings = from_yaml("");
-    assert_eq!(settings.storage.way, StorageWay::Redb);
+    assert_eq!(settings.storage.way, StorageWay::Fjall);
     assert_eq!(settings.listeners.len(), 2);
+}
+
+#[test]
+fn an_existing_redb_store_keeps_its_engine_unless_another_is_named() {
+    let directory = std::env::temp_dir().join(format!("corqtt-engine-{}", std::process::id()));
+    std::fs::create_dir_all(directory.join("fjall")).expect("a directory");
+    let path = directory.to_str().expect("a UTF-8 path");
+    let way = |flags: &[Flag<'_>]| {
+        let mut flags = flags.to_vec();
+        flags.push(("storage-path", path));
+        let settings = resolve(&flags, &[], "").expect("good");
+        let way = settings.storage.way;
+        assert_eq!(settings.in_force["storage-way"], way.name());
+        way
+    };
+    assert_eq!(way(&[]), StorageWay::Fjall);
+    std::fs::write(directory.join("corqtt.redb"), "").expect("a file");
+    assert_eq!(way(&[]), StorageWay::Redb);
+    assert_eq!(way(&[("storage-way", "fjall")]), StorageWay::Fjall);
+    assert_eq!(way(&[("redis", "h:1")]), StorageWay::Redis);
+    std::fs::remove_dir_all(&directory).expect("it can be removed");
+}
+
+#[test]
+fn stored_queues_have_their_own_defaults_unless_a_limit_is_named() {
+    let of = |limits: &str| {
+        let yaml = format!("mqtt: {{limits: {{{limits}}}}}");
+        let settings = resolve_extended(&[], &[], &yaml).expect("good");
+        let stored = settings.stored_queues;
+        let converted = ExtendedSettings::from(settings.base).stored_queues;
+        assert_eq!(converted.messages, stored.messages);
+        assert_eq!(converted.bytes, stored.bytes);
+        (stored.messages, stored.bytes, stored.node_bytes)
+    };
+    assert_eq!(of(""), (None, Some(1 << 30), Limit::Derived));
+    assert_eq!(
+        of("queue-messages: 100000, queue-bytes: 64MiB, queued-bytes: 2GiB"),
+        (Some(100_000), Some(64 << 20), Limit::Max(2 << 30))
+    );
+    assert_eq!(
+        of("queue-messages: 0, queue-bytes: 0, queued-bytes: 0"),
+        (None, None, Limit::None)
+    );
+    let clean = from_yaml("").limits;
+    assert_eq!(clean.queue_messages, Some(100_000));
+    assert_eq!(clean.queue_bytes, Some(64 << 20));
 }
 
 // --- what depends on several settings

@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use super::engine::Table;
-use super::{Location, open, tombstones};
+use super::{Location, open, queues, tombstones};
 
 /// The most rows that one commit deletes.
 const ROWS_AT_ONCE: usize = 10_000;
@@ -46,5 +46,9 @@ pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usi
             }
         }
     }
+    let body_bytes = (Table::Meta, queues::BODY_BYTES, None);
+    opened
+        .engine
+        .commit(&mut std::iter::once(body_bytes), true)?;
     Ok(sessions)
 }

@@ -20,11 +20,11 @@ pub(crate) enum Table {
     Wills,
     /// By client id and filter: a subscription's options.
     Subscriptions,
-    /// By client id and sequence number: a queued message's id and delivery options.
+    /// Format 3 only. By client id and sequence number: a queued message's id and delivery options.
     Queue,
-    /// By client id and sequence number: packet id, and whether PUBREC came.
+    /// Format 3 only. By client id and sequence number: packet id, and whether PUBREC came.
     Flights,
-    /// By message id: the message, stored once for all queues that refer to it.
+    /// By message id: a message that is large, or stored once for several queues.
     Bodies,
     /// By client id and packet id: inbound QoS 2 messages that await PUBREL.
     Received,
@@ -34,17 +34,25 @@ pub(crate) enum Table {
     Retained,
     /// By client id: banned clients.
     Bans,
-    /// By peer and message id: messages that other nodes have yet to receive.
+    /// By peer and message id: messages for other nodes, from before format 4. Newer ones are in stored queues.
     Outbox,
     /// By stream: the number of the last message received from a peer, for deduplication. Each will is a stream of its own,
     /// and its row has number 0.
     Watermarks,
     /// By client id and Raft index: which late messages to forward for sessions that have moved.
     ForwardingRecords,
+    /// By name, which for a session is its client id: the record of a stored queue.
+    Queues,
+    /// By queue id and sequence number: consecutive entries of a stored queue.
+    Chunks,
+    /// By message id: how many entries refer to a body.
+    References,
+    /// By queue id: a queue whose chunks are being deleted.
+    Discarded,
 }
 
 impl Table {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Meta,
         Self::Sessions,
         Self::Wills,
@@ -59,6 +67,10 @@ impl Table {
         Self::Outbox,
         Self::Watermarks,
         Self::ForwardingRecords,
+        Self::Queues,
+        Self::Chunks,
+        Self::References,
+        Self::Discarded,
     ];
 
     /// The table's name in an engine and in a dump. These names are stored, and never change.
@@ -78,6 +90,10 @@ impl Table {
             Self::Outbox => "outbox",
             Self::Watermarks => "marks",
             Self::ForwardingRecords => "tenures",
+            Self::Queues => "queues",
+            Self::Chunks => "chunks",
+            Self::References => "references",
+            Self::Discarded => "discarded",
         }
     }
 
@@ -162,12 +178,103 @@ pub(crate) fn within<'a>(
     }
 }
 
+/// Calls `each` with every row whose key begins with `prefix`, until the first error.
+pub(crate) fn read_all<E: From<EngineError>>(
+    engine: &dyn Engine,
+    table: Table,
+    prefix: &[u8],
+    each: impl FnMut(&[u8], &[u8]) -> std::result::Result<(), E>,
+) -> std::result::Result<(), E> {
+    try_each(|each| engine.scan_prefix(table, prefix, each), each)
+}
+
+/// Runs `scan` and calls `each` with every row, until the first error.
+pub(crate) fn try_each<E: From<EngineError>>(
+    scan: impl FnOnce(Each<'_>) -> Result<()>,
+    mut each: impl FnMut(&[u8], &[u8]) -> std::result::Result<(), E>,
+) -> std::result::Result<(), E> {
+    let mut outcome = Ok(());
+    scan(&mut |key, value| {
+        outcome = each(key, value);
+        if outcome.is_ok() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    outcome
+}
+
+/// What a row counts against [`Span::bytes_max`] beside its value.
+pub(crate) const ROW_BYTES: usize = 512;
+
+/// Consecutive rows of a table: from the key `from` through the first row at or above `upto`, but none above `end`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Span {
+    pub(crate) from: [u8; 16],
+    pub(crate) upto: [u8; 16],
+    pub(crate) end: [u8; 16],
+    /// The span is cut short after the row that takes it to this size.
+    pub(crate) bytes_max: usize,
+    /// If false, the values are left empty. A value that the engine finds damaged is empty too.
+    pub(crate) has_values: bool,
+}
+
+/// The keys and values of a [`Span`].
+pub(crate) type SpanRows = Vec<(Vec<u8>, Vec<u8>)>;
+
+impl Span {
+    /// Collects the span's rows from a `scan` that begins at `from`.
+    pub(crate) fn collect(&self, scan: impl FnOnce(Each<'_>) -> Result<()>) -> Result<SpanRows> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        scan(&mut |key, value| {
+            if *key > self.end[..] {
+                return ControlFlow::Break(());
+            }
+            let value = if self.has_values { value } else { &[] };
+            bytes += value.len() + ROW_BYTES;
+            rows.push((key.to_vec(), value.to_vec()));
+            match *key < self.upto[..] && bytes < self.bytes_max {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })?;
+        Ok(rows)
+    }
+
+    /// Whether `bytes_max` has ended the span before `upto`.
+    pub(crate) fn is_cut_short(&self, rows: &SpanRows) -> bool {
+        let bytes = rows.iter().map(|(_, value)| value.len() + ROW_BYTES);
+        rows.last().is_some_and(|(key, _)| key[..] < self.upto[..])
+            && bytes.sum::<usize>() >= self.bytes_max
+    }
+}
+
+/// The reads that stored queues need. A remote engine does each in one round trip.
+pub(crate) trait Rows {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>>;
+
+    fn get_all(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
+        keys.iter().map(|key| self.get(table, key)).collect()
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>>;
+}
+
+/// Reads an engine's committed rows on another thread.
+pub(crate) trait Reader: Rows + Send {
+    /// Called before each page.
+    fn ready(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
 /// A key-value engine, used by one thread.
 ///
 /// After an error, [`Engine::ready`] must succeed before the next read, commit or sync; reads then return what is on
 /// disk. A commit that failed with [`EngineError::Unreachable`] has an unknown outcome, and is repeated before any
 /// other commit.
-pub(crate) trait Engine: Send {
+pub(crate) trait Engine: Rows + Send {
     /// Reopens or reconnects after an error, which may read the whole store. Returns true if the rows may have changed.
     fn ready(&mut self) -> Result<bool>;
 
@@ -205,7 +312,7 @@ pub(crate) trait Engine: Send {
         false
     }
 
-    /// Announces rows that [`Engine::get`] will read before the next commit. A remote engine fetches them in one round trip.
+    /// Announces rows that [`Rows::get`] will read before the next commit. A remote engine fetches them in one round trip.
     fn fetch(&self, _keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
         Ok(())
     }
@@ -215,7 +322,8 @@ pub(crate) trait Engine: Send {
         Ok(())
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>>;
+    /// A reader that stays valid when the engine is reopened, and fails while it is closed.
+    fn reader(&self) -> Result<Box<dyn Reader>>;
 
     /// All rows from the key `from` on, in the order of their keys, until `each` breaks.
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()>;
@@ -239,6 +347,11 @@ pub(crate) trait Engine: Send {
     /// An estimate of the space that deleted rows left in the engine's files, which it reuses before the files grow.
     fn free_bytes(&self) -> u64 {
         0
+    }
+
+    /// Whether deleted queues take so much room that [`Engine::reclaim_space`] is worth its cost, or is under way.
+    fn has_garbage(&self) -> bool {
+        false
     }
 
     /// Takes one step towards freeing the space of deleted rows, for an engine that would not do so unasked. Does not wait.

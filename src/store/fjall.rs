@@ -4,14 +4,21 @@
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::compaction::Leveled;
+use fjall::config::{FilterPolicy, PartitioningPolicy, PinningPolicy};
+use fjall::{
+    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
+    PersistMode,
+};
 
 use super::budget::Budget;
 use super::engine::{
-    Each, Engine, EngineError, KEY_BYTES_MAX, Result, Row, Table, Walk, forget_unwritten, probe,
+    Each, Engine, EngineError, KEY_BYTES_MAX, Reader, Result, Row, Rows, Span, SpanRows, Table,
+    Walk, forget_unwritten, probe,
 };
 use super::journal::cut_torn_end;
 use super::reserve::{RESERVE_BYTES, Reserve};
@@ -21,7 +28,7 @@ pub(crate) const DIRECTORY: &str = "fjall";
 /// How long a commit waits for memtables to be flushed. On a full disk the flush may never finish.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 /// fjall flushes journals beyond this size into table files. A start has to read all journals.
-const JOURNALS_BYTES_MAX: u64 = 128 << 20;
+const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
@@ -33,6 +40,110 @@ const WORKERS: usize = 2;
 const RECLAIM_PAUSES: u32 = 3;
 /// The pause after a major compaction was skipped because the disk had no space for the table's copy.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
+/// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
+const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
+/// A value of a bulk table lies in a blob file from this size on.
+const BLOB_BYTES_MIN: u32 = 256;
+/// A blob file is rewritten once this part of it is deleted.
+const STALE_PART: f32 = 0.75;
+/// The size of the files with the keys of tables that grow with the queues. A compaction's memory follows it.
+const BULK_FILE_BYTES: u64 = 8 << 20;
+/// Space is reclaimed unasked once the deleted rows of the bulk tables are estimated at this size, and at half of the tables.
+const GARBAGE_BYTES_MIN: u64 = 64 << 20;
+/// A major compaction holds up the ordinary ones, and through them the commits. One of a table with more keys than this
+/// therefore waits until no memtable of it has been flushed for `QUIET`.
+const QUICK_COMPACTION_KEYS: usize = 1 << 20;
+const QUIET: Duration = Duration::from_secs(2);
+
+/// The tables for other threads; empty while the database is closed.
+#[derive(Clone, Default)]
+struct Shared(Arc<RwLock<Vec<Keyspace>>>);
+
+impl Shared {
+    fn set(&self, keyspaces: &[Keyspace]) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keyspaces.to_vec();
+    }
+
+    fn with<T>(&self, table: Table, read: impl FnOnce(&Keyspace) -> Result<T>) -> Result<T> {
+        let keyspaces = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        read(keyspaces.get(table as usize).ok_or_else(closed)?)
+    }
+}
+
+impl Reader for Shared {}
+
+impl Rows for Shared {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if key.len() > KEY_BYTES_MAX {
+            return Ok(None);
+        }
+        self.with(table, |keyspace| match keyspace.get(key) {
+            Err(error) if table == Table::Bodies && is_damage(&error) => Ok(Some(Vec::new())),
+            read => Ok(read?.map(|value| value.to_vec())),
+        })
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
+        self.with(table, |keyspace| {
+            let rows = |span: &Span| span.collect(|each| scan_span(keyspace, span, each));
+            spans.iter().map(rows).collect()
+        })
+    }
+}
+
+fn closed() -> EngineError {
+    EngineError::Broken("the database was not reopened after an error".to_owned())
+}
+
+const fn is_damage(error: &fjall::Error) -> bool {
+    use fjall::LsmError::{ChecksumMismatch, InvalidHeader};
+    matches!(
+        error,
+        fjall::Error::Storage(ChecksumMismatch { .. } | InvalidHeader(_))
+    )
+}
+
+fn scan_span(keyspace: &Keyspace, span: &Span, each: Each<'_>) -> Result<()> {
+    let rows = || keyspace.range(span.from..=span.end);
+    for (at, row) in rows().enumerate() {
+        let (key, value) = match row.into_inner_if(|_| span.has_values) {
+            // the key is intact if only its blob is damaged
+            Err(error) if is_damage(&error) => (rows().nth(at).ok_or(error)?.key()?, None),
+            read => read?,
+        };
+        if each(&key, value.as_deref().unwrap_or_default()).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The options of a table, which are fixed when it is created.
+fn options(table: Table) -> KeyspaceCreateOptions {
+    let mut options = KeyspaceCreateOptions::default();
+    if BULK_TABLES.contains(&table) || table == Table::References {
+        // nothing that grows with the number of rows stays in memory
+        let compaction = Leveled::default().with_table_target_size(BULK_FILE_BYTES);
+        options = options
+            .compaction_strategy(Arc::new(compaction))
+            .index_block_partitioning_policy(PartitioningPolicy::all(true))
+            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+            .index_block_pinning_policy(PinningPolicy::all(false))
+            .filter_block_pinning_policy(PinningPolicy::all(false));
+    }
+    if BULK_TABLES.contains(&table) {
+        let blobs = KvSeparationOptions::default()
+            .separation_threshold(BLOB_BYTES_MIN)
+            .staleness_threshold(STALE_PART)
+            .compression(CompressionType::None);
+        options = options.with_kv_separation(Some(blobs));
+    }
+    if table == Table::Chunks {
+        // chunks are only read by range
+        options = options.filter_policy(FilterPolicy::disabled());
+    }
+    options
+}
 
 struct Open {
     keyspaces: Vec<Keyspace>,
@@ -40,6 +151,16 @@ struct Open {
 }
 
 impl Open {
+    /// Flushes the tables that keep a full journal alive, which the next start would have to read.
+    fn release_journals(&self) -> fjall::Result<()> {
+        for keyspace in &self.keyspaces {
+            if keyspace.sealed_memtable_count() == 0 {
+                keyspace.rotate_memtable()?;
+            }
+        }
+        Ok(())
+    }
+
     /// Keeps all memtables together near `bytes_max`. fjall limits each keyspace alone, to a size that is fixed at its creation.
     fn limit_memtables(&self, bytes_max: u64) -> fjall::Result<()> {
         if self.database.write_buffer_size() <= bytes_max {
@@ -72,10 +193,24 @@ pub(crate) struct Fjall {
     directory: PathBuf,
     /// `None` after a failed commit or sync, until [`Engine::ready`] reopens the database.
     open: Option<Open>,
+    shared: Shared,
+    /// The number of journals at the last commit.
+    journals: usize,
+    garbage: Garbage,
     /// Failures of fjall's background threads on a disk with free space, since the last successful commit.
     poisonings: u32,
     reclaiming: Reclaiming,
     budget: Budget,
+}
+
+/// Estimates what deleted rows take in the bulk tables. fjall finds that out only by compacting them.
+#[derive(Clone, Copy)]
+struct Garbage {
+    /// Rows that were removed since the last round of compactions began.
+    removed_rows: u64,
+    /// The bytes committed since `busy_at`, and when a memtable's worth was last complete.
+    written_bytes: u64,
+    busy_at: Instant,
 }
 
 /// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
@@ -115,9 +250,18 @@ impl Fjall {
     /// Opens the database below `directory`. `synced` says that the previous process synced each commit before it wrote the next
     /// one.
     pub(crate) fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Self> {
+        let (open, shared) = (open(directory, synced, budget)?, Shared::default());
+        shared.set(&open.keyspaces);
         Ok(Self {
             directory: directory.to_owned(),
-            open: Some(open(directory, synced, budget)?),
+            open: Some(open),
+            shared,
+            journals: 1,
+            garbage: Garbage {
+                removed_rows: 0,
+                written_bytes: 0,
+                busy_at: Instant::now(),
+            },
             budget,
             poisonings: 0,
             reclaiming: Reclaiming {
@@ -130,14 +274,14 @@ impl Fjall {
     }
 
     fn opened(&self) -> Result<&Open> {
-        let closed =
-            || EngineError::Broken("the database was not reopened after an error".to_owned());
         self.open.as_ref().ok_or_else(closed)
     }
 
     /// Starts a major compaction, which copies a table without its deleted rows. The disk must hold both copies meanwhile.
     fn start_compaction(&mut self, keyspace: Keyspace) {
-        let needed = keyspace.disk_space() + RESERVE_BYTES;
+        // only the live quarter of some blob files is copied
+        let copied = keyspace.disk_space() / if keyspace.is_kv_separated() { 8 } else { 1 };
+        let needed = copied + RESERVE_BYTES;
         if Reserve::new(&self.directory, RESERVE_BYTES).disk_lacks(needed) {
             log::warn!(table = &**keyspace.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
             self.reclaiming.rests_until = Instant::now() + NO_ROOM_PAUSE;
@@ -145,7 +289,7 @@ impl Fjall {
         }
         let run = move || {
             let begun = Instant::now();
-            if let Err(error) = keyspace.major_compact() {
+            if let Err(error) = compact_table(&keyspace) {
                 log::warn!(table = &**keyspace.name(), error:% = error; "cannot reclaim the space of deleted rows: the table's compaction failed");
             }
             begun.elapsed()
@@ -164,6 +308,7 @@ impl Fjall {
     /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error counts as
     /// `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
+        self.shared.set(&[]);
         self.open = None;
         if !matches!(error, fjall::Error::Poisoned) {
             return error.into();
@@ -187,10 +332,11 @@ fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Open> {
     let database = Database::builder(directory)
         .cache_size(budget.cache_bytes() as u64)
         .max_journaling_size(JOURNALS_BYTES_MAX)
+        .journal_compression(CompressionType::None)
         .worker_threads(WORKERS)
         .max_cached_files(Some(FILES_MAX))
         .open()?;
-    let open = |table: Table| database.keyspace(table.name(), KeyspaceCreateOptions::default);
+    let open = |table: Table| database.keyspace(table.name(), || options(table));
     let keyspaces = Table::ALL
         .into_iter()
         .map(open)
@@ -215,6 +361,32 @@ fn read(rows: fjall::Iter, each: Each<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Copies a table without its deleted rows. One compaction only counts the deleted blobs, and the next one frees their files.
+fn compact_table(keyspace: &Keyspace) -> fjall::Result<()> {
+    keyspace.major_compact()?;
+    if keyspace.tree.stale_blob_bytes() > 0 {
+        keyspace.major_compact()?;
+    }
+    Ok(())
+}
+
+impl Drop for Fjall {
+    /// Closes the database, although readers still share it.
+    fn drop(&mut self) {
+        self.shared.set(&[]);
+    }
+}
+
+impl Rows for Fjall {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.shared.get(table, key)
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
+        self.shared.spans(table, spans)
+    }
+}
+
 impl Engine for Fjall {
     fn ready(&mut self) -> Result<bool> {
         let was_closed = self.open.is_none();
@@ -228,6 +400,7 @@ impl Engine for Fjall {
             // `synced` is false so that the journal is cut at its first bad batch: a failed write may have left several batches
             // there, none of them acknowledged
             self.open = Some(open(&self.directory, false, self.budget)?);
+            self.shared.set(&self.opened()?.keyspaces);
             self.reclaiming.is_behind = true;
         }
         Ok(was_closed)
@@ -240,6 +413,12 @@ impl Engine for Fjall {
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
         let limited = self.opened()?.limit_memtables(self.budget.memtable_bytes());
         limited.map_err(|error| self.failed(error))?;
+        let journals = self.opened()?.database.journal_count();
+        if std::mem::replace(&mut self.journals, journals) < journals {
+            let released = self.opened()?.release_journals();
+            released.map_err(|error| self.failed(error))?;
+        }
+        let mut garbage = self.garbage;
         let Open {
             keyspaces,
             database,
@@ -253,9 +432,14 @@ impl Engine for Fjall {
         };
         let mut batch = database.batch().durability(Some(mode));
         let mut changes = false;
-        for (table, key, value) in rows {
+        // Readers see a batch while it is applied. A record must not stop naming a message in flight before that message has
+        // left its chunk, so the records go last.
+        let (records, others): (Vec<_>, Vec<_>) = rows.partition(|row| row.0 == Table::Queues);
+        for (table, key, value) in others.into_iter().chain(records) {
             // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
             changes |= table != Table::Meta;
+            garbage.removed_rows += u64::from(value.is_none() && BULK_TABLES.contains(&table));
+            garbage.written_bytes += (key.len() + value.map_or(0, <[u8]>::len)) as u64;
             let keyspace = &keyspaces[table as usize];
             match value {
                 Some(value) => batch.insert(keyspace, key, value),
@@ -267,6 +451,10 @@ impl Engine for Fjall {
         }
         batch.commit().map_err(|error| self.failed(error))?;
         self.poisonings = 0;
+        if garbage.written_bytes >= self.budget.memtable_bytes() {
+            (garbage.written_bytes, garbage.busy_at) = (0, Instant::now());
+        }
+        self.garbage = garbage;
         self.reclaiming.is_behind |= changes;
         Ok(())
     }
@@ -280,12 +468,8 @@ impl Engine for Fjall {
         false
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        if key.len() > KEY_BYTES_MAX {
-            return Ok(None);
-        }
-        let value = self.opened()?.keyspaces[table as usize].get(key)?;
-        Ok(value.map(|value| value.to_vec()))
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Box::new(self.shared.clone()))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
@@ -329,6 +513,18 @@ impl Engine for Fjall {
         self.open.as_ref().map_or(0, bytes)
     }
 
+    fn has_garbage(&self) -> bool {
+        let Some(open) = &self.open else { return false };
+        if self.reclaiming.thread.is_some() || !self.reclaiming.left.is_empty() {
+            return true;
+        }
+        let bulk = BULK_TABLES.map(|table| &open.keyspaces[table as usize]);
+        let bytes: u64 = bulk.iter().map(|table| table.disk_space()).sum();
+        let keys: usize = bulk.iter().map(|table| table.approximate_len()).sum();
+        // a removed row still has two keys, its own and its tombstone's, so a third of all keys is half of the rows
+        bytes >= GARBAGE_BYTES_MIN && 3 * self.garbage.removed_rows >= keys as u64
+    }
+
     fn reclaim_space(&mut self) -> Result<()> {
         // fjall compacts only when enough new table files have been flushed, and a full store flushes hardly any
         let reclaiming = &mut self.reclaiming;
@@ -350,6 +546,13 @@ impl Engine for Fjall {
         if !keyspaces.iter().all(is_flushed) {
             return Ok(());
         }
+        let is_large =
+            |table: &Table| keyspaces[*table as usize].approximate_len() > QUICK_COMPACTION_KEYS;
+        if self.reclaiming.left.last().is_some_and(is_large)
+            && self.garbage.busy_at.elapsed() < QUIET
+        {
+            return Ok(());
+        }
         if let Some(table) = self.reclaiming.left.pop() {
             self.start_compaction(keyspaces[table as usize].clone());
         } else if self.reclaiming.is_behind {
@@ -357,9 +560,14 @@ impl Engine for Fjall {
                 keyspace.rotate_memtable()?;
             }
             let mut left = Table::ALL.to_vec();
+            left.retain(|table| {
+                let keyspace = &keyspaces[*table as usize];
+                keyspace.approximate_len() > 0 || keyspace.disk_space() > 0
+            });
             left.sort_by_key(|table| keyspaces[*table as usize].disk_space());
             self.reclaiming.left = left;
             self.reclaiming.is_behind = false;
+            self.garbage.removed_rows = 0;
         }
         Ok(())
     }
@@ -367,7 +575,7 @@ impl Engine for Fjall {
     fn compact(&mut self) -> Result<()> {
         for keyspace in &self.opened()?.keyspaces {
             keyspace.rotate_memtable_and_wait()?;
-            keyspace.major_compact()?;
+            compact_table(keyspace)?;
         }
         Ok(())
     }

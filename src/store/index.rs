@@ -8,36 +8,32 @@ mod invariants;
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
-use std::ops::ControlFlow;
 
-use corqtt_codec::{Message, MessageId};
-use corqtt_port::store::Op;
-use corqtt_session::{Change, Delivery};
+use corqtt_codec::MessageId;
+use corqtt_port::paging::{QueueName, QueueOp};
+use corqtt_port::store::{Op, Ops};
+use corqtt_session::Change;
 use corqtt_topics::Stamp;
 use smallvec::{SmallVec, smallvec};
 
-use super::engine::{Each, Engine, EngineError, Result, Row, Table};
+use super::engine::{Engine, Result, Row, Table, read_all};
 use super::key::Key;
 use super::peers::{self, WatermarkRow};
+use super::queues::{Item, QueueChanges, QueueTotals, name_key};
 use super::rows::{
-    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
-    SubscriptionRow, WillRow, body_of, client_key, decode, encode, encode_sized,
+    self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, WillRow, client_key,
+    decode, encode,
 };
 use super::tombstones::{self, Tombstones};
 
 /// The tables whose keys begin with a client id, and whose rows are deleted with that client's session. Sessions and
 /// wills have the bare id as key.
-const SESSION_TABLES: [Table; 4] = [
-    Table::Subscriptions,
-    Table::Queue,
-    Table::Flights,
-    Table::Received,
-];
+const SESSION_TABLES: [Table; 2] = [Table::Subscriptions, Table::Received];
 
-/// Uses a fast hash: there may be millions of message ids, and clients cannot choose them.
-pub(crate) type ByMessage<T> = HashMap<MessageId, T, foldhash::fast::RandomState>;
+/// A chunk of a stored queue ends with the entry that takes it to this size, unless pages are smaller.
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// A key in [`Table::Meta`]. Its value is the time of the newest stamp that any retained message has had.
 pub(crate) const STAMP: &[u8] = b"stamp";
@@ -54,8 +50,9 @@ struct PendingRow {
 #[derive(Debug, Default)]
 pub(crate) struct WriteBatch {
     tables: [BTreeMap<Key, PendingRow>; Table::ALL.len()],
-    /// The new reference count of each message body whose count this batch changes.
-    references: ByMessage<u32>,
+    /// The changes to stored queues, until [`Edit::seal`] turns them into rows and gives the new `totals`.
+    queues: QueueChanges,
+    totals: Option<QueueTotals>,
     /// The time of the newest retained-message stamp if this batch raises it, else 0.
     newest_stamp: u64,
     /// The intent records that this batch adds with a message to retain.
@@ -79,9 +76,13 @@ impl WriteBatch {
         self.tables.iter().all(BTreeMap::is_empty)
     }
 
-    /// The number of rows.
+    /// The number of rows, including the records of the queues whose changes are not sealed yet.
     pub(crate) fn len(&self) -> usize {
-        self.tables.iter().map(BTreeMap::len).sum()
+        self.tables.iter().map(BTreeMap::len).sum::<usize>() + self.queues.len()
+    }
+
+    pub(crate) const fn queues_mut(&mut self) -> &mut QueueChanges {
+        &mut self.queues
     }
 
     /// The size in bytes of the batch's keys and values.
@@ -103,12 +104,6 @@ impl WriteBatch {
         Some(row.value.as_deref())
     }
 
-    /// Whether this batch sets a row that the store does not have.
-    fn is_new(&self, table: Table, key: &[u8]) -> bool {
-        let row = self.tables[table as usize].get(&Key::new(key));
-        row.is_some_and(|row| row.is_new)
-    }
-
     pub(crate) fn set(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.write(table, key, value, false);
     }
@@ -128,30 +123,28 @@ impl WriteBatch {
         row.value = Some(value);
     }
 
+    /// Removes a row. One that is known to have existed only in this batch is not written at all, see [`Self::set_new`].
     pub(crate) fn remove(&mut self, table: Table, key: &[u8]) {
-        self.take(table, key);
-    }
-
-    /// Removes a row. Returns true if the row is known to have existed only in this batch, see [`Self::set_new`].
-    fn take(&mut self, table: Table, key: &[u8]) -> bool {
         let gone = PendingRow {
             value: None,
             is_new: false,
         };
         match self.tables[table as usize].entry(Key::new(key)) {
-            Entry::Occupied(row) if row.get().is_new => return row.remove().is_new,
+            Entry::Occupied(row) if row.get().is_new => _ = row.remove(),
             Entry::Occupied(mut row) => *row.get_mut() = gone,
             Entry::Vacant(row) => _ = row.insert(gone),
         }
-        false
     }
 }
 
 /// Facts about the committed rows, held in memory so that a commit need not read them.
 #[derive(Debug, Default)]
 pub(crate) struct StoreIndex {
-    /// For each message body, the number of queue rows that refer to it, or more if a batch was applied twice. Never 0.
-    references: ByMessage<u32>,
+    pub(crate) queues: QueueTotals,
+    /// The memory of a page of a stored queue, at most; 0 if that is unknown.
+    pub(crate) page_bytes: usize,
+    /// The messages that have an intent record.
+    intents: HashSet<MessageId, foldhash::fast::RandomState>,
     /// The time of the newest stamp that any retained message has had.
     pub(crate) newest_stamp: u64,
     /// Hashes topics for `retain_intents` and `removals`.
@@ -230,33 +223,6 @@ impl RecentRemovals {
     }
 }
 
-/// Calls `each` with every row whose key begins with `prefix`, until the first error.
-pub(crate) fn read_all<E: From<EngineError>>(
-    engine: &dyn Engine,
-    table: Table,
-    prefix: &[u8],
-    each: impl FnMut(&[u8], &[u8]) -> std::result::Result<(), E>,
-) -> std::result::Result<(), E> {
-    try_each(|each| engine.scan_prefix(table, prefix, each), each)
-}
-
-/// Runs `scan` and calls `each` with every row, until the first error.
-pub(crate) fn try_each<E: From<EngineError>>(
-    scan: impl FnOnce(Each<'_>) -> Result<()>,
-    mut each: impl FnMut(&[u8], &[u8]) -> std::result::Result<(), E>,
-) -> std::result::Result<(), E> {
-    let mut outcome = Ok(());
-    scan(&mut |key, value| {
-        outcome = each(key, value);
-        if outcome.is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    })?;
-    outcome
-}
-
 impl StoreIndex {
     /// Builds the index from the engine's rows.
     pub(crate) fn open(engine: &dyn Engine) -> Result<Self> {
@@ -270,7 +236,11 @@ impl StoreIndex {
             index.keep_tombstones(engine)?;
         }
         let removals = std::mem::take(&mut self.removals);
-        *self = Self { removals, ..index };
+        *self = Self {
+            removals,
+            page_bytes: self.page_bytes,
+            ..index
+        };
         Ok(())
     }
 
@@ -294,19 +264,15 @@ impl StoreIndex {
     fn read(engine: &dyn Engine, hasher: RandomState) -> Result<Self> {
         let mut index = Self {
             hasher,
+            queues: QueueTotals::read(engine)?,
             ..Self::default()
         };
-        read_all(engine, Table::Queue, &[], |_, value| {
-            if let Some(id) = body_of(value)? {
-                *index.references.entry(id).or_default() += 1;
-            }
-            Result::Ok(())
-        })?;
         read_all(engine, Table::Intents, &[], |key, value| {
             let row: IntentRow<'_> = decode(value)?;
+            let id = rows::message_id(key)?;
+            index.intents.insert(id);
             if let Some(stamp) = row.retained() {
                 let topic = index.hasher.hash_one(row.topic());
-                let id = rows::message_id(key)?;
                 index.retain_intents.add((topic, stamp, id));
             }
             Result::Ok(())
@@ -317,14 +283,11 @@ impl StoreIndex {
         Ok(index)
     }
 
-    /// The number of queue rows that refer to a message body, or more if a batch was applied twice.
-    pub(crate) fn references(&self, id: MessageId) -> u32 {
-        self.references.get(&id).copied().unwrap_or(0)
-    }
-
-    /// The number of distinct message bodies that queue rows refer to.
-    pub(crate) fn bodies(&self) -> usize {
-        self.references.len()
+    pub(crate) fn chunk_bytes(&self) -> usize {
+        match self.page_bytes {
+            0 => CHUNK_BYTES,
+            page_bytes => CHUNK_BYTES.min(page_bytes / 8 + 1),
+        }
     }
 
     /// Begins to add operations to `writes`.
@@ -354,13 +317,14 @@ impl StoreIndex {
                 self.retain_intents.add(*record);
             }
         }
-        if !self.retain_intents.by_id.is_empty() {
-            for (key, row) in &writes.tables[Table::Intents as usize] {
-                if row.value.is_none()
-                    && let Ok(id) = rows::message_id(key)
-                {
+        for (key, row) in &writes.tables[Table::Intents as usize] {
+            match rows::message_id(key) {
+                Ok(id) if row.value.is_some() => _ = self.intents.insert(id),
+                Ok(id) => {
+                    self.intents.remove(&id);
                     self.retain_intents.remove(id);
                 }
+                Err(_) => {}
             }
         }
         for (topic, stamp) in &writes.removals {
@@ -373,17 +337,17 @@ impl StoreIndex {
                 tombstones.set(key, time.and_then(|time| time.ok()));
             }
         }
-        for (id, references) in writes.references {
-            match references {
-                0 => drop(self.references.remove(&id)),
-                references => drop(self.references.insert(id, references)),
-            }
-        }
+        self.queues = writes.totals.unwrap_or(self.queues);
         self.newest_stamp = self.newest_stamp.max(writes.newest_stamp);
     }
 }
 
-/// Whether an operation frees space or needs next to none, so that it is worth trying on a full disk.
+/// Whether operations free space or need next to none, so that they are worth trying on a full disk.
+pub(crate) fn only_free_space(ops: &Ops) -> bool {
+    let adds = |op: &QueueOp| matches!(op, QueueOp::Stage { .. } | QueueOp::Post { .. });
+    ops.iter().all(only_frees_space) && !ops.queue_ops().iter().any(|(_, op)| adds(op))
+}
+
 pub(crate) fn only_frees_space(op: &Op) -> bool {
     match op {
         Op::Left { .. }
@@ -416,33 +380,28 @@ pub(crate) fn only_frees_space(op: &Op) -> bool {
     }
 }
 
-type Keys = SmallVec<[(Table, Vec<u8>); 2]>;
+type Keys = SmallVec<[(Table, Vec<u8>); 3]>;
 
 /// The keys that applying `op` is known to read, so that a remote engine can prefetch them.
 pub(crate) fn keys_read_by(op: &Op) -> Option<Keys> {
     let client = |client_id: &str| client_id.as_bytes().to_vec();
     if let Some(client_id) = ended_by(op) {
-        let tables = [Table::Sessions, Table::Wills];
+        let tables = [Table::Sessions, Table::Wills, Table::Queues];
         return Some(tables.map(|table| (table, client(client_id))).into());
     }
     Some(match op {
         Op::Left { client_id, .. } => smallvec![(Table::Sessions, client(client_id))],
         Op::Settled { id, .. } => smallvec![(Table::Intents, id.to_bytes().into())],
         Op::Changed { client_id, change } => match change {
-            Change::Released { seq } => {
-                let key = client_key(client_id, &seq.to_be_bytes());
-                smallvec![(Table::Flights, key.clone()), (Table::Queue, key)]
-            }
-            Change::Dequeued { seq } => {
-                smallvec![(Table::Queue, client_key(client_id, &seq.to_be_bytes()))]
-            }
             Change::Freed { packet_id } => {
                 let key = client_key(client_id, &packet_id.value().to_be_bytes());
                 smallvec![(Table::Received, key)]
             }
-            Change::Enqueued { .. } | Change::Begun { .. } | Change::Received { .. } => {
-                return None;
-            }
+            Change::Received { .. } => return None,
+            Change::Enqueued { .. }
+            | Change::Begun { .. }
+            | Change::Released { .. }
+            | Change::Dequeued { .. } => smallvec![(Table::Queues, client(client_id))],
         },
         _ => return None,
     })
@@ -480,6 +439,56 @@ impl Edit<'_> {
             Some(row) => Ok(row.map(Cow::Borrowed)),
             None => Ok(self.engine.get(table, key)?.map(Cow::Owned)),
         }
+    }
+
+    /// Adds the changes of a shard's batch, in their order.
+    pub(crate) fn apply_all(&mut self, ops: &Ops) -> Result<()> {
+        let mut queue_ops = ops.queue_ops().iter().peekable();
+        for (slot, op) in ops.with_slots() {
+            while let Some((_, op)) = queue_ops.next_if(|(before, _)| *before <= slot) {
+                self.apply_to_queue(op)?;
+            }
+            self.apply(op)?;
+        }
+        queue_ops.try_for_each(|(_, op)| self.apply_to_queue(op))
+    }
+
+    pub(crate) fn apply_to_queue(&mut self, op: &QueueOp) -> Result<()> {
+        self.writes.queues.apply(self.engine, op)
+    }
+
+    /// Appends an item to a queue that no shard uses.
+    pub(crate) fn push(&mut self, queue: &QueueName, item: Item) -> Result<()> {
+        let pushed = self.writes.queues.push(self.engine, &name_key(queue), item);
+        pushed.map(drop)
+    }
+
+    /// Turns the changes to stored queues into rows. Called once, after the batch's last operation.
+    pub(crate) fn seal(&mut self) -> Result<()> {
+        let (index, queues) = (self.index, std::mem::take(&mut self.writes.queues));
+        let intents = std::mem::take(&mut self.writes.tables[Table::Intents as usize]);
+        let has_intent = |id: MessageId| {
+            let changed = (!intents.is_empty()).then(|| intents.get(&Key::new(&id.to_bytes())));
+            let is_stored = || !index.intents.is_empty() && index.intents.contains(&id);
+            changed
+                .flatten()
+                .map_or_else(is_stored, |row| row.value.is_some())
+        };
+        let mut write = |table, key: &[u8], value| match value {
+            Some(value) => self.writes.set(table, key, value),
+            None => self.writes.remove(table, key),
+        };
+        let chunk_bytes = index.chunk_bytes();
+        let totals = queues.seal(
+            self.engine,
+            index.queues,
+            chunk_bytes,
+            &has_intent,
+            &mut write,
+        )?;
+        self.writes.tables[Table::Intents as usize] = intents;
+        self.writes.totals = Some(totals);
+        Ok(())
     }
 
     /// Adds the row changes of one operation.
@@ -731,7 +740,8 @@ impl Edit<'_> {
         if !rows::fits(client_id, size_of::<u64>()) {
             return Ok(());
         }
-        let at = |seq: u64| Key::of_client(client_id, &seq.to_be_bytes());
+        let (engine, name) = (self.engine, client_id.as_bytes());
+        let queues = &mut self.writes.queues;
         let of = |packet_id: u16| Key::of_client(client_id, &packet_id.to_be_bytes());
         match change {
             Change::Enqueued {
@@ -741,29 +751,14 @@ impl Edit<'_> {
                 delivery,
                 packet_id,
             } => {
-                self.enqueue(&at(*seq), *id, message, delivery);
-                if let Some(id) = packet_id {
-                    let row = encode(&FlightRow::new(*id));
-                    self.writes.set_new(Table::Flights, &at(*seq), row);
+                queues.append(engine, name, *seq, Item::message(*id, message, delivery))?;
+                if let Some(packet_id) = packet_id {
+                    queues.begin(engine, name, *seq, *packet_id)?;
                 }
             }
-            Change::Begun { seq, packet_id } => {
-                let (key, row) = (at(*seq), encode(&FlightRow::new(*packet_id)));
-                if self.writes.is_new(Table::Queue, &key) {
-                    self.writes.set_new(Table::Flights, &key, row);
-                } else {
-                    self.writes.set(Table::Flights, &key, row);
-                }
-            }
-            Change::Released { seq } => self.release(&at(*seq))?,
-            Change::Dequeued { seq } => {
-                let key = at(*seq);
-                let body = match self.get(Table::Queue, &key)? {
-                    Some(row) => body_of(&row)?,
-                    None => return Ok(()),
-                };
-                self.dequeue(&key, body);
-            }
+            Change::Begun { seq, packet_id } => queues.begin(engine, name, *seq, *packet_id)?,
+            Change::Released { seq } => queues.release(engine, name, *seq)?,
+            Change::Dequeued { seq } => queues.remove(engine, name, *seq)?,
             Change::Received { packet_id } => {
                 let key = of(packet_id.value());
                 // an `Op::Owed` in this batch may have set the row already, with a link to its intent record
@@ -782,77 +777,6 @@ impl Edit<'_> {
             }
         }
         Ok(())
-    }
-
-    pub(crate) fn enqueue(
-        &mut self,
-        key: &[u8],
-        id: MessageId,
-        message: &Message,
-        delivery: &Delivery,
-    ) {
-        let references = self.references(id);
-        if references == 0 {
-            let row = encode_sized(&MessageRow::new(message), message.size());
-            let key = id.to_bytes();
-            if self.index.references(id) == 0 {
-                self.writes.set_new(Table::Bodies, &key, row);
-            } else {
-                self.writes.set(Table::Bodies, &key, row);
-            }
-        }
-        self.writes.references.insert(id, references + 1);
-        let row = encode(&QueueRow::new(id, delivery));
-        self.writes.set_new(Table::Queue, key, row);
-    }
-
-    fn references(&self, id: MessageId) -> u32 {
-        let changed = self.writes.references.get(&id);
-        changed.map_or_else(|| self.index.references(id), |references| *references)
-    }
-
-    /// Removes one reference to a message body, and the body with the last reference.
-    fn drop_reference(&mut self, id: MessageId) {
-        let references = self.references(id).saturating_sub(1);
-        self.writes.references.insert(id, references);
-        if references == 0 {
-            self.writes.remove(Table::Bodies, &id.to_bytes());
-        }
-    }
-
-    /// Handles PUBREC: the queue row gives up its message body, and the row with the packet id is marked as released.
-    fn release(&mut self, key: &[u8]) -> Result<()> {
-        let mut flight: FlightRow = match self.get(Table::Flights, key)? {
-            Some(row) => decode(&row)?,
-            None => return Ok(()),
-        };
-        flight.released = true;
-        let entry = match self.get(Table::Queue, key)? {
-            Some(row) => {
-                let row: QueueRow<'_> = decode(&row)?;
-                Some((row.body(), encode(&row.without_body())))
-            }
-            None => None,
-        };
-        if let Some((body, row)) = entry {
-            if let Some(id) = body {
-                self.drop_reference(id);
-            }
-            self.writes.set(Table::Queue, key, row);
-        }
-        self.writes.set(Table::Flights, key, encode(&flight));
-        Ok(())
-    }
-
-    pub(crate) fn dequeue(&mut self, key: &[u8], body: Option<MessageId>) {
-        if let Some(id) = body {
-            self.drop_reference(id);
-        }
-        let was_new = self.writes.take(Table::Queue, key);
-        let never_begun = was_new && self.writes.get(Table::Flights, key).is_none();
-        if !never_begun {
-            self.writes.remove(Table::Flights, key);
-        }
     }
 
     fn free(&mut self, key: &[u8], intent: Option<MessageId>) {
@@ -881,19 +805,26 @@ impl Edit<'_> {
     }
 
     /// Whether a client's committed queue holds a message that came through a shared subscription.
-    pub(crate) fn has_shared(&self, client_id: &str) -> Result<bool> {
-        let prefix = client_key(client_id, &[]);
-        let mut found = false;
-        self.engine
-            .scan_prefix(Table::Queue, &prefix, &mut |_, value| {
-                found = decode::<QueueRow<'_>>(value).is_ok_and(|row| row.is_shared());
-                if found {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            })?;
-        Ok(found)
+    pub(crate) fn has_shared(&mut self, client_id: &str) -> Result<bool> {
+        let record = self
+            .writes
+            .queues
+            .record(self.engine, client_id.as_bytes())?;
+        Ok(record.shared > 0)
+    }
+
+    /// Whether a client's queue got this message, through this shared group, while its intent record was open.
+    pub(crate) fn has_queued(
+        &mut self,
+        client_id: &str,
+        id: MessageId,
+        group: Option<&str>,
+    ) -> Result<bool> {
+        let record = self
+            .writes
+            .queues
+            .record(self.engine, client_id.as_bytes())?;
+        Ok(record.has_intent(id, group))
     }
 
     /// Removes a session with its will, subscriptions, queue and packet ids, and the intent records of its inbound QoS 2
@@ -903,12 +834,14 @@ impl Edit<'_> {
         for table in SESSION_TABLES {
             for (key, value) in self.of_client(table, &prefix)? {
                 match table {
-                    Table::Queue => self.dequeue(&key, body_of(&value)?),
                     Table::Received => self.free(&key, decode::<ReceivedRow>(&value)?.intent()),
                     table => self.writes.remove(table, &key),
                 }
             }
         }
+        self.writes
+            .queues
+            .discard(self.engine, client_id.as_bytes())?;
         for table in [Table::Sessions, Table::Wills] {
             if self.get(table, client_id.as_bytes())?.is_some() {
                 self.writes.remove(table, client_id.as_bytes());

@@ -14,6 +14,7 @@
 
 mod budget;
 mod calendar;
+mod check;
 mod clear;
 mod engine;
 mod fjall;
@@ -21,14 +22,21 @@ mod index;
 mod journal;
 mod key;
 mod lock;
+mod metrics;
+mod migrate;
 pub(crate) mod offline;
 mod orphan;
+mod orphan_queues;
+mod paging;
 mod peers;
+mod queues;
+mod reads;
 mod redb;
 mod redis;
 mod renamed;
 mod reserve;
 mod restore;
+mod restore_queues;
 mod rows;
 #[cfg(feature = "doubles")]
 #[path = "../../tests/simulation/store.rs"]
@@ -42,17 +50,17 @@ use std::fs::{File, Permissions};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::mailbox::{self, Sender};
+use corqtt_port::paging::{PagingLimits, ToPager};
 use corqtt_port::store::{Op, Store};
-use corqtt_session::Change;
 use corqtt_shards::Restored;
 
 use budget::Budget;
@@ -62,14 +70,20 @@ pub(crate) use engine::forget_unwritten;
 use engine::{Engine, EngineError, Table};
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
+pub(crate) use metrics::StoreMetrics;
+use paging::Pagers;
+use reads::PageReader;
 use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use restore::{IdleStore, OpSink, RestoreCounts};
-pub(crate) use writer::{AnswerSender, StoreMetrics};
-use writer::{Handle, Parts, ToWriter, Writer};
+use restore_queues::{LeftQueue, QueueRestore};
+pub(crate) use writer::AnswerSender;
+use writer::{Parts, ToWriter, Writer};
 
 use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
 use crate::redis_client::Cause;
-use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
+use crate::settings::{
+    Limit, RedisSettings, Settings, StorageSettings, StorageSync, StorageWay, StoredQueueLimits,
+};
 pub(crate) use orphan::orphaned_stores;
 
 /// The subdirectory in which an embedded store is built before it is renamed into place.
@@ -87,6 +101,9 @@ const UNFINISHED: u64 = 0;
 const RESTORED_OPS: usize = 1024;
 /// Chunks that may wait for one shard before the restore blocks.
 const RESTORED_CHUNKS: usize = 4;
+
+/// The threads that read pages: several keep a disk busy whose data is not cached.
+const READERS: usize = 4;
 
 /// The settings that say where a store is.
 #[derive(Clone, Copy, Debug)]
@@ -133,9 +150,14 @@ impl Location<'_> {
         (self.storage.way != StorageWay::Redis).then_some(&*self.storage.path)
     }
 
-    fn budget(&self) -> Budget {
+    /// `memory-max` in bytes; 0 for no limit.
+    fn memory_max(&self) -> u64 {
         let memory_max = |node: &Settings| crate::os::memory::limit(node.limits.memory_bytes);
-        Budget::of(self.node.map_or(0, memory_max))
+        self.node.map_or(0, memory_max)
+    }
+
+    fn budget(&self) -> Budget {
+        Budget::of(self.memory_max())
     }
 
     /// Connects to Redis or opens the embedded store. If `writes`, a missing embedded store is created.
@@ -260,16 +282,16 @@ fn stored_number(engine: &dyn Engine, name: &[u8]) -> Result<Option<u64>, Engine
 }
 
 /// Fails unless this build can use the store. Only a Redis store may lack the format row, which an embedded store has
-/// from its creation. The previous format is accepted if it has no intent records, whose encoding has changed.
+/// from its creation. The oldest format is accepted if it has no intent records, whose encoding has changed.
 fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<()> {
     let place = location.place();
     match stored_number(engine, FORMAT)? {
-        Some(rows::FORMAT) => Ok(()),
+        Some(rows::FORMAT | rows::PREVIOUS_FORMAT) => Ok(()),
         None if location.directory().is_none() => Ok(()),
         None => bail!(
             "the store in {place} has lost its beginning: one of its files was emptied or deleted; put back a copy, or name another --storage-path"
         ),
-        Some(rows::PREVIOUS_FORMAT) => {
+        Some(rows::OLDEST_FORMAT) => {
             let mut has_intents = false;
             engine.scan(Table::Intents, &[], &mut |_, _| {
                 has_intents = true;
@@ -365,6 +387,11 @@ pub(crate) struct Opened {
     pub(crate) start: u32,
     /// Seeds the hash that assigns client ids to shards. It never changes, because intent records name shards.
     pub(crate) hash_seed: u64,
+    /// `memory-max` in bytes; 0 for no limit.
+    memory_max: u64,
+    limits: PagingLimits,
+    /// The queues that the restore has left in the store.
+    left: Vec<LeftQueue>,
 }
 
 impl std::fmt::Debug for Opened {
@@ -417,7 +444,12 @@ pub(crate) fn open<'a>(
     engine
         .take_over()
         .with_context(|| format!("the store in {place} cannot be written"))?;
-    let opened = begin(engine, &place, previous)?;
+    let opened = begin(
+        engine,
+        &place,
+        previous,
+        paging::limits(location.memory_max()),
+    )?;
     if let Some(lock) = &lock {
         let synced = settings.sync == StorageSync::Always;
         lock.begin(synced)
@@ -429,16 +461,18 @@ pub(crate) fn open<'a>(
         reserve,
         sync: settings.sync,
         bytes_max,
+        memory_max: location.memory_max(),
         ..opened
     }))
 }
 
-/// Counts a start and reads the previous process's clock, heartbeat and counters. The caller has locked or fenced the
-/// engine.
+/// Counts a start, migrates an older format, and reads the previous process's clock, heartbeat and counters. The caller has
+/// locked or fenced the engine.
 fn begin(
     mut engine: Box<dyn Engine>,
     place: &str,
     previous: PreviousRun,
+    limits: PagingLimits,
 ) -> anyhow::Result<Opened> {
     let start = stored_number(&*engine, STARTS)?.unwrap_or(0);
     let hash_seed = match stored_number(&*engine, SEED)? {
@@ -465,13 +499,20 @@ fn begin(
     for (name, number) in meta {
         writes.set(Table::Meta, name, number.to_be_bytes().into());
     }
+    if stored_number(&*engine, FORMAT)?.is_some_and(|format| format < rows::FORMAT) {
+        writes.set(Table::Meta, migrate::MIGRATING, 1_u64.to_be_bytes().into());
+    }
     let mut index = StoreIndex::open(&*engine)?;
-    IdleStore {
+    index.page_bytes = limits.page_bytes_max;
+    let mut idle = IdleStore {
         engine: &mut *engine,
         index: &mut index,
-    }
-    .commit(writes)
-    .with_context(|| format!("the store in {place} cannot be written"))?;
+    };
+    idle.commit(writes)
+        .with_context(|| format!("the store in {place} cannot be written"))?;
+    idle.migrate(place).with_context(|| {
+        format!("the store in {place} cannot be migrated; make room or run corqtt store check, and the next start goes on")
+    })?;
     Ok(Opened {
         engine,
         index,
@@ -487,6 +528,9 @@ fn begin(
         counters,
         start: u32::try_from(start).context("a store has been started too often")?,
         hash_seed,
+        memory_max: 0,
+        limits,
+        left: Vec::new(),
     })
 }
 
@@ -500,13 +544,33 @@ impl Opened {
         self.is_of_cluster = config.nodes > 0;
     }
 
+    /// Sets the limits of the sessions' queues.
+    pub(crate) fn limit_queues(&mut self, limits: StoredQueueLimits) {
+        let size = |limit: Option<u64>| limit.map_or(0, |of| usize::try_from(of).unwrap_or(0));
+        self.limits.messages_max = size(limits.messages);
+        self.limits.bytes_max = size(limits.bytes);
+        let derived = match &self.reserve {
+            Some(reserve) => reserve
+                .free_bytes()
+                .map_or(0, |free| (free + self.engine.bytes()) / 2),
+            None => self.memory_max,
+        };
+        self.limits.queued_bytes_max = match limits.node_bytes {
+            Limit::Max(bytes) => bytes,
+            // a default never trims what is queued already
+            Limit::Derived if derived > 0 => derived.max(self.index.queues.bytes()),
+            Limit::Derived | Limit::None => 0,
+        };
+    }
+
     /// The time of the newest stamp that any retained message in this store has had (ns).
     #[must_use]
     pub(crate) const fn newest_stamp(&self) -> u64 {
         self.index.newest_stamp
     }
 
-    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else.
+    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else
+    /// but the long queues.
     /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
     ///
     /// # Errors
@@ -527,16 +591,9 @@ impl Opened {
             index: &mut self.index,
         };
         idle.replay_intents(self.hash_seed, &mut counts)?;
-        let (mut sessions, mut messages, mut retained) = (0_u64, 0_u64, 0_u64);
+        let (mut sessions, mut retained) = (0_u64, 0_u64);
         let mut each = |op| {
-            match &op {
-                Op::Session { .. } => sessions += 1,
-                Op::Changed {
-                    change: Change::Enqueued { .. },
-                    ..
-                } => messages += 1,
-                _ => {}
-            }
+            sessions += u64::from(matches!(op, Op::Session { .. }));
             each(op)
         };
         let mut retain = |op| {
@@ -545,17 +602,15 @@ impl Opened {
             retained += u64::from(is_value);
             retain(op)
         };
-        idle.restore(
-            self.alive_at_ms,
-            now_ms,
-            !self.is_of_cluster,
-            &mut counts,
-            &mut each,
-            &mut retain,
-        )?;
-        if counts.lost > 0 {
-            log::error!(store = self.place, messages = counts.lost; "the store has lost messages that were in queues");
-        }
+        let mut queues = QueueRestore::new(&self.place, &self.limits, now_ms);
+        let restore_sessions = |idle: &mut IdleStore<'_>| {
+            idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
+            idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
+            idle.stream_rest(&mut each)
+        };
+        counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
+        self.left = queues.left;
+        let messages = self.index.queues.messages;
         if self
             .reserve
             .as_ref()
@@ -583,13 +638,33 @@ impl Opened {
         let (to, from) = mailbox::blocking();
         let metrics = Arc::new(StoreMetrics::default());
         let shown = metrics.clone();
+        let defers_commits = self.sync != StorageSync::Always && self.engine.always_syncs();
+        let (pagers, requests) = Pagers::new(restored.len(), self.limits, defers_commits)?;
+        let (senders, usage, requests) = (
+            pagers.senders(),
+            pagers.usage(),
+            Arc::new(Mutex::new(requests)),
+        );
+        for _ in 0..if self.engine.is_remote() { 1 } else { READERS } {
+            let reader = PageReader::new(
+                self.engine.reader()?,
+                pagers.senders(),
+                metrics.clone(),
+                self.place.clone(),
+            );
+            let (requests, to) = (requests.clone(), to.clone());
+            std::thread::Builder::new()
+                .name("store-read".to_owned())
+                .spawn(move || reader.run(&requests, || to.push(ToWriter::ReadFailed)))
+                .context("cannot start a thread that reads the store")?;
+        }
         let stored_counters = self.counters;
         let counters = Arc::new(PersistentCounters::new(stored_counters));
         let counted = counters.clone();
         let (ends, ended) = mpsc::channel();
         let run = move || {
             let _ends = ends;
-            if let Err(error) = self.restore_to_shards(restored, owner) {
+            if let Err(error) = self.restore_to_shards(restored, &senders, owner) {
                 let place = self.place;
                 log::error!(store = place; "the store cannot be restored: {error:#}; corqtt store check says what is wrong with it");
                 panic!("the store in {place} cannot be restored: {error:#}");
@@ -598,6 +673,8 @@ impl Opened {
                 (&metrics.expired_sessions, self.counts.sessions),
                 (&metrics.expired_messages, self.counts.messages),
                 (&metrics.expired_retained, self.counts.retained),
+                (&metrics.damaged_rows, self.counts.lost),
+                (&metrics.queued_bytes_max, self.limits.queued_bytes_max),
             ] {
                 to.store(value, Ordering::Relaxed);
             }
@@ -610,6 +687,7 @@ impl Opened {
                 sync,
                 bytes_max,
                 calendar,
+                start,
                 ..
             } = self;
             let parts = Parts {
@@ -626,6 +704,8 @@ impl Opened {
                 stored_counters,
                 place,
                 lock,
+                usage,
+                start,
             };
             Writer::new(parts).run();
         };
@@ -639,12 +719,14 @@ impl Opened {
             ended,
             metrics: shown,
             counters: counted,
+            pagers,
         })
     }
 
     fn restore_to_shards(
         &mut self,
         restored: Vec<ToShard>,
+        pagers: &[Sender<ToPager>],
         owner: impl Fn(&str) -> usize + Sync,
     ) -> anyhow::Result<()> {
         let mut sessions = Chunks::new(&restored, &owner);
@@ -660,6 +742,7 @@ impl Opened {
                 Ok(())
             },
         )?;
+        paging::announce(pagers, std::mem::take(&mut self.left), &owner);
         sessions.finish();
         retained.finish();
         // return the restore's freed buffers to the kernel, or they would count towards `memory-max`
@@ -736,16 +819,20 @@ pub(crate) struct StoreThread {
     ended: mpsc::Receiver<()>,
     metrics: Arc<StoreMetrics>,
     counters: Arc<PersistentCounters>,
+    pagers: Pagers,
 }
 
 impl StoreThread {
     /// The interface through which `shard` sends its batches.
     #[must_use]
     pub(crate) fn store(&self, shard: u8) -> Box<dyn Store> {
-        Box::new(Handle {
-            shard,
-            to: self.to.clone(),
-        })
+        self.pagers.store(shard, self.to.clone())
+    }
+
+    /// The shards' mailboxes for pages.
+    #[must_use]
+    pub(crate) fn pagers(&self) -> Vec<Sender<ToPager>> {
+        self.pagers.senders()
     }
 
     #[must_use]

@@ -5,7 +5,7 @@
 //! last line has the number of rows, which reveals a truncated dump. Rows are the same in all engines, so any engine
 //! loads any dump.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::ops::ControlFlow;
@@ -13,24 +13,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
-use corqtt_codec::{MessageId, TopicFilter};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{
     CapabilitySet, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid,
 };
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Engine, Table};
-use super::index::{WriteBatch, read_all};
-use super::peers;
+use super::check::{about, check, read, session_of};
+use super::engine::{Engine, Table, read_all};
+use super::index::WriteBatch;
+use super::queues::{self, DiscardedRow, QueueRecord};
 use super::reserve::{RESERVE_BYTES, Reserve};
-use super::rows::{
-    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
-    SubscriptionRow, Unreadable, WillRow, decode,
-};
+use super::rows;
 use super::{
     EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
-    sync_names,
+    stored_number, sync_names,
 };
 use crate::settings::StorageWay;
 use crate::settings::command_line::StoreCommand;
@@ -173,159 +170,6 @@ fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow
         .with_context(|| format!("run this as the store's owner, user {}", owner.uid()))
 }
 
-/// A row's key in a form that people can read, for reports and dumps.
-fn about(table: Table, key: &[u8]) -> String {
-    let plain = || String::from_utf8_lossy(key).into_owned();
-    let of_client = |rest: fn(&[u8]) -> Option<String>| {
-        let (client_id, of) = rows::split_key(key).ok()?;
-        Some(format!("{client_id} {}", rest(of)?))
-    };
-    let message = |id: MessageId| format!("{}/{}/{}", id.start, id.shard, id.number);
-    let readable = match table {
-        Table::Meta | Table::Sessions | Table::Wills | Table::Retained | Table::Bans => None,
-        Table::Subscriptions => of_client(|of| Some(rows::text(of).ok()?.to_owned())),
-        Table::Queue | Table::Flights | Table::ForwardingRecords => {
-            of_client(|of| Some(rows::number(of).ok()?.to_string()))
-        }
-        Table::Received => of_client(|of| Some(rows::packet_id(of).ok()?.value().to_string())),
-        Table::Bodies | Table::Intents => rows::message_id(key).ok().map(message),
-        Table::Outbox => peers::split_outbox_key(key)
-            .ok()
-            .map(|(peer, id)| format!("{peer:016x} {}", message(id))),
-        Table::Watermarks => rows::number(key)
-            .ok()
-            .map(|stream| format!("{stream:016x}")),
-    };
-    readable.unwrap_or_else(plain)
-}
-
-/// Fails if the row is malformed. The keys of wills and of the meta table are not checked.
-fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
-    let of_client = |rest_bytes: usize| match rows::split_key(key)? {
-        (_, rest) if rest.len() == rest_bytes => Ok(()),
-        _ => Err(Unreadable),
-    };
-    match table {
-        Table::Meta => drop(rows::number(value)?),
-        Table::Sessions => {
-            rows::text(key)?;
-            decode::<SessionRow<'_>>(value)?.terms()?;
-        }
-        Table::Wills => drop(decode::<WillRow<'_>>(value)?.will()?),
-        Table::Subscriptions => {
-            let (_, filter) = rows::split_key(key)?;
-            TopicFilter::parse(rows::text(filter)?).map_err(|_| Unreadable)?;
-            decode::<SubscriptionRow>(value)?.options()?;
-        }
-        Table::Queue => {
-            of_client(size_of::<u64>())?;
-            decode::<QueueRow<'_>>(value)?.delivery()?;
-        }
-        Table::Flights => {
-            of_client(size_of::<u64>())?;
-            decode::<FlightRow>(value)?;
-        }
-        Table::Bodies => {
-            rows::message_id(key)?;
-            decode::<MessageRow<'_>>(value)?.message()?;
-        }
-        Table::Received => {
-            of_client(size_of::<u16>())?;
-            decode::<ReceivedRow>(value)?;
-        }
-        Table::Intents => drop(decode::<IntentRow<'_>>(value)?.intent(rows::message_id(key)?)?),
-        Table::Retained => {
-            let message = decode::<RetainedRow<'_>>(value)?.message.message()?;
-            if message.topic.as_bytes() != key {
-                return Err(Unreadable);
-            }
-        }
-        Table::Outbox | Table::Watermarks | Table::ForwardingRecords => {
-            drop(peers::op_of(table, key, value)?);
-        }
-        Table::Bans => {
-            rows::text(key)?;
-            if !value.is_empty() {
-                return Err(Unreadable);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The client id whose session a row belongs to; `None` for the session's own row, and for rows of no session.
-fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
-    match table {
-        Table::Wills => Some(key),
-        Table::Subscriptions | Table::Queue | Table::Flights | Table::Received => {
-            Some(rows::split_key(key).ok()?.0.as_bytes())
-        }
-        _ => None,
-    }
-}
-
-/// Reads every row, and prints each table's row count and each problem. Returns the number of problems: rows that
-/// cannot be decoded, broken references, and message bodies that no queue refers to.
-pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
-    let mut problems = 0;
-    let mut bodies: HashMap<MessageId, u32> = HashMap::new();
-    for table in Table::ALL {
-        let mut count = 0_u64;
-        // the last client id and whether it has a session; a client's rows are adjacent
-        let mut known = (Vec::new(), true);
-        read_all(engine, table, &[], |key, value| {
-            count += 1;
-            let mut problem = |what: &str| {
-                problems += 1;
-                writeln!(out, "{} {}: {what}", table.name(), about(table, key))
-            };
-            if read(table, key, value).is_err() {
-                problem("cannot be read")?;
-                return anyhow::Ok(());
-            }
-            if let Some(client_id) = session_of(table, key) {
-                if known.0 != client_id {
-                    let is_there = engine.get(Table::Sessions, client_id)?.is_some();
-                    known = (client_id.to_vec(), is_there);
-                }
-                if !known.1 {
-                    problem("there is no such session")?;
-                }
-            }
-            match table {
-                Table::Queue => {
-                    if let Some(id) = rows::body_of(value)? {
-                        *bodies.entry(id).or_default() += 1;
-                    }
-                }
-                Table::Flights if engine.get(Table::Queue, key)?.is_none() => {
-                    problem("there is no such message in the queue")?;
-                }
-                Table::Bodies if bodies.remove(&rows::message_id(key)?).is_none() => {
-                    problem("no queue has it")?;
-                }
-                _ => {}
-            }
-            Ok(())
-        })?;
-        writeln!(out, "{}: {count}", table.name())?;
-    }
-    for (id, entries) in bodies {
-        problems += 1;
-        let about = about(Table::Bodies, &id.to_bytes());
-        writeln!(
-            out,
-            "bodies {about}: is missing, and {entries} entries of queues have it"
-        )?;
-    }
-    match problems {
-        0 => writeln!(out, "everything can be read")?,
-        1 => writeln!(out, "1 problem")?,
-        _ => writeln!(out, "{problems} problems")?,
-    }
-    Ok(problems)
-}
-
 /// The first line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
@@ -354,7 +198,8 @@ struct Line {
 /// Writes a dump without its last line. Returns the number of rows.
 fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let head = Head {
-        format: rows::FORMAT,
+        // only a start migrates a store
+        format: stored_number(engine, FORMAT)?.unwrap_or(rows::FORMAT),
     };
     writeln!(out, "{}", serde_json::to_string(&head)?)?;
     let mut rows = 0;
@@ -405,9 +250,9 @@ fn load(
     let mut lines = from.lines();
     let head = lines.next().context("the dump is empty")??;
     let head: Head = serde_json::from_str(&head).context("line 1 is not that of a dump")?;
-    // intent records of the previous format are reported and left out like any unreadable row
+    // intent records of the oldest format are reported and left out like any unreadable row
     ensure!(
-        [rows::FORMAT, rows::PREVIOUS_FORMAT].contains(&head.format),
+        (rows::OLDEST_FORMAT..=rows::FORMAT).contains(&head.format),
         "the dump has format {}, and this build knows {}",
         head.format,
         rows::FORMAT
@@ -415,10 +260,12 @@ fn load(
     engine.take_over()?;
     let mut writes = WriteBatch::default();
     // the real format number is committed last, so that no broker opens a half-loaded store
-    let mut meta = vec![(FORMAT.to_vec(), rows::FORMAT.to_be_bytes().to_vec())];
+    let mut meta = vec![(FORMAT.to_vec(), head.format.to_be_bytes().to_vec())];
     let (mut count, mut left_out, mut bytes) = (0, 0, 0);
     let mut end = None;
     let mut without: HashSet<Vec<u8>> = HashSet::new();
+    // the ids of the queues that have a record, or a row that has their chunks deleted
+    let mut queue_ids = HashSet::new();
     for (number, line) in (2..).zip(lines) {
         let line = line?;
         ensure!(end.is_none(), "line {number} is behind the end of the dump");
@@ -443,6 +290,16 @@ fn load(
         bytes += key.len() + value.len();
         if session_of(table, &key).is_some_and(|client_id| without.contains(client_id)) {
             left_out += 1;
+            if table == Table::Queues
+                && let Ok(record) = rows::decode::<QueueRecord>(&value)
+            {
+                queue_ids.insert(record.id);
+                writes.set(
+                    Table::Discarded,
+                    &record.id.to_be_bytes(),
+                    rows::encode(&record.discarded()),
+                );
+            }
         } else if read(table, &key, &value).is_err() {
             left_out += 1;
             if table == Table::Sessions {
@@ -457,6 +314,19 @@ fn load(
         } else if table == Table::Meta {
             meta.push((key, value));
         } else {
+            if table == Table::Queues {
+                queue_ids.insert(rows::decode::<QueueRecord>(&value)?.id);
+            } else if table == Table::Chunks
+                && let (id, _) = queues::split_chunk_key(&key)?
+                && queue_ids.insert(id)
+            {
+                // the queue's record was left out, or its own row of this kind follows
+                writes.set(
+                    Table::Discarded,
+                    &id.to_be_bytes(),
+                    rows::encode(&DiscardedRow::default()),
+                );
+            }
             writes.set(table, &key, value);
         }
         if writes.len() >= LOADED_ROWS || bytes >= LOADED_BYTES {

@@ -14,21 +14,24 @@ use corqtt_port::calendar::Calendar;
 use corqtt_port::handover::{Fate, Filter, ForwardingRecord, SessionCopy, TransferredMessage};
 use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
 use corqtt_port::outbox::{OutboxEntry, page};
+use corqtt_port::paging::{MovingPage, PagingLimits, QueueName, QueueOp};
 use corqtt_port::routes::{Batch, Item, Serial};
 use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::Change;
 use corqtt_topics::Subscription;
 
 use super::calendar::ALIVE;
-use super::engine::{Engine, Result, Table};
-use super::index::{WriteBatch, read_all};
+use super::engine::{Engine, Result, Table, read_all};
+use super::index::WriteBatch;
 use super::lock::PreviousRun;
+use super::orphan_queues::OrphanedQueues;
 use super::peers::{self, WatermarkRow};
+use super::queues::{Item as QueueItem, Part};
 use super::redis::Redis;
-use super::restore::{IdleStore, PreloadedBodies, RestoreCounts};
+use super::restore::{IdleStore, RestoreCounts};
 use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
 use super::writer::ALIVE_INTERVAL;
-use super::{FORMAT, Opened, begin, stored_number};
+use super::{FORMAT, Opened, begin, paging, reads, stored_number};
 use crate::settings::{RedisSettings, Settings, StorageWay};
 
 /// Access to the other nodes' stores; `None` unless the store is Redis.
@@ -53,12 +56,15 @@ impl OrphanedStores for RedisStores {
         let open = || {
             let mut redis = Redis::open(&self.0, node)?;
             ensure!(
-                stored_number(&redis, FORMAT)? == Some(rows::FORMAT),
+                matches!(
+                    stored_number(&redis, FORMAT)?,
+                    Some(rows::FORMAT | rows::PREVIOUS_FORMAT)
+                ),
                 "the node has no store in this build's format: all nodes need the same redis and redis.prefix"
             );
             redis.adopt()?;
             redis.serve();
-            AdoptedStore::open(Box::new(redis), node)
+            AdoptedStore::open(Box::new(redis), node, paging::limits(0))
         };
         open().map_err(io::Error::other)
     }
@@ -67,6 +73,7 @@ impl OrphanedStores for RedisStores {
 /// An orphaned store that this node has taken over.
 pub(super) struct AdoptedStore {
     store: Opened,
+    queues: OrphanedQueues,
     /// The random stream id under which this adoption numbers the QoS 2 messages that it forwards, so that their
     /// receivers can drop duplicates.
     stream: u64,
@@ -78,9 +85,11 @@ impl AdoptedStore {
     pub(super) fn open(
         engine: Box<dyn Engine>,
         node: &str,
+        limits: PagingLimits,
     ) -> anyhow::Result<Box<dyn OrphanedStore>> {
         Ok(Box::new(Self {
-            store: begin(engine, node, PreviousRun::default())?,
+            store: begin(engine, node, PreviousRun::default(), limits)?,
+            queues: OrphanedQueues::new(node, limits.page_bytes_max),
             stream: crate::os::random::draw().context("no random numbers")?,
             last_number: 0,
         }))
@@ -96,6 +105,15 @@ impl AdoptedStore {
     /// Commits `ops`. Even without operations, the commit writes a row, and so fails if another process has taken the
     /// store over.
     fn commit(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
+        self.commit_with(ops, &[])
+    }
+
+    /// As [`Self::commit`], with changes to stored queues. Outbox entries go to stored queues that sort behind the shards' own.
+    fn commit_with(
+        &mut self,
+        ops: impl IntoIterator<Item = Op>,
+        queue_ops: &[QueueOp],
+    ) -> Result<()> {
         let mut writes = WriteBatch::default();
         writes.set(
             Table::Meta,
@@ -103,8 +121,68 @@ impl AdoptedStore {
             self.store.alive_at_ms.to_be_bytes().into(),
         );
         let mut edit = self.store.index.edit(&*self.store.engine, &mut writes);
-        ops.into_iter().try_for_each(|op| edit.apply(&op))?;
-        self.idle().commit(writes)
+        queue_ops
+            .iter()
+            .try_for_each(|op| edit.apply_to_queue(op))?;
+        for op in ops {
+            match op {
+                Op::Posted(entry) => {
+                    let (peer, shard) = (entry.peer, u8::MAX);
+                    edit.push(&QueueName::Outbox { peer, shard }, QueueItem::Outbox(entry))?;
+                }
+                op => edit.apply(&op)?,
+            }
+        }
+        self.idle().commit(writes)?;
+        // no store thread deletes the discarded queues of this store
+        while self.store.index.queues.discarded > 0 {
+            self.idle().commit(WriteBatch::default())?;
+        }
+        Ok(())
+    }
+
+    /// Empties a queue above the sequence number `after`, a page per commit. Its shared messages above `shared_after` go to
+    /// other members, and the others to the session of `successor`.
+    fn pass_queue_on(
+        &mut self,
+        queue: &QueueName,
+        (mut after, shared_after): (u64, u64),
+        successor: Option<&str>,
+        targets: &ForwardTargets,
+    ) -> Result<()> {
+        // the messages in flight of an ended queue were passed on with the end of its session
+        let part = match queue {
+            QueueName::Session(_) => Part::All,
+            _ => Part::Waiting,
+        };
+        loop {
+            let page = self.queues.page(&*self.store.engine, queue, part, after)?;
+            let (mut ops, mut removals) = (Vec::new(), Vec::new());
+            for queued in page
+                .messages
+                .into_iter()
+                .filter(TransferredMessage::may_go_elsewhere)
+            {
+                let (queue, seq) = (queue.clone(), queued.seq);
+                match (queued.message, queued.delivery.group, successor) {
+                    (Some(message), Some(group), _) if seq > shared_after => {
+                        ops.push(self.pass_on(message, &group, targets));
+                    }
+                    (Some(message), None, Some(client_id)) => {
+                        self.relay(message, client_id, targets, &mut ops)
+                    }
+                    _ => continue,
+                }
+                removals.push(QueueOp::Remove { queue, seq });
+            }
+            if !ops.is_empty() {
+                self.commit_with(ops, &removals)?;
+            }
+            if page.is_last {
+                return Ok(());
+            }
+            after = page.upto;
+        }
     }
 
     fn next_message_id(&mut self) -> MessageId {
@@ -167,7 +245,7 @@ impl AdoptedStore {
         ops.extend(targets.members.iter().map(each));
     }
 
-    fn session(&mut self, client_id: &str) -> io::Result<Option<SessionCopy>> {
+    fn session(&mut self, client_id: &str, after: u64) -> io::Result<Option<SessionCopy>> {
         let Some(row) = self
             .store
             .engine
@@ -181,37 +259,29 @@ impl AdoptedStore {
             terms: row.terms().map_err(io::Error::other)?,
             left_ago_ms: self.store.calendar.now_ms().saturating_sub(left_at_ms),
             will: None,
-            messages: Vec::new(),
+            messages: self.queues.rest(
+                &*self.store.engine,
+                &QueueName::Session(client_id.into()),
+                after,
+            )?,
             received: Vec::new(),
         };
-        self.fetch_bodies(client_id)?;
         let mut each = |op| {
-            add_to(&mut copy, op);
+            match op {
+                Op::Will { will, .. } => copy.will = will,
+                Op::Changed {
+                    change: Change::Received { packet_id },
+                    ..
+                } => copy.received.push(packet_id),
+                _ => {}
+            }
             Ok(())
         };
-        let read = self.idle().stream_session(
-            &client_id.into(),
-            &mut PreloadedBodies::default(),
-            &mut each,
-        );
-        read.map_err(io::Error::other)?;
+        let (idle, client_id) = (self.idle(), client_id.into());
+        idle.stream_settings(&client_id, &mut each)
+            .and_then(|()| idle.stream_received(&client_id, &mut each))
+            .map_err(io::Error::other)?;
         Ok(Some(copy))
-    }
-
-    /// Prefetches the message bodies of a client's queue in one round trip. Each request to Redis waits behind the
-    /// commits of the running nodes.
-    fn fetch_bodies(&self, client_id: &str) -> Result<()> {
-        let (engine, mut keys) = (&*self.store.engine, Vec::new());
-        read_all(
-            engine,
-            Table::Queue,
-            &client_key(client_id, &[]),
-            |_, value| {
-                keys.extend(rows::body_of(value)?.map(|id| (Table::Bodies, id.to_bytes().into())));
-                Result::Ok(())
-            },
-        )?;
-        engine.fetch(&mut keys.into_iter())
     }
 
     /// A forwarding record for the client, from the Raft index at which its last record ends (0 without one) up to
@@ -234,38 +304,6 @@ impl AdoptedStore {
     }
 }
 
-/// Adds a restored operation to the copy of its session.
-fn add_to(copy: &mut SessionCopy, op: Op) {
-    match op {
-        Op::Will { will, .. } => copy.will = will,
-        Op::Changed { change, .. } => match change {
-            Change::Enqueued {
-                seq,
-                message,
-                delivery,
-                packet_id,
-                ..
-            } => {
-                copy.messages.push(TransferredMessage {
-                    seq,
-                    message: Some(message),
-                    delivery,
-                    packet_id,
-                });
-            }
-            // a restore sends `Released` right after the `Enqueued` of its message
-            Change::Released { .. } => {
-                if let Some(last) = copy.messages.last_mut() {
-                    last.message = None;
-                }
-            }
-            Change::Received { packet_id } => copy.received.push(packet_id),
-            _ => {}
-        },
-        _ => {}
-    }
-}
-
 impl OrphanedStore for AdoptedStore {
     fn calendar(&self) -> Calendar {
         self.store.calendar
@@ -278,34 +316,18 @@ impl OrphanedStore for AdoptedStore {
         fate: Fate,
         targets: &ForwardTargets,
     ) -> io::Result<()> {
-        let has_shared = self
-            .store
-            .index
-            .edit(&*self.store.engine, &mut WriteBatch::default())
-            .has_shared(client_id)?;
-        let copy = if has_shared || fate == Fate::Stranded {
-            self.session(client_id)?
-        } else {
-            None
-        };
+        let queue = QueueName::Session(client_id.into());
+        let record = reads::record(&*self.store.engine, &queue)?;
         let mut ops = Vec::new();
         if fate == Fate::Stranded {
             ops.extend(self.forwarding_record(client_id, epoch)?);
-        }
-        for queued in copy
-            .into_iter()
-            .flat_map(|copy| copy.messages)
-            .filter(TransferredMessage::may_go_elsewhere)
-        {
-            let Some(message) = queued.message else {
-                continue;
+            self.pass_queue_on(&queue, (0, 0), Some(client_id), targets)?;
+        } else if record.is_some_and(|record| record.shared > 0) {
+            let copied = match fate {
+                Fate::Copied { shared_upto } => shared_upto,
+                _ => 0,
             };
-            match (queued.delivery.group, fate) {
-                (Some(_), Fate::Copied { shared_upto }) if queued.seq <= shared_upto => {}
-                (Some(group), _) => ops.push(self.pass_on(message, &group, targets)),
-                (None, Fate::Stranded) => self.relay(message, client_id, targets, &mut ops),
-                (None, _) => {}
-            }
+            self.pass_queue_on(&queue, (copied, copied), None, targets)?;
         }
         let client_id = client_id.into();
         ops.push(Op::SessionEnded { client_id });
@@ -380,6 +402,24 @@ impl OrphanedStore for AdoptedStore {
         let hash_seed = self.store.hash_seed;
         self.idle()
             .replay_intents(hash_seed, &mut RestoreCounts::default())?;
+        for (queue, record) in self.idle().unnamed_queues()? {
+            if let Some(rest) = &record.rest {
+                let range = record.range();
+                let successor = rest
+                    .successor
+                    .as_ref()
+                    .map(|(client_id, _)| client_id.as_str());
+                self.pass_queue_on(
+                    &queue,
+                    (range.first - 1, range.lent_upto),
+                    successor,
+                    targets,
+                )?;
+            }
+            if !matches!(queue, QueueName::Outbox { .. }) {
+                self.commit_with(None, &[QueueOp::Discard(queue)])?;
+            }
+        }
         let mut late = Vec::new();
         read_all(
             &*self.store.engine,
@@ -429,7 +469,30 @@ impl OrphanedStore for AdoptedStore {
     }
 
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy> {
-        let copy = self.session(client_id)?.ok_or(io::ErrorKind::NotFound)?;
+        self.copy_after(client_id, cut, is_whole, 0)
+    }
+
+    fn long_queues(&mut self) -> io::Result<Vec<String>> {
+        Ok(self.queues.long(&*self.store.engine)?)
+    }
+
+    fn queue_page(&mut self, client_id: &str, after: u64) -> io::Result<MovingPage> {
+        let queue = QueueName::Session(client_id.into());
+        Ok(self
+            .queues
+            .page(&*self.store.engine, &queue, Part::Waiting, after)?)
+    }
+
+    fn copy_after(
+        &mut self,
+        client_id: &str,
+        cut: u64,
+        is_whole: bool,
+        after: u64,
+    ) -> io::Result<SessionCopy> {
+        let copy = self
+            .session(client_id, after)?
+            .ok_or(io::ErrorKind::NotFound)?;
         let record = if is_whole {
             None
         } else {
@@ -441,7 +504,10 @@ impl OrphanedStore for AdoptedStore {
     }
 
     fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>> {
-        if !delivered.is_empty() {
+        let removals = self.queues.take_parcels(peer);
+        if !delivered.is_empty() && !removals.is_empty() {
+            self.commit_with(None, &removals)?;
+        } else if !delivered.is_empty() {
             self.commit(
                 delivered
                     .iter()
@@ -458,6 +524,17 @@ impl OrphanedStore for AdoptedStore {
                 }
                 ControlFlow::Continue(())
             })?;
-        entries.into_iter().collect()
+        // the rows of format 3 are older than anything in the stored queues
+        if !entries.is_empty() {
+            return entries.into_iter().collect();
+        }
+        while let Some(entries) = self.queues.parcels(&*self.store.engine, peer)? {
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+            let damaged = self.queues.take_parcels(peer);
+            self.commit_with(None, &damaged)?;
+        }
+        Ok(Vec::new())
     }
 }

@@ -83,6 +83,11 @@ pub(crate) fn outbox_row(entry: &OutboxEntry) -> Vec<u8> {
 
 pub(crate) fn outbox_entry(key: &[u8], value: &[u8]) -> Read<OutboxEntry> {
     let (peer, id) = split_outbox_key(key)?;
+    outbox_entry_of(peer, id, value)
+}
+
+/// The reverse of [`outbox_row`].
+pub(crate) fn outbox_entry_of(peer: u64, id: MessageId, value: &[u8]) -> Read<OutboxEntry> {
     let row: OutboxRow<'_> = decode(value)?;
     Ok(OutboxEntry {
         peer,

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::engine::EngineError;
 
@@ -70,11 +70,13 @@ impl Reserve {
     /// Whether the disk has fewer than `bytes` free, not counting the reserve file. False if the file system reports no
     /// size.
     pub(crate) fn disk_lacks(&self, bytes: u64) -> bool {
-        let directory = self.path.parent().unwrap_or(&self.path);
-        let is_less = |disk: StatVfs| {
-            disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes
-        };
-        statvfs(directory).is_ok_and(is_less)
+        self.free_bytes().is_some_and(|free| free < bytes)
+    }
+
+    /// The disk's free space; `None` if the file system does not say.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let disk = statvfs(self.path.parent()?).ok()?;
+        (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     /// Deletes the reserve file. Returns false if there was none, or it could not be deleted.

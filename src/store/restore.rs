@@ -1,42 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Restores a store at start: replays the intent records, removes what has expired, and reads the rest as operations.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use anyhow::Context;
-use corqtt_codec::{Message, MessageId, PacketId, QoS, TopicFilter, TopicName};
+use corqtt_codec::{PacketId, QoS, TopicFilter, TopicName};
+use corqtt_port::paging::QueueName;
 use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::{Change, Delivery};
 use corqtt_shards::NameHasher;
 use corqtt_topics::ShardId;
 
-use super::engine::{Each, Engine, Result, Table};
-use super::index::{ByMessage, Edit, StoreIndex, WriteBatch, read_all, try_each};
+use super::engine::{Each, Engine, Result, Table, read_all, try_each};
+use super::index::{Edit, StoreIndex, WriteBatch};
 use super::peers::{self, WatermarkRow};
+use super::queues::Item;
 use super::rows::{
-    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
-    SubscriptionRow, Unreadable, WillRow, body_of, client_key, decode, has_expired,
+    self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, Unreadable, WillRow,
+    client_key, decode, has_expired,
 };
 
 /// [`IdleStore::sweep`] collects at most this many rows per scan, and changes about as many per commit.
 const STEP_ROWS: usize = 10_000;
 
-/// Message bodies up to this total size are read in key order before the queues, which saves random reads. The shards
-/// will hold all of them in memory anyway.
-const PRELOAD_BYTES_MAX: usize = 512 << 20;
-
-/// The most entries that [`PreloadedBodies`] allocates up front.
-const PRELOAD_CAPACITY_MAX: usize = 1 << 20;
-
 /// The most streams whose deduplication watermarks survive a restore, not counting those of wills. Each shard of each
 /// peer begins a stream at each start.
 const WATERMARKS_MAX: usize = 1 << 14;
-
-/// Decoded message bodies, each with the number of queue rows that have yet to be restored with it.
-pub(crate) type PreloadedBodies = ByMessage<(Arc<Message>, u32)>;
 
 /// Receives restored operations.
 pub(crate) type OpSink<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
@@ -46,9 +36,9 @@ pub(crate) type OpSink<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
 pub(crate) struct RestoreCounts {
     /// Expired sessions, except those left for their shards to end.
     pub(crate) sessions: u64,
-    /// Queue rows removed because their message had expired, not those removed with their session.
+    /// Expired messages in the short queues that were read.
     pub(crate) messages: u64,
-    /// Queue rows whose message body was missing.
+    /// Damaged rows in those queues, or among the messages in flight.
     pub(crate) lost: u64,
     pub(crate) retained: u64,
     /// Intent records that were replayed.
@@ -62,7 +52,8 @@ pub(crate) struct IdleStore<'a> {
 }
 
 impl IdleStore<'_> {
-    pub(crate) fn commit(&mut self, writes: WriteBatch) -> Result<()> {
+    pub(crate) fn commit(&mut self, mut writes: WriteBatch) -> Result<()> {
+        self.index.edit(self.engine, &mut writes).seal()?;
         if !writes.is_empty() {
             self.engine.commit(&mut writes.rows(), true)?;
         }
@@ -74,14 +65,14 @@ impl IdleStore<'_> {
     fn sweep<T>(
         &mut self,
         table: Table,
-        mut pick: impl FnMut(&StoreIndex, &[u8], &[u8]) -> std::result::Result<Option<T>, Unreadable>,
+        mut pick: impl FnMut(&[u8], &[u8]) -> std::result::Result<Option<T>, Unreadable>,
         mut change: impl FnMut(&mut Edit<'_>, T) -> Result<()>,
     ) -> Result<()> {
         let mut from = Vec::new();
         loop {
             let (mut picked, mut last, mut outcome) = (Vec::new(), None, Ok(()));
             self.engine.scan(table, &from, &mut |key, value| {
-                match pick(self.index, key, value) {
+                match pick(key, value) {
                     Ok(found) => picked.extend(found),
                     Err(error) => outcome = Err(error),
                 }
@@ -107,9 +98,7 @@ impl IdleStore<'_> {
         }
     }
 
-    /// Removes sessions and queued messages that have expired by `now_ms`, except messages whose delivery has begun.
-    /// Also removes excess watermarks, unreferenced bodies and queue rows whose body is lost. Returns the bodies that
-    /// it preloaded.
+    /// Removes the sessions that have expired by `now_ms`, and excess watermarks.
     ///
     /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat. An
     /// expired session stays for its shard to end if it has a will or messages of a shared subscription, or if
@@ -120,10 +109,10 @@ impl IdleStore<'_> {
         now_ms: u64,
         ends_sessions: bool,
         counts: &mut RestoreCounts,
-    ) -> Result<PreloadedBodies> {
+    ) -> Result<()> {
         self.sweep(
             Table::Sessions,
-            |_, key, value| {
+            |key, value| {
                 let row: SessionRow<'_> = decode(value)?;
                 let is_over =
                     ends_sessions && row.is_over(row.left_at_ms.unwrap_or(alive_at_ms), now_ms);
@@ -147,61 +136,7 @@ impl IdleStore<'_> {
                 }
             },
         )?;
-        self.trim_watermarks()?;
-        let mut expired = HashSet::new();
-        let mut preloaded = PreloadedBodies::default();
-        preloaded.reserve(self.index.bodies().min(PRELOAD_CAPACITY_MAX));
-        let mut preloaded_bytes = 0;
-        let mut bodies = 0;
-        self.sweep(
-            Table::Bodies,
-            |index, key, value| {
-                let id = rows::message_id(key)?;
-                let entries = index.references(id);
-                if entries == 0 {
-                    return Ok(Some(id));
-                }
-                bodies += 1;
-                if has_expired(value, now_ms)? {
-                    expired.insert(id);
-                } else if preloaded_bytes < PRELOAD_BYTES_MAX {
-                    preloaded_bytes += value.len();
-                    let message = decode::<MessageRow<'_>>(value)?.message()?;
-                    preloaded.insert(id, (Arc::new(message), entries));
-                }
-                Ok(None)
-            },
-            |edit, id| {
-                edit.writes.remove(Table::Bodies, &id.to_bytes());
-                Ok(())
-            },
-        )?;
-        if bodies < self.index.bodies() {
-            self.remove_dangling_rows(counts)?;
-        }
-        if expired.is_empty() {
-            return Ok(preloaded);
-        }
-        let mut begun = HashSet::new();
-        read_all(&*self.engine, Table::Flights, &[], |key, _| {
-            begun.insert(key.to_vec());
-            Result::Ok(())
-        })?;
-        self.sweep(
-            Table::Queue,
-            |_, key, value| {
-                let body = body_of(value)?.filter(|id| expired.contains(id));
-                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] a delivery that has begun is finished even if the message has expired
-                let goes = body.is_some() && !begun.contains(key);
-                Ok(goes.then(|| (key.to_vec(), body)))
-            },
-            |edit, (key, body)| {
-                counts.messages += 1;
-                edit.dequeue(&key, body);
-                Ok(())
-            },
-        )?;
-        Ok(preloaded)
+        self.trim_watermarks()
     }
 
     /// Removes the deduplication watermarks of the longest silent streams, beyond the newest [`WATERMARKS_MAX`].
@@ -219,21 +154,6 @@ impl IdleStore<'_> {
             writes.remove(Table::Watermarks, key);
         }
         self.commit(writes)
-    }
-
-    /// Removes queue rows whose message body is missing. An engine that has lost its last commits can have such rows.
-    fn remove_dangling_rows(&mut self, counts: &mut RestoreCounts) -> Result<()> {
-        self.sweep(
-            Table::Queue,
-            |_, key, value| Ok(body_of(value)?.map(|id| (key.to_vec(), id))),
-            |edit, (key, id)| {
-                if edit.get(Table::Bodies, &id.to_bytes())?.is_none() {
-                    counts.lost += 1;
-                    edit.dequeue(&key, Some(id));
-                }
-                Ok(())
-            },
-        )
     }
 
     /// Replays all intent records in one commit. Each message is queued and retained as the shards that the record
@@ -267,7 +187,12 @@ impl IdleStore<'_> {
         let mut writes = WriteBatch::default();
         let mut edit = self.index.edit(&*self.engine, &mut writes);
         apply_forwarding_records(&*self.engine, &mut all, &hasher, &mut edit)?;
-        let mut queues: HashMap<String, KnownQueue> = HashMap::new();
+        let receivers = all.iter().flat_map(|replay| {
+            let members = replay.members.values().map(|(_, client_id, _)| client_id);
+            replay.plain.keys().chain(members)
+        });
+        self.engine
+            .fetch(&mut receivers.map(|id| (Table::Queues, id.as_bytes().into())))?;
         for replay in all {
             counts.settled += 1;
             let intent = &replay.intent;
@@ -278,23 +203,11 @@ impl IdleStore<'_> {
                 if delivery.qos == QoS::AtMostOnce || !rows::fits(&client_id, size_of::<u64>()) {
                     continue;
                 }
-                let queue = match queues.entry(client_id) {
-                    Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => {
-                        let known = KnownQueue::read(&*self.engine, new.key())?;
-                        new.insert(known)
-                    }
-                };
                 // already queued: the record still names the shard because another of its sessions refused the message
-                if queue
-                    .messages
-                    .contains(&(intent.id, delivery.group.clone()))
-                {
-                    continue;
+                if !edit.has_queued(&client_id, intent.id, delivery.group.as_deref())? {
+                    let item = Item::message(intent.id, &intent.message, &delivery);
+                    edit.push(&QueueName::Session(client_id.into()), item)?;
                 }
-                queue.last += 1;
-                let key = [&*queue.prefix, &u64::to_be_bytes(queue.last)].concat();
-                edit.enqueue(&key, intent.id, &intent.message, &delivery);
             }
             let topic = &intent.message.topic;
             if let Some(stamp) = intent.retained
@@ -315,25 +228,18 @@ impl IdleStore<'_> {
         self.commit(writes)
     }
 
-    /// Removes what has expired by `now_ms` and reads the rest. Retained messages and tombstones go to `retain`, on a
-    /// second thread if the engine allows two readers. All other operations go to `each`.
+    /// Calls `restore_sessions`. Retained messages that have not expired by `now_ms`, and tombstones, go to `retain`, on a
+    /// second thread meanwhile if the engine allows two readers. Returns the number of expired ones.
     ///
     /// # Errors
     /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
     pub(crate) fn restore(
         &mut self,
-        alive_at_ms: u64,
         now_ms: u64,
-        ends_sessions: bool,
-        counts: &mut RestoreCounts,
-        each: OpSink<'_>,
+        restore_sessions: impl FnOnce(&mut Self) -> anyhow::Result<()>,
         retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<u64> {
         let walk = self.engine.walk(Table::Retained)?;
-        let mut restore_sessions = |idle: &mut Self| {
-            let preloaded = idle.remove_expired(alive_at_ms, now_ms, ends_sessions, counts)?;
-            idle.stream(preloaded, each)
-        };
         let expired = match walk {
             None => {
                 restore_sessions(self)?;
@@ -350,8 +256,8 @@ impl IdleStore<'_> {
             })?,
         };
         self.remove_expired_retained(&expired)?;
-        counts.retained += expired.len() as u64;
-        self.index.tombstones().try_for_each(retain)
+        self.index.tombstones().try_for_each(retain)?;
+        Ok(expired.len() as u64)
     }
 
     fn remove_expired_retained(&mut self, topics: &[Vec<u8>]) -> Result<()> {
@@ -365,30 +271,11 @@ impl IdleStore<'_> {
         Ok(())
     }
 
-    /// Passes to `each` every session with its rows, then outboxes, watermarks, forwarding records and bans.
+    /// Passes to `each` the outbox rows, watermarks, forwarding records and bans.
     ///
     /// # Errors
     /// When `each` fails or a row cannot be read.
-    pub(crate) fn stream(
-        &self,
-        mut preloaded: PreloadedBodies,
-        each: OpSink<'_>,
-    ) -> anyhow::Result<()> {
-        read_all(&*self.engine, Table::Sessions, &[], |key, value| {
-            let client_id: Arc<str> = rows::text(key)?.into();
-            let row: SessionRow<'_> = decode(value)?;
-            each(Op::Session {
-                client_id: client_id.clone(),
-                terms: row.terms()?,
-                fresh: false,
-            })?;
-            if let Some(at_ms) = row.left_at_ms {
-                let client_id = client_id.clone();
-                each(Op::Left { client_id, at_ms })?;
-            }
-            self.stream_session(&client_id, &mut preloaded, each)
-                .with_context(|| format!("of client {client_id:?}"))
-        })?;
+    pub(crate) fn stream_rest(&self, each: OpSink<'_>) -> anyhow::Result<()> {
         for table in peers::TABLES {
             read_all(&*self.engine, table, &[], |key, value| {
                 each(peers::op_of(table, key, value)?)
@@ -401,10 +288,10 @@ impl IdleStore<'_> {
         })
     }
 
-    pub(crate) fn stream_session(
+    /// Passes a session's will and subscriptions to `each`.
+    pub(crate) fn stream_settings(
         &self,
         client_id: &Arc<str>,
-        preloaded: &mut PreloadedBodies,
         each: OpSink<'_>,
     ) -> anyhow::Result<()> {
         if let Some(row) = self.engine.get(Table::Wills, client_id.as_bytes())? {
@@ -428,62 +315,23 @@ impl IdleStore<'_> {
                     subscription_id: row.id,
                 })
             },
-        )?;
-        let changed = |change| Op::Changed {
-            client_id: client_id.clone(),
-            change,
-        };
-        let mut flights: HashMap<u64, FlightRow> = HashMap::new();
-        read_all(&*self.engine, Table::Flights, &prefix, |key, value| {
-            flights.insert(rows::number(&key[prefix.len()..])?, decode(value)?);
-            Result::Ok(())
-        })?;
-        read_all(&*self.engine, Table::Queue, &prefix, |key, value| {
-            let seq = rows::number(&key[prefix.len()..])?;
-            let row: QueueRow<'_> = decode(value)?;
-            let body = row.body();
-            let message = match body {
-                None => Arc::new(Message::placeholder()),
-                Some(id) => self.body(id, preloaded)?,
-            };
-            let flight = flights.get(&seq);
-            each(changed(Change::Enqueued {
-                seq,
-                id: body.unwrap_or_default(),
-                message,
-                delivery: row.delivery()?,
-                packet_id: flight.map(FlightRow::packet_id),
-            }))?;
-            if flight.is_some_and(|flight| flight.released) {
-                each(changed(Change::Released { seq }))?;
-            }
-            anyhow::Ok(())
-        })?;
-        read_all(&*self.engine, Table::Received, &prefix, |key, _| {
-            let packet_id = rows::packet_id(&key[prefix.len()..])?;
-            each(changed(Change::Received { packet_id }))
-        })
+        )
     }
 
-    fn body(&self, id: MessageId, preloaded: &mut PreloadedBodies) -> anyhow::Result<Arc<Message>> {
-        if let Entry::Occupied(mut read) = preloaded.entry(id) {
-            let (message, entries) = read.get_mut();
-            *entries -= 1;
-            return Ok(if *entries == 0 {
-                read.remove().0
-            } else {
-                message.clone()
-            });
-        }
-        let row = self.engine.get(Table::Bodies, &id.to_bytes())?;
-        let row = row.context("a queue refers to a missing message")?;
-        let message = Arc::new(decode::<MessageRow<'_>>(&row)?.message()?);
-        // the other queue rows with this body share the allocation
-        let others = self.index.references(id).saturating_sub(1);
-        if others > 0 {
-            preloaded.insert(id, (message.clone(), others));
-        }
-        Ok(message)
+    /// Passes the packet ids of a client's QoS 2 messages that wait for PUBREL to `each`.
+    pub(crate) fn stream_received(
+        &self,
+        client_id: &Arc<str>,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
+        let prefix = client_key(client_id, &[]);
+        read_all(&*self.engine, Table::Received, &prefix, |key, _| {
+            let packet_id = rows::packet_id(&key[prefix.len()..])?;
+            each(Op::Changed {
+                client_id: client_id.clone(),
+                change: Change::Received { packet_id },
+            })
+        })
     }
 }
 
@@ -650,33 +498,4 @@ fn is_pending_for(intent: &IntentRecord, client_id: &str, hash: u64) -> bool {
 /// The shard that owned a client id or topic with this `hash` when the intent record was written.
 fn shard_of(hash: u64, intent: &IntentRecord) -> ShardId {
     ShardId((hash % u64::from(intent.of.max(1))) as u8)
-}
-
-/// What the replay of intent records knows of a receiver's queue.
-struct KnownQueue {
-    prefix: Vec<u8>,
-    /// The highest sequence number in the queue.
-    last: u64,
-    /// The messages that were queued before the replay, each with its shared group.
-    messages: HashSet<(MessageId, Option<Arc<str>>)>,
-}
-
-impl KnownQueue {
-    fn read(engine: &dyn Engine, client_id: &str) -> Result<Self> {
-        let prefix = client_key(client_id, &[]);
-        let (mut last, mut messages) = (0, HashSet::new());
-        read_all(engine, Table::Queue, &prefix, |key, value| {
-            last = rows::number(&key[prefix.len()..])?;
-            let row: QueueRow<'_> = decode(value)?;
-            if let Some(id) = row.body() {
-                messages.insert((id, row.delivery()?.group));
-            }
-            Result::Ok(())
-        })?;
-        Ok(Self {
-            prefix,
-            last,
-            messages,
-        })
-    }
 }

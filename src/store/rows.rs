@@ -18,10 +18,13 @@ use serde::{Deserialize, Serialize};
 use super::engine::{EngineError, KEY_BYTES_MAX};
 
 /// The version of the row encoding. A store with a later version is refused.
-pub(crate) const FORMAT: u64 = 3;
+pub(crate) const FORMAT: u64 = 4;
 
-/// The previous version, which differs only in the rows of [`Table::Intents`](super::engine::Table::Intents).
-pub(crate) const PREVIOUS_FORMAT: u64 = 2;
+/// The version with a row for each queued message, which a start migrates.
+pub(crate) const PREVIOUS_FORMAT: u64 = 3;
+
+/// Differs from [`PREVIOUS_FORMAT`] only in the rows of [`Table::Intents`](super::engine::Table::Intents).
+pub(crate) const OLDEST_FORMAT: u64 = 2;
 
 /// A row's key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,11 @@ pub(crate) fn encode_sized(row: &impl Serialize, message_bytes: usize) -> Vec<u8
     // postcard fails only for sequences of unknown length, and no row has any
     postcard::to_extend(row, Vec::with_capacity(ROW_BYTES_USUAL + message_bytes))
         .expect("rows are plain structs")
+}
+
+/// Appends a row's encoding to `bytes`.
+pub(crate) fn encode_into(row: &impl Serialize, bytes: &mut Vec<u8>) {
+    *bytes = postcard::to_extend(row, std::mem::take(bytes)).expect("rows are plain structs");
 }
 
 /// Decodes a row; trailing bytes are an error.
@@ -106,12 +114,12 @@ pub(crate) fn message_id(bytes: &[u8]) -> Read<MessageId> {
     Ok(MessageId::from_bytes(bytes))
 }
 
-fn qos(bits: u8) -> Read<QoS> {
+pub(crate) fn qos(bits: u8) -> Read<QoS> {
     QoS::from_bits(bits).ok_or(Unreadable)
 }
 
 /// Serializes a slice with one copy instead of byte by byte. The encoding is the same.
-fn raw<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn raw<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }
 
@@ -264,7 +272,8 @@ impl SubscriptionRow {
 
 type MessageKey = [u8; MessageId::BYTES];
 
-#[derive(Debug, Serialize, Deserialize)]
+/// A queued message in format 3.
+#[derive(Debug, Deserialize)]
 pub(crate) struct QueueRow<'a> {
     /// The key in the table of bodies; `None` after PUBREC, when the message is no longer needed.
     body: Option<MessageKey>,
@@ -275,28 +284,9 @@ pub(crate) struct QueueRow<'a> {
     group: Option<&'a str>,
 }
 
-impl<'a> QueueRow<'a> {
-    pub(crate) fn new(id: MessageId, delivery: &'a Delivery) -> Self {
-        Self {
-            body: Some(id.to_bytes()),
-            qos: delivery.qos.bits(),
-            retain: delivery.retain,
-            ids: delivery.ids.as_deref().unwrap_or_default().to_vec(),
-            group: delivery.group.as_deref(),
-        }
-    }
-
+impl QueueRow<'_> {
     pub(crate) fn body(&self) -> Option<MessageId> {
         self.body.map(MessageId::from_bytes)
-    }
-
-    /// Whether the message came through a shared subscription.
-    pub(crate) const fn is_shared(&self) -> bool {
-        self.group.is_some()
-    }
-
-    pub(crate) fn without_body(self) -> Self {
-        Self { body: None, ..self }
     }
 
     pub(crate) fn delivery(self) -> Read<Delivery> {
@@ -315,20 +305,14 @@ pub(crate) fn body_of(row: &[u8]) -> Read<Option<MessageId>> {
     Ok(body.0.map(MessageId::from_bytes))
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+/// A packet id in flight in format 3.
+#[derive(Debug, Deserialize)]
 pub(crate) struct FlightRow {
     packet_id: NonZeroU16,
     pub(crate) released: bool,
 }
 
 impl FlightRow {
-    pub(crate) const fn new(id: PacketId) -> Self {
-        Self {
-            packet_id: id.0,
-            released: false,
-        }
-    }
-
     pub(crate) const fn packet_id(&self) -> PacketId {
         PacketId(self.packet_id)
     }

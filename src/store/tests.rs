@@ -14,13 +14,14 @@ use std::time::Duration;
 use corqtt_codec::{Message, MessageId, PacketId, QoS, SubscribeOptions, Version};
 use corqtt_port::doubles::Dice;
 use corqtt_port::mailbox;
-use corqtt_port::store::{Answer, Batch, IntentRecord, Op, Terms, Token};
-use corqtt_port::suite::{self, StoreUnderTest};
+use corqtt_port::paging::{QueueName, QueueUsage, Read};
+use corqtt_port::store::{Answer, Batch, IntentRecord, Op, Ops, Terms, Token};
+use corqtt_port::suite::StoreUnderTest;
 use corqtt_session::{Change, Delivery};
 use corqtt_topics::ShardId;
 
-use super::engine::Each;
-use super::restore::{PreloadedBodies, stream_retained};
+use super::engine::{Each, Reader, Rows, Span, SpanRows};
+use super::restore::stream_retained;
 use super::*;
 use crate::logging::FatalError;
 use crate::settings::Secret;
@@ -29,6 +30,8 @@ use crate::settings::command_line::StoreCommand;
 mod invariants;
 #[cfg(feature = "doubles")]
 mod orphans;
+mod queues;
+mod renumbered;
 
 /// The embedded engines.
 const WAYS: [StorageWay; 2] = [StorageWay::Redb, StorageWay::Fjall];
@@ -136,8 +139,6 @@ impl Drop for Server {
 const ALIVE_AT_MS: u64 = 5;
 const NOW_MS: u64 = 10;
 const HASH_SEED: u64 = 7;
-/// A store with more message bodies than this is not checked against its index after every commit.
-const CHECKED_BODIES_MAX: usize = 1024;
 
 /// A store that is closed and reopened for every restore.
 struct Reopened {
@@ -200,6 +201,15 @@ impl Reopened {
     fn count(&mut self, table: Table) -> usize {
         rows(self.open().engine, table).len()
     }
+
+    fn commit(&mut self, ops: &Ops) {
+        let mut writes = WriteBatch::default();
+        let mut idle = self.open();
+        let mut edit = idle.index.edit(idle.engine, &mut writes);
+        edit.apply_all(ops).expect("it applies");
+        idle.commit(writes).expect("a commit");
+        idle.index.assert_matches(idle.engine);
+    }
 }
 
 fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -210,6 +220,51 @@ fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
     };
     engine.scan(table, &[], &mut each).expect("it can be read");
     all
+}
+
+/// Asserts that `corqtt store check` finds nothing wrong.
+fn assert_sound(engine: &dyn Engine) {
+    let mut report = Vec::new();
+    let problems = check::check(engine, &mut report).expect("it can be read");
+    assert_eq!(problems, 0, "{}", String::from_utf8_lossy(&report));
+}
+
+/// A queue's messages that are not in flight, up to the sequence number `upto`, read in pages of `bytes_max`.
+fn waiting(
+    rows: &dyn Rows,
+    queue: &QueueName,
+    upto: u64,
+    bytes_max: usize,
+) -> Vec<(u64, Arc<Message>, Delivery)> {
+    let (mut all, mut from) = (Vec::new(), 1);
+    while from <= upto {
+        let read = Read::new(queue.clone(), from, upto, bytes_max);
+        let page = reads::page(rows, &read).expect("it can be read");
+        assert!(page.damaged.is_empty(), "{read:?}: {:?}", page.damaged);
+        assert!(
+            (from..=upto).contains(&page.upto),
+            "{read:?}: {}",
+            page.upto
+        );
+        from = page.upto + 1;
+        all.extend(page.messages);
+    }
+    all
+}
+
+/// Passes everything but the retained messages to `each`. All queues must be short enough to be loaded.
+fn stream(
+    idle: &mut IdleStore<'_>,
+    now_ms: u64,
+    counts: &mut RestoreCounts,
+    each: OpSink<'_>,
+) -> anyhow::Result<()> {
+    let mut queues = QueueRestore::new("test", &PagingLimits::default(), now_ms);
+    idle.stream_sessions(&mut queues, counts, each)?;
+    for (queue, range, _) in queues.left {
+        assert_eq!(range.messages, 0, "{queue:?} is left in the store");
+    }
+    idle.stream_rest(each)
 }
 
 /// Restores the store. Returns the operations in the model's order, which has the retained messages just before the
@@ -229,8 +284,12 @@ fn restore_all(
         retained.push(op);
         Ok(())
     };
-    idle.restore(alive_at_ms, now_ms, true, counts, &mut each, &mut retain)
-        .expect("it can be read");
+    let sessions = |idle: &mut IdleStore<'_>| {
+        idle.remove_expired(alive_at_ms, now_ms, true, counts)?;
+        stream(idle, now_ms, counts, &mut each)
+    };
+    let expired = idle.restore(now_ms, sessions, &mut retain);
+    counts.retained = expired.expect("it can be read");
     in_order(ops, retained)
 }
 
@@ -241,15 +300,14 @@ fn in_order(mut ops: Vec<Op>, retained: Vec<Op>) -> Vec<Op> {
     ops
 }
 
-/// Reads the store like `restore_all`, but without removing or preloading anything.
-fn read_back(idle: &IdleStore<'_>) -> Vec<Op> {
+/// Reads the store like `restore_all`, but on one thread, and at a time when nothing has expired.
+fn read_back(idle: &mut IdleStore<'_>) -> Vec<Op> {
     let (mut ops, mut retained) = (Vec::new(), Vec::new());
     let mut each = |op| {
         ops.push(op);
         Ok(())
     };
-    idle.stream(PreloadedBodies::default(), &mut each)
-        .expect("it can be read");
+    stream(idle, 0, &mut RestoreCounts::default(), &mut each).expect("it can be read");
     let mut retain = |op| {
         retained.push(op);
         Ok(())
@@ -261,16 +319,7 @@ fn read_back(idle: &IdleStore<'_>) -> Vec<Op> {
 
 impl StoreUnderTest for Reopened {
     fn keep(&mut self, ops: Vec<Op>) {
-        let mut writes = WriteBatch::default();
-        let mut idle = self.open();
-        let mut edit = idle.index.edit(idle.engine, &mut writes);
-        for op in &ops {
-            edit.apply(op).expect("it applies");
-        }
-        idle.commit(writes).expect("a commit");
-        if idle.index.bodies() <= CHECKED_BODIES_MAX {
-            idle.index.assert_matches(idle.engine);
-        }
+        self.commit(&ops.into_iter().collect());
     }
 
     fn restored(&mut self) -> Vec<Op> {
@@ -280,24 +329,11 @@ impl StoreUnderTest for Reopened {
         idle.replay_intents(HASH_SEED, &mut counts)
             .expect("it is settled");
         let ops = restore_all(&mut idle, ALIVE_AT_MS, NOW_MS, &mut counts);
-        let again = read_back(&idle);
-        assert_eq!(again, ops, "the same, whether it is read ahead or not");
-        // the store has exactly the bodies that queue rows refer to
-        let bodies: BTreeSet<MessageId> = ops
-            .iter()
-            .filter_map(|op| match op {
-                Op::Changed {
-                    change: Change::Enqueued { id, .. },
-                    ..
-                } if *id != MessageId::default() => Some(*id),
-                _ => None,
-            })
-            .collect();
-        assert_eq!(self.count(Table::Bodies), bodies.len());
+        let again = read_back(&mut idle);
+        assert_eq!(again, ops, "the store has what the restore gave back");
         assert_eq!(self.count(Table::Intents), 0);
-        let mut report = Vec::new();
-        let problems = offline::check(self.open().engine, &mut report).expect("it can be read");
-        assert_eq!(problems, 0, "{}", String::from_utf8_lossy(&report));
+        // among other things, the store has exactly the bodies that entries refer to
+        assert_sound(self.open().engine);
         ops
     }
 }
@@ -306,12 +342,12 @@ impl StoreUnderTest for Reopened {
 fn every_store_does_what_the_model_does() {
     for way in WAYS {
         for seed in 1..=12 {
-            suite::run(&mut Reopened::new(way), seed, 40);
+            renumbered::run_suite(&mut Reopened::new(way), seed, 40);
         }
     }
     let server = Arc::new(Server::start());
     for seed in 1..=12 {
-        suite::run(&mut Reopened::redis(&server, seed), seed, 40);
+        renumbered::run_suite(&mut Reopened::redis(&server, seed), seed, 40);
     }
 }
 
@@ -465,10 +501,10 @@ fn rows_of_a_client_are_found_whatever_was_deleted_behind_them() {
     let key = |at: u32| [b"b".as_slice(), &at.to_be_bytes()].concat();
     let keys: Vec<Vec<u8>> = (0..DELETED).map(key).collect();
     for value in [Some(b"".as_slice()), None] {
-        let mut rows = keys.iter().map(|key| (Table::Queue, &**key, value));
+        let mut rows = keys.iter().map(|key| (Table::Received, &**key, value));
         engine.commit(&mut rows, true).expect("a commit");
     }
-    let row = (Table::Queue, b"a1".as_slice(), Some(b"".as_slice()));
+    let row = (Table::Received, b"a1".as_slice(), Some(b"".as_slice()));
     engine
         .commit(&mut std::iter::once(row), true)
         .expect("a commit");
@@ -476,7 +512,7 @@ fn rows_of_a_client_are_found_whatever_was_deleted_behind_them() {
     for _ in 0..2_000 {
         let mut found = Vec::new();
         engine
-            .scan_prefix(Table::Queue, b"a", &mut |key, _| {
+            .scan_prefix(Table::Received, b"a", &mut |key, _| {
                 found.push(key.to_vec());
                 ControlFlow::Continue(())
             })
@@ -559,6 +595,14 @@ fn message(topic: &str, expires_at_ms: Option<u64>) -> Arc<Message> {
         properties: Box::default(),
         expires_at_ms,
         payload: "payload".into(),
+    })
+}
+
+/// A message that is stored as a body, even for a single queue.
+fn large_message(topic: &str) -> Arc<Message> {
+    Arc::new(Message {
+        payload: vec![b'x'; 5_000].into(),
+        ..(*message(topic, None)).clone()
     })
 }
 
@@ -719,7 +763,7 @@ fn what_expired_meanwhile_is_gone() {
             settled: 0,
         };
         assert_eq!(counts, expected);
-        assert_eq!(read_back(&store.open()), ops);
+        assert_eq!(read_back(&mut store.open()), ops);
         let names: Vec<_> = ops
             .iter()
             .filter_map(|op| match op {
@@ -753,13 +797,14 @@ fn an_entry_whose_message_is_lost_does_not_keep_the_others() {
         let mut store = Reopened::new(way);
         store.keep(vec![
             session("client", u32::MAX),
-            enqueued("client", 1, message("lost", None), None),
-            enqueued("client", 2, message("there", None), None),
+            enqueued("client", 1, large_message("lost"), None),
+            enqueued("client", 2, large_message("there"), None),
         ]);
         store.damage((Table::Bodies, &id(1).to_bytes(), None));
         let ops = store.restored();
         assert_eq!(messages_of(&ops, "client"), [(2, "there".to_owned())]);
-        assert_eq!(store.count(Table::Queue), 1);
+        assert_eq!(store.open().index.queues.messages, 1);
+        assert_eq!(store.count(Table::References), 1);
     }
 }
 
@@ -968,9 +1013,11 @@ fn a_store_of_another_format_opens_or_says_what_to_do() {
         let error = open(&settings, 0).expect_err("it is refused").to_string();
         assert!(error.contains(wanted), "{error}");
     };
-    set(Table::Meta, FORMAT, &rows::PREVIOUS_FORMAT.to_be_bytes());
-    drop(open(&settings, 0).expect("a former one whose broker was stopped"));
-    set(Table::Meta, FORMAT, &rows::PREVIOUS_FORMAT.to_be_bytes());
+    for format in [rows::PREVIOUS_FORMAT, rows::OLDEST_FORMAT] {
+        set(Table::Meta, FORMAT, &format.to_be_bytes());
+        drop(open(&settings, 0).expect("a former one whose broker was stopped"));
+    }
+    set(Table::Meta, FORMAT, &rows::OLDEST_FORMAT.to_be_bytes());
     set(Table::Intents, b"of", b"the former format");
     refused("stop it (SIGTERM)");
     let later = rows::FORMAT + 1;
@@ -1156,7 +1203,7 @@ fn a_commit_that_the_power_cut_tore_is_whole_or_none() {
     for way in WAYS {
         let mut store = Reopened::new(way);
         let one = |n: u64| {
-            let topic = format!("{n}/{}", "x".repeat(700));
+            let topic = format!("{n}/{}", "x".repeat(600));
             enqueued("client", n, message(&topic, None), None)
         };
         store.keep(vec![session("client", u32::MAX)]);
@@ -1249,6 +1296,19 @@ impl FakeEngine {
     }
 }
 
+impl Rows for FakeEngine {
+    fn get(&self, table: Table, key: &[u8]) -> engine::Result<Option<Vec<u8>>> {
+        Ok(self.open()?.tables.get(&(table, key.to_vec())).cloned())
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> engine::Result<Vec<SpanRows>> {
+        let read = |span: &Span| span.collect(|each| self.scan(table, &span.from, each));
+        spans.iter().map(read).collect()
+    }
+}
+
+impl Reader for FakeEngine {}
+
 impl Engine for FakeEngine {
     fn ready(&mut self) -> engine::Result<bool> {
         let mut state = self.0.0.lock().expect("no panic");
@@ -1317,8 +1377,8 @@ impl Engine for FakeEngine {
         self.0.0.lock().expect("no panic").always_syncs
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> engine::Result<Option<Vec<u8>>> {
-        Ok(self.open()?.tables.get(&(table, key.to_vec())).cloned())
+    fn reader(&self) -> engine::Result<Box<dyn Reader>> {
+        Ok(Box::new(self.clone()))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> engine::Result<()> {
@@ -1392,6 +1452,8 @@ impl RunningWriter {
             stored_counters: [0; PERSISTENT_COUNTERS.len()],
             place: "double".to_owned(),
             lock: None,
+            usage: Arc::new(QueueUsage::new(4)),
+            start: 0,
         };
         let thread = std::thread::spawn(|| Writer::new(parts).run());
         Self {
@@ -1404,11 +1466,12 @@ impl RunningWriter {
     }
 
     fn put(&self, shard: u8, token: u64, ops: Vec<Op>) {
-        let batch = Batch {
-            token: Token(token),
-            ops: ops.into_iter().collect(),
-        };
-        self.to.push(ToWriter::Batch(shard, batch));
+        self.put_ops(shard, token, ops.into_iter().collect());
+    }
+
+    fn put_ops(&self, shard: u8, token: u64, ops: Ops) {
+        let token = Token(token);
+        self.to.push(ToWriter::Batch(shard, Batch { token, ops }));
     }
 
     fn expect(&self, shard: usize, expected: &[Answer]) {
@@ -1507,7 +1570,11 @@ fn a_full_disk_takes_deletions_and_everything_once_there_is_room() {
     writer.expect(1, &[Answer::Full(true), durable(2)]);
     writer.engine.with_state(|state| {
         let left: Vec<_> = state.tables.keys().map(|(table, _)| *table).collect();
-        assert_eq!(left, [Table::Meta, Table::Meta, Table::Sessions]);
+        // two heartbeats, and the highest queue id
+        assert_eq!(
+            left,
+            [Table::Meta, Table::Meta, Table::Meta, Table::Sessions]
+        );
         state.is_full = false;
     });
     writer.expect(0, &[durable(1), Answer::Full(false)]);
@@ -1579,7 +1646,10 @@ fn what_a_failed_commit_wrote_is_removed_by_its_retry() {
     let engine = FakeEngine::default();
     engine.with_state(|state| state.always_syncs = true);
     let writer = RunningWriter::new(engine, StorageSync::Every(Duration::from_millis(1)), 0);
-    let is_queued = |state: &EngineState| state.tables.keys().any(|key| key.0 == Table::Queue);
+    let is_queued = |state: &EngineState| {
+        let mut tables = state.tables.keys().map(|(table, _)| table);
+        tables.any(|table| matches!(table, Table::Queues | Table::Chunks))
+    };
     writer.put(0, 1, vec![session("a", u32::MAX)]);
     writer
         .engine
@@ -1674,8 +1744,8 @@ fn everybody_hears_that_a_store_is_there_again_before_anything_goes_on() {
 #[test]
 fn an_engine_that_has_lost_rows_gets_all_that_is_referred_to() {
     let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
-    // both queue rows refer to the same message id
-    let entry = |client_id| enqueued(client_id, 1, message("topic", None), None);
+    // both entries refer to the same body
+    let entry = |client_id| enqueued(client_id, 1, large_message("topic"), None);
     writer.put(0, 1, vec![session("a", u32::MAX), entry("a")]);
     writer.expect(0, &[durable(1)]);
     writer
@@ -1692,7 +1762,13 @@ fn an_engine_that_has_lost_rows_gets_all_that_is_referred_to() {
     writer.expect(0, &[durable(2)]);
     writer.stop().with_state(|state| {
         let count = |table| state.tables.keys().filter(|(of, _)| *of == table).count();
-        assert_eq!((count(Table::Queue), count(Table::Bodies)), (1, 1));
+        let tables = [
+            Table::Queues,
+            Table::Chunks,
+            Table::Bodies,
+            Table::References,
+        ];
+        assert_eq!(tables.map(count), [1; 4]);
     });
 }
 
@@ -1958,7 +2034,7 @@ fn offline(command: StoreCommand, settings: &StorageSettings) -> anyhow::Result<
 #[test]
 fn what_one_engine_dumped_another_loads() {
     let mut store = Reopened::new(StorageWay::Redb);
-    suite::run(&mut store, 3, 20);
+    renumbered::run_suite(&mut store, 3, 20);
     let before = store.restored();
     assert!(before.len() > 20);
     store.open = None;
@@ -2001,7 +2077,7 @@ fn a_dump_that_is_none_is_refused() {
     for (text, what) in [
         ("", "is empty"),
         ("hello\n", "line 1"),
-        ("{\"corqtt-store-format\":4}\n", "format 4"),
+        ("{\"corqtt-store-format\":5}\n", "format 5"),
         ("{\"corqtt-store-format\":2}\n{}\n", "line 2"),
         (
             "{\"corqtt-store-format\":2}\n{\"table\":\"queue\",\"key\":\"00\",\"value\":\"0g\"}\n",
@@ -2121,12 +2197,17 @@ fn a_check_finds_what_cannot_be_read_and_what_refers_to_nothing() {
     let mut store = Reopened::new(StorageWay::Redb);
     store.keep(vec![
         session("client", u32::MAX),
-        enqueued("client", 1, message("topic", None), None),
+        enqueued("client", 1, large_message("topic"), None),
+        enqueued("client", 3, large_message("topic"), None),
     ]);
     let body = id(1).to_bytes();
+    let (_, chunk) = rows(store.open().engine, Table::Chunks).remove(0);
+    let of_no_queue = [9_u64, 3].map(u64::to_be_bytes).concat();
     let of_nobody = rows::client_key("nobody", b"filter");
     let flight = rows::client_key("client", &9_u64.to_be_bytes());
-    let mut broken: [engine::Row<'_>; 5] = [
+    let mut broken: [engine::Row<'_>; 7] = [
+        (Table::Chunks, &of_no_queue, Some(&chunk)),
+        (Table::References, &id(3).to_bytes(), None),
         (Table::Bodies, &body, None),
         (Table::Bodies, &id(2).to_bytes(), Some(b"")),
         (Table::Subscriptions, &of_nobody, Some(&[0; 5])),
@@ -2141,12 +2222,15 @@ fn a_check_finds_what_cannot_be_read_and_what_refers_to_nothing() {
     let (code, text) = offline(StoreCommand::Check, &settings).expect("a check");
     assert_eq!(code, 1);
     for line in [
-        "bodies 0/0/1: is missing, and 1 entries of queues have it",
+        "queues client: 1 of 2 messages can be read",
+        "chunks 9 3: there is no such queue",
+        "references 0/0/3: is missing, and 1 entries of queues have it",
+        "bodies 0/0/3: no queue has it",
         "bodies 0/0/2: cannot be read",
         "subscriptions nobody filter: there is no such session",
         "flights client 9: there is no such message in the queue",
         "sessions other: cannot be read",
-        "5 problems",
+        "8 problems",
     ] {
         assert!(text.lines().any(|of| of == line), "{line} in\n{text}");
     }
@@ -2201,7 +2285,7 @@ fn a_start_gives_back_and_then_writes() {
         let mut each = |_| anyhow::bail!("enough");
         let error = opened.restore(before, &mut each, &mut none);
         let error = error.expect_err("it stops");
-        assert_eq!(error.to_string(), "enough");
+        assert_eq!(error.root_cause().to_string(), "enough");
     }
 }
 
@@ -2285,12 +2369,11 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
             });
         }
         running.store_thread.stop();
-        let running = run(&settings, 0);
-        let ops: Vec<Op> = running.restored.iter().flatten().flatten().collect();
-        let left = messages_of(&ops, "client");
-        let seqs: Vec<u64> = left.iter().map(|(seq, _)| *seq).collect();
+        let opened = open(&settings, 0).expect("it opens").expect("a store");
+        let queue = QueueName::Session("client".into());
+        let left = waiting(&*opened.engine, &queue, number, 1 << 20);
+        let seqs: Vec<u64> = left.iter().map(|(seq, ..)| *seq).collect();
         assert_eq!(seqs, (number / 2..=number).collect::<Vec<_>>());
-        running.store_thread.stop();
     }
 }
 

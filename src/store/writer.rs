@@ -18,22 +18,25 @@
 //! [`OUTAGE_PATIENCE`] the shards are told to refuse what needs the store.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use corqtt_port::calendar::Calendar;
-use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::wall_ms;
-use corqtt_port::mailbox::{Receiver, Sender};
-use corqtt_port::store::{Answer, Batch, Store, Token};
+use corqtt_port::mailbox::Receiver;
+use corqtt_port::paging::{QueueOp, QueueUsage};
+use corqtt_port::store::{Answer, Batch};
 use corqtt_topics::ShardId;
 
 use super::calendar::{ALIVE, ALIVE_WALL};
 use super::engine::{Engine, EngineError, Result, Table};
-use super::index::{StoreIndex, WriteBatch, keys_read_by, only_frees_space, prefixes_scanned_by};
+use super::index::{StoreIndex, WriteBatch, keys_read_by, only_free_space, prefixes_scanned_by};
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
+use super::metrics::StoreMetrics;
+use super::reads::Request;
 use super::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
+use super::rows;
 use crate::logging::FatalError;
 use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
 use crate::settings::StorageSync;
@@ -72,105 +75,30 @@ const COMMITS_PER_INVARIANT_CHECK: u64 = 16;
 /// or they would slow down large tests.
 const INVARIANT_CHECK_BYTES_MAX: u64 = 1 << 20;
 
+/// With a shard's number, a key in [`Table::Meta`]: the start and, in the low `TOKEN_BITS`, the token of that shard's last
+/// batch that renamed a queue.
+const RENAMED: &[u8] = b"renamed/";
+const TOKEN_BITS: u32 = 40;
+
 /// A message to the store thread.
 #[derive(Debug)]
 pub(crate) enum ToWriter {
     /// A shard's number and its batch.
     Batch(u8, Batch),
+    /// A read of what answered batches have written: commit those, then pass the read on.
+    Read(Request, mpsc::Sender<Request>),
+    /// A read has failed, which may have closed the engine.
+    ReadFailed,
     /// Commit what is waiting, then end the thread.
     Stop,
-}
-
-/// A shard's end of the store thread's mailbox.
-#[derive(Debug)]
-pub(crate) struct Handle {
-    pub(crate) shard: u8,
-    pub(crate) to: Sender<ToWriter>,
-}
-
-impl Store for Handle {
-    fn records(&self) -> bool {
-        true
-    }
-
-    fn put(&mut self, batch: Batch) -> Option<Token> {
-        self.to.push(ToWriter::Batch(self.shard, batch));
-        None
-    }
 }
 
 /// Delivers an answer to one shard.
 pub(crate) type AnswerSender = Box<dyn Fn(Answer) + Send>;
 
-/// The store's metrics since start, without the restore's commits. Only the store thread writes them.
-#[derive(Debug, Default)]
-pub(crate) struct StoreMetrics {
-    pub(crate) commits: AtomicU64,
-    /// The shards' batches in all commits.
-    pub(crate) batches: AtomicU64,
-    /// Operations in those batches.
-    pub(crate) operations: AtomicU64,
-    /// Rows written and removed.
-    pub(crate) rows: AtomicU64,
-    /// The size of the keys and values in all commits.
-    pub(crate) written_bytes: AtomicU64,
-    /// Total duration of the commits, including their syncs.
-    pub(crate) commit_ns: AtomicU64,
-    /// A histogram of commit durations: one bucket per bound of [`Histogram::BOUNDS_NS`], and one above the last bound.
-    pub(crate) commits_by_ns: [AtomicU64; Histogram::BOUNDS_NS.len() + 1],
-    pub(crate) commit_max_ns: AtomicU64,
-    /// Operations that the thread's last turn left uncommitted. Those still in its mailbox are not counted.
-    pub(crate) backlog: AtomicU64,
-    /// The store's size on disk; for Redis, that of its keys and values. Measured about once a second while commits
-    /// succeed.
-    pub(crate) bytes: AtomicU64,
-    /// An estimate of the part of `bytes` that live rows take.
-    pub(crate) used_bytes: AtomicU64,
-    /// 1 while the shards are told to refuse what needs the store.
-    pub(crate) full: AtomicU64,
-    /// 1 while the engine cannot be reached.
-    pub(crate) unreachable: AtomicU64,
-    /// What the restore removed as expired; see `RestoreCounts` for what is left out.
-    pub(crate) expired_sessions: AtomicU64,
-    pub(crate) expired_messages: AtomicU64,
-    pub(crate) expired_retained: AtomicU64,
-}
-
-fn add(to: &AtomicU64, more: u64) {
-    // a single writer needs no atomic read-modify-write
-    to.store(to.load(Ordering::Relaxed) + more, Ordering::Relaxed);
-}
-
 /// The number of operations in `batches`.
 fn operations(batches: &[Waiting]) -> usize {
     batches.iter().map(|waiting| waiting.batch.ops.len()).sum()
-}
-
-impl StoreMetrics {
-    /// The store's state, as `/readyz` names it.
-    pub(crate) fn state(&self) -> &'static str {
-        if self.unreachable.load(Ordering::Relaxed) > 0 {
-            "unreachable"
-        } else if self.full.load(Ordering::Relaxed) > 0 {
-            "full"
-        } else {
-            "ok"
-        }
-    }
-
-    fn committed(&self, batches: &[Waiting], writes: &WriteBatch, bytes: u64, took: Duration) {
-        let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let bounds = Histogram::BOUNDS_NS.iter();
-        let bucket = bounds.take_while(|bound| ns > **bound).count();
-        add(&self.commits, 1);
-        add(&self.batches, batches.len() as u64);
-        add(&self.operations, operations(batches) as u64);
-        add(&self.rows, writes.len() as u64);
-        add(&self.written_bytes, bytes);
-        add(&self.commit_ns, ns);
-        add(&self.commits_by_ns[bucket], 1);
-        self.commit_max_ns.fetch_max(ns, Ordering::Relaxed);
-    }
 }
 
 /// A shard's batch that is not committed yet.
@@ -250,6 +178,11 @@ pub(crate) struct Writer {
     /// The lock file, which takes the heartbeats. `None` for Redis.
     lock: Option<Lock>,
     heartbeat_at: Instant,
+    usage: Arc<QueueUsage>,
+    /// See [`Opened::start`](super::Opened::start).
+    start: u32,
+    /// Reads that wait until every answered batch is committed.
+    reads: Vec<(Request, mpsc::Sender<Request>)>,
 }
 
 /// The arguments of [`Writer::new`].
@@ -269,6 +202,8 @@ pub(crate) struct Parts {
     pub(crate) place: String,
     /// The lock file; `None` for Redis.
     pub(crate) lock: Option<Lock>,
+    pub(crate) usage: Arc<QueueUsage>,
+    pub(crate) start: u32,
 }
 
 impl Writer {
@@ -300,6 +235,9 @@ impl Writer {
             reported_full: false,
             lock: parts.lock,
             heartbeat_at: Instant::now(),
+            usage: parts.usage,
+            start: parts.start,
+            reads: Vec::new(),
         }
     }
 
@@ -307,6 +245,7 @@ impl Writer {
     /// another node has adopted the store, the process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
+        self.report_queues();
         if self.engine.is_overdrawn() {
             self.disk_is_full("Redis is at its maxmemory");
         }
@@ -323,7 +262,7 @@ impl Writer {
 
     /// Queues the received batches and does the work that is due. Returns true if the thread is to stop.
     pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
-        let mut stops = false;
+        let (mut stops, mut has_read_failed) = (false, false);
         for message in messages.drain(..) {
             match message {
                 ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
@@ -331,10 +270,16 @@ impl Writer {
                     batch,
                     is_answered: false,
                 }),
+                ToWriter::Read(request, to) => self.reads.push((request, to)),
+                ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Stop => stops = true,
             }
         }
-        if let Err(error) = self.step(stops) {
+        let checked = match has_read_failed && !self.engine.is_remote() && self.full.is_none() {
+            true => self.reopen_after_read(),
+            false => Ok(()),
+        };
+        if let Err(error) = checked.and_then(|()| self.step(stops)) {
             if matches!(error, EngineError::Adopted) {
                 log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
                 if stops {
@@ -348,6 +293,38 @@ impl Writer {
             std::panic::panic_any(FatalError(why));
         }
         stops
+    }
+
+    fn reopen_after_read(&mut self) -> Result<()> {
+        if !self.reopen_engine(false)? {
+            self.disk_is_full("the store cannot be opened again after a failed read");
+        }
+        Ok(())
+    }
+
+    fn report_queues(&self) {
+        let totals = &self.index.queues;
+        let limit = self.metrics.queued_bytes_max.load(Ordering::Relaxed);
+        let was_near = self.usage.is_near(limit);
+        self.usage.set_queued_bytes(totals.bytes());
+        if self.usage.is_near(limit) && !was_near {
+            // wakes every shard, because an idle one may have the longest queue
+            for send in &self.answer_senders {
+                send(Answer::Full(self.reported_full));
+            }
+        }
+        for (metric, value) in [
+            (&self.metrics.queued_messages, totals.messages),
+            (&self.metrics.queued_bytes, totals.bytes()),
+            (&self.metrics.discarded_queues, totals.discarded),
+        ] {
+            metric.store(value, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether discarded queues are left. Every commit deletes a part of them, even one without batches.
+    const fn has_discarded(&self) -> bool {
+        self.index.queues.discarded > 0
     }
 
     /// Writes a heartbeat to the lock file. After a crash, the last heartbeat decides from when the sessions that were
@@ -370,6 +347,9 @@ impl Writer {
         }
         if let Some(full) = &self.full {
             return full.retry_at.saturating_duration_since(now);
+        }
+        if self.has_discarded() {
+            return Duration::ZERO;
         }
         let mut until = self.committed_at + ALIVE_INTERVAL;
         if let Some(at) = self.sync_at() {
@@ -421,10 +401,11 @@ impl Writer {
                     self.unsynced_since.get_or_insert(now);
                     self.answer_deferred();
                     commits = is_silent
+                        || !self.reads.is_empty()
                         || operations(&self.waiting) > DEFERRED_OPS_MAX
                         || self.sync_at().is_none_or(is_due);
                 }
-                if commits {
+                if commits || self.has_discarded() && !stops {
                     self.commit_waiting()?;
                     if stops && self.full.is_some() {
                         // the reserve has just been released, so a retry may fit
@@ -460,6 +441,12 @@ impl Writer {
                 Err(broken) => return Err(broken),
             }
         }
+        if !self.waiting.iter().any(|waiting| waiting.is_answered) {
+            for (request, to) in self.reads.drain(..) {
+                // the readers end only with the store
+                drop(to.send(request));
+            }
+        }
         let sent = self
             .outage
             .as_ref()
@@ -490,13 +477,10 @@ impl Writer {
         }
     }
 
-    /// Commits all waiting batches together.
-    fn commit_waiting(&mut self) -> Result<()> {
+    /// Commits all waiting batches together. Returns false if the disk is full.
+    fn commit_waiting(&mut self) -> Result<bool> {
         let waiting = std::mem::take(&mut self.waiting);
-        let left = self.try_commit(waiting)?;
-        // after a full disk the batches wait again, ahead of newer ones; after an outage `self.outage` holds them
-        self.waiting.splice(0..0, left);
-        Ok(())
+        self.try_commit(waiting)
     }
 
     /// Applies the operations of `batches` to a new write batch.
@@ -511,9 +495,25 @@ impl Writer {
             None => WriteBatch::default(),
         };
         let mut edit = self.index.edit(&*self.engine, &mut writes);
-        for op in ops() {
-            edit.apply(op)?;
+        for Waiting { shard, batch, .. } in batches {
+            // Renaming a queue twice would lose it, so such a batch leaves a mark. A retry skips what the mark covers.
+            let key = [RENAMED, &[*shard]].concat();
+            let mark = u64::from(self.start) << TOKEN_BITS | batch.token.0;
+            if self.full.is_some()
+                && let Some(stored) = self.engine.get(Table::Meta, &key)?
+                && rows::number(&stored)? >= mark
+            {
+                continue;
+            }
+            edit.apply_all(&batch.ops)?;
+            let renames =
+                |op: &QueueOp| matches!(op, QueueOp::Detach { .. } | QueueOp::Attach { .. });
+            if batch.ops.queue_ops().iter().any(|(_, op)| renames(op)) {
+                edit.writes
+                    .set(Table::Meta, &key, mark.to_be_bytes().into());
+            }
         }
+        edit.seal()?;
         Ok(writes)
     }
 
@@ -587,12 +587,16 @@ impl Writer {
         }
     }
 
-    /// Commits `batches`. Returns them all if the disk is full, and none otherwise.
-    fn try_commit(&mut self, batches: Vec<Waiting>) -> Result<Vec<Waiting>> {
-        match self.commit_batches(batches, None) {
-            Ok(()) => Ok(Vec::new()),
-            Err(why) => self.postpone(why),
-        }
+    /// Commits `batches`. Returns false if the disk is full.
+    fn try_commit(&mut self, batches: Vec<Waiting>) -> Result<bool> {
+        let Err(why) = self.commit_batches(batches, None) else {
+            return Ok(true);
+        };
+        let fits = !matches!(why.0, EngineError::Full(_));
+        // after a full disk the batches wait again, ahead of newer ones; after an outage `self.outage` holds them
+        let left = self.postpone(why)?;
+        self.waiting.splice(0..0, left);
+        Ok(fits)
     }
 
     /// Commits `batches` and answers their shards. `writes` holds their rows if an earlier attempt has already sent those.
@@ -650,8 +654,14 @@ impl Writer {
             return Err((error, Box::new(writes)));
         }
         let now = Instant::now();
-        self.metrics.committed(batches, &writes, bytes, now - begun);
+        let counts = [batches.len(), operations(batches), writes.len()];
+        self.metrics.committed(counts, bytes, now - begun);
+        let was_discarding = self.has_discarded();
         self.index.committed(writes);
+        self.report_queues();
+        if was_discarding {
+            corqtt_shards::crash_point("discard");
+        }
         self.stored_counters = counters;
         self.committed_at = now;
         self.is_size_current = false;
@@ -783,7 +793,8 @@ impl Writer {
                 return Ok(());
             }
         }
-        if deletions_at <= now {
+        // a commit with an unknown outcome must be repeated before any other
+        if deletions_at <= now && self.outage.is_none() {
             self.commit_deletions(now)?;
         }
         if let Some(full) = &mut self.full {
@@ -816,8 +827,7 @@ impl Writer {
 
     /// Commits the waiting batches on a full disk, and notes whether they fitted.
     fn commit_while_full(&mut self) -> Result<()> {
-        self.commit_waiting()?;
-        let fits = self.waiting.is_empty();
+        let fits = self.commit_waiting()?;
         let own_bytes = if fits { self.engine.free_bytes() } else { 0 };
         if let Some(full) = &mut self.full {
             full.fits = fits;
@@ -856,22 +866,21 @@ impl Writer {
         let all = std::mem::take(&mut self.waiting);
         let (deletions, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {
             let shard = ShardId(waiting.shard).bit();
-            if !waiting.batch.ops.iter().all(only_frees_space) {
+            if !only_free_space(&waiting.batch.ops) {
                 held_up |= if waiting.is_answered { u64::MAX } else { shard };
             }
             held_up & shard == 0
         });
         self.waiting = others;
-        if deletions.is_empty() {
+        if deletions.is_empty() && !self.has_discarded() {
             return Ok(());
         }
-        let left = if self.reopen_engine(false)? {
+        let fits = if self.reopen_engine(false)? {
             self.try_commit(deletions)?
         } else {
-            deletions
+            self.waiting.splice(0..0, deletions);
+            false
         };
-        let fits = left.is_empty();
-        self.waiting.splice(0..0, left);
         if let Some(full) = &mut self.full {
             full.deletions_at = if fits { now } else { now + DELETIONS_RETRY };
         }
@@ -894,6 +903,13 @@ impl Writer {
         self.metrics.bytes.store(bytes, Ordering::Relaxed);
         self.metrics.used_bytes.store(used, Ordering::Relaxed);
         let limit = self.bytes_max;
+        if self.checks_above.is_none() && self.engine.has_garbage() {
+            // the checks go on until the engine is done
+            self.is_size_current = false;
+            if let Err(broken @ EngineError::Broken(_)) = self.engine.reclaim_space() {
+                return Err(broken);
+            }
+        }
         if limit == 0 {
             return Ok(());
         }
@@ -918,7 +934,7 @@ impl Writer {
             None => {}
         }
         // above the limit the checks go on without commits, because compaction frees space in the background
-        self.is_size_current = self.checks_above.is_none();
+        self.is_size_current &= self.checks_above.is_none();
         self.size_check_at_bytes = match self.checks_above {
             // on the disk rows take up to twice their bytes
             None => written + (limit.saturating_sub(used) / 2).max(limit / 1024),

@@ -182,6 +182,7 @@ impl<'a> Node<'a> {
         let mut newest = 0;
         if let Some(opened) = &mut opened {
             opened.serve(&mut config);
+            opened.limit_queues(settings.stored_queues);
             newest = opened.newest_stamp();
         }
         let replica = match settings.cluster {
@@ -274,9 +275,14 @@ impl<'a> Node<'a> {
         let Self {
             settings, config, ..
         } = self;
-        let (Some(of), Some(mailboxes)) = (&settings.cluster, mailboxes) else {
+        let (Some(of), Some(mut mailboxes)) = (&settings.cluster, mailboxes) else {
             return Ok(None);
         };
+        mailboxes.pagers = self
+            .store_thread
+            .as_ref()
+            .map(StoreThread::pagers)
+            .unwrap_or_default();
         let node = cluster::Node {
             name: &settings.node_name,
             directory: &settings.raft_dir,

@@ -209,6 +209,9 @@ def test_what_was_answered_survives_a_kill(spawn, tmp_path):
     sleeper.close()
     api = Api(spawn(**settings))
     assert api.get(f"{MQTT}/clients/sleeper")["queue"] == 8
+    store = api.get(f"{MQTT}/stat/history")["current"]["store"]
+    assert store["queued_messages"] == 8
+    assert 0 < store["queued_bytes"] < store["queued_bytes_max"]
     assert [each["topic"] for each in api.get(f"{MQTT}/retained")["items"]] == ["stays"]
     assert api.get(f"{MQTT}/blacklist") == ["banned"]
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of the fixtures: one folder per release, named after its commit."""
+"""The files of the fixtures: one folder per release, named after its commit, and one per format that no release has yet."""
 
 import lzma
 import subprocess
@@ -10,6 +10,8 @@ from harness.redis import Redis
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent for path in HERE.glob("*/interface.txt"))
+# The last release that wrote store format 3.
+FORMAT_3 = HERE / "4c87aa7"
 
 # Prints the redis-cli commands that make every key again.
 EXPORT = r"""
@@ -33,6 +35,10 @@ return lines
 
 def releases_with(name: str) -> list[Path]:
     return [release for release in RELEASES if (release / name).exists()]
+
+
+def folders_with(name: str) -> list[Path]:
+    return sorted(path.parent for path in HERE.glob(f"*/{name}"))
 
 
 def pack(folder: Path, archive: Path) -> None:

@@ -10,14 +10,14 @@ import pytest
 
 from cluster.keeping import READY_SECONDS
 from cluster.sessions import await_held
-from compatibility.archives import RELEASES, import_keys, unpack
+from compatibility.archives import folders_with, import_keys, unpack
 from compatibility.content import Content
 from harness import DEADLINE
 from harness.broker import binary
 from harness.cluster import Cluster, get
 from harness.redis import Redis, store_flags
 
-pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+pytestmark = pytest.mark.parametrize("release", folders_with("dump.xz"), ids=lambda path: path.name)
 ENGINES = ("redb", "fjall")
 
 

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.sessions import admitted, attempt, await_held
-from compatibility import archives, interface, services
+from compatibility import archives, backlog, interface, services
 from compatibility.content import BANNED, Content
 from harness import V5, Deadline
 from harness.broker import SpawnedBroker, binary
@@ -46,6 +46,15 @@ def write_store(flags: Sequence[str]) -> None:
     ban([broker], content.banned)
     content.write()
     broker.kill()
+
+
+def write_backlogs(folder: Path, release: Path) -> None:
+    for way in ("redb", "fjall"):
+        backlog.write(store_flags(way, folder / f"backlog-{way}"))
+        archives.pack(folder / f"backlog-{way}", release / backlog.file_name(way))
+    with contextlib.closing(Redis()) as redis:
+        backlog.write(store_flags("redis", None, redis))
+        archives.export_keys(redis, release / backlog.file_name("redis"))
 
 
 def write_cluster(folder: Path) -> None:
@@ -84,6 +93,7 @@ def fill_log(cluster: Cluster) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="names the folder of the fixtures")
+    parser.add_argument("--stores-only", action="store_true", help="for a store format that no release has yet")
     arguments = parser.parse_args()
     release = archives.HERE / arguments.commit
     release.mkdir(exist_ok=True)
@@ -97,8 +107,11 @@ def main() -> None:
         with contextlib.closing(Redis()) as redis:
             write_store(store_flags("redis", None, redis))
             archives.export_keys(redis, release / "redis.xz")
+        write_backlogs(folder, release)
         write_cluster(folder / "cluster")
         archives.pack(folder / "cluster", release / "cluster.tar.xz")
+        if arguments.stores_only:
+            return
         services.write(folder / "services")
         archives.pack(folder / "services", release / services.ARCHIVE)
         services.write_cluster(folder / "users", ClusterApart)

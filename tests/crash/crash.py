@@ -33,6 +33,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from crash.backlog import SMALL_PAGES
 from crash.clients import Group, Last, Leaver, Newcomer, Publisher, Quitter, Reader, Retainer, Subscriber, Testator
 from crash.power import Power
 from harness import V5, V311
@@ -61,7 +62,10 @@ STEPS = {
     "suback": 1,
     "forward": 60,
     "settled": 60,
+    "page": 20,
 }
+# the same for the steps inside work that takes many commits, which long_work.py runs
+LONG_STEPS = {"discard": 4, "lend": 30, "migrate": 6}
 # they are between shards
 STEPS_BETWEEN = ("forward", "settled")
 # how long a process has to come to its step
@@ -149,13 +153,16 @@ def judge(result, publishers, subscribers, settled, crashes=(), rejects=False):
 class Run:
     """One store, killed so many times."""
 
-    def __init__(self, rounds, seed, crash_at, flags, power, *, lags=False, rejects=False, drain_seconds=DRAIN_SECONDS):
+    def __init__(
+        self, rounds, seed, crash_at, flags, power, *, lags=False, rejects=False, small_pages=False, drain_seconds=DRAIN_SECONDS
+    ):
         self.rounds = rounds
         # what is acknowledged is not kept at once
         self.lags = lags
         # "STEP:N": when the process comes there for the Nth time at the latest
         self.crash_at, _, passes = (crash_at or "").partition(":")
         self.passes = int(passes or STEPS.get(self.crash_at, 0))
+        self.env = SMALL_PAGES if small_pages or self.crash_at == "page" else {}
         self.random = random.Random(seed)
         self.power = power
         self.flags = flags
@@ -186,7 +193,7 @@ class Run:
         return [*self.publishers, *self.retainers, *self.group.members, self.heir]
 
     def start(self, crash_at=None):
-        env = {} if crash_at is None else {"CORQTT_CRASH_AT": crash_at}
+        env = self.env | ({} if crash_at is None else {"CORQTT_CRASH_AT": crash_at})
         shards = self.random.choice((2, 4) if self.crash_at in STEPS_BETWEEN else (1, 2, 4))
         if self.power is not None:
             self.power.prepare()
@@ -203,7 +210,7 @@ class Run:
 
     def interrupt(self):
         """A start on the store that does not come to its end, or has just come to it."""
-        env = dict(os.environ)
+        env = {**os.environ, **self.env}
         if self.power is not None:
             self.power.prepare()
             env |= self.power.env
@@ -375,6 +382,10 @@ class Run:
 
 def crash(way, rounds, seed, crash_at=None, power=None, sync="always", **settings):
     """`power`: "cut" takes with each kill what the process had not synced, with "lies" the disk syncs nothing."""
+    if crash_at and crash_at.partition(":")[0] in LONG_STEPS:
+        from crash.long_work import crash_in_long_work
+
+        return crash_in_long_work(way, rounds, seed, crash_at, power)
     with contextlib.ExitStack() as stack:
         # without symbolic links: power.c compares paths
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="corqtt-crash-"))).resolve()
@@ -423,7 +434,7 @@ def crash_at_the_beginning(way, rounds, seed):
 def step_of(text):
     """What `--crash-at` takes."""
     name, _, passes = text.partition(":")
-    if text != "each" and (name not in STEPS or (passes and not passes.isdigit())):
+    if text != "each" and (name not in STEPS | LONG_STEPS or (passes and not passes.isdigit())):
         raise argparse.ArgumentTypeError(f"no such step: {text}")
     return text
 
@@ -438,11 +449,12 @@ def main():
         action="append",
         type=step_of,
         metavar="STEP[:N]",
-        help=f"ends the process there, the Nth time at the latest, instead of at a random instant: each, {', '.join(STEPS)}",
+        help=f"ends the process there, the Nth time at the latest, instead of at a random instant: each, {', '.join(STEPS | LONG_STEPS)}",
     )
     parser.add_argument("--power", choices=("cut", "lies"), help="cut: what was not synced is dropped or torn; lies: syncs do nothing")
     parser.add_argument("--sync", default="always", help="storage-sync: what is lost then is counted, and fails")
     parser.add_argument("--reject", action="store_true", help="small queues: what they refuse may be missing, what is acknowledged not")
+    parser.add_argument("--small-pages", action="store_true", help="pages of a few messages, so that every queue is paged")
     parser.add_argument("--outage", type=float, metavar="SECONDS", help="takes redis away for so long instead of killing the broker")
     parser.add_argument("--table", action="store_true", help="a few kills for each cell of the table in docs/delivery-guarantees.md")
     parser.add_argument("--patience", type=float, default=DRAIN_SECONDS, metavar="SECONDS", help="how long nothing may come at the end (60)")
@@ -459,12 +471,13 @@ def main():
         result, figures = outage(asked.outage)
         print(json.dumps({**vars(result), **figures}, indent=1))
         sys.exit(not result.is_clean() or bool(figures["clean_faults"]))
-    steps = list(STEPS) if asked.crash_at == ["each"] else asked.crash_at or [None]
+    steps = list(STEPS | LONG_STEPS) if asked.crash_at == ["each"] else asked.crash_at or [None]
     print(f"--seed={asked.seed}", flush=True)
     rows, clean = [], True
+    settings = {"rejects": asked.reject, "small_pages": asked.small_pages, "drain_seconds": asked.patience}
     for way in asked.store or ("redb", "fjall"):
         for step in steps:
-            result = crash(way, asked.rounds, asked.seed, step, asked.power, asked.sync, rejects=asked.reject, drain_seconds=asked.patience)
+            result = crash(way, asked.rounds, asked.seed, step, asked.power, asked.sync, **settings)
             clean &= result.is_clean()
             rows.append({"store": way, "crash_at": step, "power": asked.power, "sync": asked.sync, **vars(result)})
             line = " ".join(f"{key} {value}" for key, value in vars(result).items() if key != "examples")

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from crash.crash import STEPS, crash, crash_at_the_beginning
+from crash.crash import LONG_STEPS, STEPS, crash, crash_at_the_beginning
 
 SEED = int(os.environ.get("CORQTT_CRASH_SEED", "20261126"))
 
@@ -28,6 +28,29 @@ def test_nothing_acknowledged_is_lost_at_random_instants(way):
 )
 def test_nothing_acknowledged_is_lost_at_a_step(way, step):
     result = crash(way, rounds=4, seed=SEED, crash_at=step)
+    assert result.is_clean(), vars(result)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("way, power", [("redb", "cut"), ("fjall", "cut"), ("redis", None)])
+def test_nothing_acknowledged_is_lost_from_paged_queues(way, power):
+    result = crash(way, rounds=6, seed=SEED, power=power, small_pages=True)
+    assert result.acknowledged > 0
+    assert result.is_clean(), vars(result)
+
+
+@pytest.mark.parametrize("step", LONG_STEPS)
+@pytest.mark.parametrize(
+    "way, rounds, power",
+    [
+        ("fjall", 1, None),
+        *(pytest.param(way, 4, "cut", marks=pytest.mark.full) for way in ("redb", "fjall")),
+        pytest.param("redis", 4, None, marks=pytest.mark.full),
+    ],
+)
+def test_long_work_goes_on_after_a_crash(way, rounds, power, step):
+    result = crash(way, rounds=rounds, seed=SEED, crash_at=step, power=power)
+    assert result.acknowledged > 0
     assert result.is_clean(), vars(result)
 
 

@@ -173,10 +173,10 @@ def test_1_to_3(site):
     cluster.assert_every_session()
 
 
-@pytest.fixture(params=["redb", "redis"])
+@pytest.fixture(params=["embedded", "redis"])
 def store(request, site):
     """The settings of each kind of store. Redis runs on the clients' machine."""
-    if request.param == "redb":
+    if request.param == "embedded":
         yield {}
         return
     with site.network.inside(PLACES - 1):

@@ -149,7 +149,7 @@ def test_the_deb_installs_serves_and_upgrades_in_a_clean_root(tmp_path):
 
     output("chroot", root, "dpkg", "--purge", "corqtt")
     assert not settings.exists() and not (root / "usr/bin/corqtt").exists()
-    assert any((root / "var/lib/corqtt").rglob("*.redb"))
+    assert any((root / "var/lib/corqtt").rglob("fjall"))
     assert (status, "<form" in page) == (200, True)
 
 

@@ -344,7 +344,7 @@ impl Process {
         let config = Arc::new(config);
         let copies = ReplicaState::shared(newest, node.dice.roll());
         let copies = Arc::new(copies.with_route_index(config.shards, config.hash_seed));
-        let mailboxes = ClusterMailboxes::new()?;
+        let mut mailboxes = ClusterMailboxes::new()?;
         let lease = mailboxes.lease.clone();
         let (inboxes, receivers): (Vec<_>, Vec<_>) = (0..config.shards)
             .map(|_| mailbox::polled())
@@ -359,6 +359,10 @@ impl Process {
             SimulatedWriter::start(opened, disk, &config, &inboxes, Dice::new(node.dice.roll()))
         });
         let (writer, restored) = started.transpose()?.unzip();
+        mailboxes.pagers = writer
+            .as_ref()
+            .map(SimulatedWriter::pagers)
+            .unwrap_or_default();
         let mut restored = restored.into_iter().flatten();
         let admission = Arc::new(Admission::new(&config));
         let clients = Arc::default();

@@ -13,14 +13,17 @@ use std::time::Duration;
 use corqtt_port::doubles::Dice;
 use corqtt_port::mailbox::{self, Receiver, Sender};
 use corqtt_port::orphan::{OrphanedStore, OrphanedStores};
+use corqtt_port::paging::{PagingLimits, ToPager};
 use corqtt_port::store::Store;
 use corqtt_shards::{Config, Restored, ToShard};
 
 use super::Opened;
-use super::engine::{Each, Engine, EngineError, Result, Row, Table};
+use super::engine::{Each, Engine, EngineError, Reader, Result, Row, Span, SpanRows, Table};
 use super::lock::PreviousRun;
 use super::orphan::AdoptedStore;
-use super::writer::{AnswerSender, Handle, Parts, ToWriter, Writer};
+use super::paging::Pagers;
+use super::reads::{PageReader, Request};
+use super::writer::{AnswerSender, Parts, ToWriter, Writer};
 use crate::metrics::PersistentCounters;
 use crate::simulation::lock;
 use crate::wiring;
@@ -32,6 +35,15 @@ const STALL_MS: u64 = 300;
 const STALL_ONE_IN: u64 = 100;
 /// Holds all chunks of a restore, because a simulated shard reads none before the restore has ended.
 const CHUNKS_MAX: usize = 1024;
+
+/// A page has about two messages, so that every seed pages.
+const PAGE_BYTES: usize = 512;
+
+fn limits() -> PagingLimits {
+    let mut limits = PagingLimits::default();
+    limits.page_bytes_max = PAGE_BYTES;
+    limits
+}
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -70,7 +82,7 @@ impl OrphanedStores for Disks {
     fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let mut disk = self.of(node);
         disk.take_over()?;
-        AdoptedStore::open(Box::new(disk), node).map_err(io::Error::other)
+        AdoptedStore::open(Box::new(disk), node, limits()).map_err(io::Error::other)
     }
 }
 
@@ -78,7 +90,12 @@ impl Disk {
     /// Takes the disk over and counts a start on it.
     pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
         self.take_over()?;
-        super::begin(Box::new(self.clone()), "simulated", PreviousRun::default())
+        super::begin(
+            Box::new(self.clone()),
+            "simulated",
+            PreviousRun::default(),
+            limits(),
+        )
     }
 
     /// Whether another handle has taken the disk over.
@@ -91,6 +108,19 @@ impl Disk {
         lock(&self.tables).entry(table).or_default().clone()
     }
 }
+
+impl super::engine::Rows for Disk {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        Ok(self.rows(table).get(key).cloned())
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
+        let rows = |span: &Span| span.collect(|each| self.scan(table, &span.from, each));
+        spans.iter().map(rows).collect()
+    }
+}
+
+impl Reader for Disk {}
 
 impl Engine for Disk {
     fn ready(&mut self) -> Result<bool> {
@@ -132,8 +162,8 @@ impl Engine for Disk {
         true
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Ok(self.rows(table).get(key).cloned())
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Box::new(self.clone()))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
@@ -176,6 +206,9 @@ pub(crate) struct SimulatedWriter {
     /// The batches of the commit in progress, and the time at which it ends.
     begun: Vec<ToWriter>,
     due_ms: u64,
+    pagers: Pagers,
+    requests: mpsc::Receiver<Request>,
+    reader: PageReader,
 }
 
 impl SimulatedWriter {
@@ -189,7 +222,14 @@ impl SimulatedWriter {
     ) -> anyhow::Result<(Self, Vec<Restored>)> {
         let channels = (0..config.shards).map(|_| mpsc::sync_channel(CHUNKS_MAX));
         let (to_shards, restored) = channels.unzip();
-        opened.restore_to_shards(to_shards, wiring::owner(config))?;
+        let (pagers, requests) = Pagers::new(inboxes.len(), opened.limits, false)?;
+        let reader = PageReader::new(
+            disk.reader()?,
+            pagers.senders(),
+            Arc::default(),
+            String::new(),
+        );
+        opened.restore_to_shards(to_shards, &pagers.senders(), wiring::owner(config))?;
         let sender = |inbox: Sender<ToShard>| -> AnswerSender {
             Box::new(move |answer| inbox.push(ToShard::Store(answer)))
         };
@@ -208,6 +248,8 @@ impl SimulatedWriter {
             stored_counters: opened.counters,
             place: opened.place,
             lock: None,
+            usage: pagers.usage(),
+            start: opened.start,
         });
         let (to, from) = mailbox::blocking();
         let simulated = Self {
@@ -220,18 +262,30 @@ impl SimulatedWriter {
             dice,
             begun: Vec::new(),
             due_ms: 0,
+            pagers,
+            requests,
+            reader,
         };
         Ok((simulated, restored))
     }
 
     /// The interface through which `shard` sends its batches.
     pub(crate) fn store(&self, shard: u8) -> Box<dyn Store> {
-        let to = self.to.clone();
-        Box::new(Handle { shard, to })
+        self.pagers.store(shard, self.to.clone())
+    }
+
+    pub(crate) fn pagers(&self) -> Vec<Sender<ToPager>> {
+        self.pagers.senders()
     }
 
     /// Begins a commit if none is in progress, and finishes it when it is due.
     pub(crate) fn turn(&mut self, now_ms: u64) {
+        // as with Redis, a fenced process reads nothing
+        while !self.disk.is_fenced()
+            && let Ok(request) = self.requests.try_recv()
+        {
+            self.reader.serve(request);
+        }
         if self.begun.is_empty() {
             self.from.drain(&mut self.begun);
             let stalls = self.dice.roll().is_multiple_of(STALL_ONE_IN);

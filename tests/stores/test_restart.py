@@ -185,11 +185,11 @@ def test_unsubscribe_survives(kept, version):
     client.expect_alive()
 
 
-def test_who_fills_memory_may_come_for_it_after_a_crash(spawn, tmp_path):
+def test_who_fills_queued_bytes_may_come_for_it_after_a_crash(spawn, tmp_path):
     """Whatever the process takes for its start."""
     if os.environ.get("CORQTT_TEST_DOUBLES"):
         pytest.skip("the doubles keep nothing")
-    limits = {"memory-max": "64MiB", "queue-messages": 0, "queue-bytes": 0, "queue-full": "reject"}
+    limits = {"memory-max": "64MiB", "queue-messages": 0, "queued-bytes": "80MiB", "queue-full": "reject"}
     conf = "mqtt:\n  limits:\n" + "".join(f"    {name}: {value}\n" for name, value in limits.items())
     flags = store_flags("redb", tmp_path / "store", None)
     own = spawn(conf=conf, arguments=flags)

@@ -18,17 +18,18 @@ use compact_str::CompactString;
 use corqtt_codec::MessageId;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::FromCluster;
-use corqtt_port::handover::{Ask, Reply, Step};
+use corqtt_port::handover::{Ask, Filter, Reply, Step};
 use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::Batch;
 use corqtt_topics::ShardId;
-use corqtt_wire::{decode_publishes, encode_publishes, encode_session};
+use corqtt_wire::{decode_page, decode_publishes, encode_page, encode_publishes, encode_session};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::pages::Received;
 use super::take::groups_of;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
@@ -37,6 +38,11 @@ use crate::threads::{lock, run_blocking};
 
 /// The most sessions that are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
 const ROUND_SESSIONS: usize = 1024;
+
+/// The most sessions with long queues that are adopted together.
+const ROUND_LONG_SESSIONS: usize = 16;
+/// Collected outbox pages are queued for their sessions after this many, because that is one commit.
+const UNSETTLED_PAGES_MAX: usize = 16;
 
 /// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
 pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
@@ -250,12 +256,13 @@ pub(super) struct Adopter {
 }
 
 /// A dead node's session whose filters this node has subscribed to, so that it queues the session's new messages.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 struct Shadow {
     client_id: CompactString,
     /// The index at which the session's hand-over began.
     began: u64,
     groups: Vec<Box<str>>,
+    received: Received,
 }
 
 impl Adopter {
@@ -297,12 +304,30 @@ impl Adopter {
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
         // nodes
         self.deliver().await;
-        let held = self.node.proposer.look(|tables| tables.held_by(node));
-        for clients in held.chunks(ROUND_SESSIONS) {
+        // long outboxes come first too, because the shadows hold new messages in memory while the rest is collected; that
+        // later collection reports any failure
+        let _ = self
+            .collect(self.node.proposer.look(Machine::applied))
+            .await;
+        let long = self.long_queues().await?;
+        let mut held = self.node.proposer.look(|tables| tables.held_by(node));
+        while !held.is_empty() {
+            // the sessions of waiting clients first, and short queues before long ones
+            let rank =
+                |id: &CompactString| (!self.node.pages.is_waiting(id), long.contains(id.as_str()));
+            held.sort_by_cached_key(rank);
+            let first = rank(&held[0]);
+            let most = if first.1 {
+                ROUND_LONG_SESSIONS
+            } else {
+                ROUND_SESSIONS
+            };
+            let alike = held.iter().take(most).take_while(|id| rank(id) == first);
+            let clients: Vec<_> = held.drain(..alike.count().max(1)).collect();
             let is_free =
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
-            let adopted = self.adopt(&clients).await;
+            let adopted = self.adopt(&clients, first.1).await;
             // `abort_stuck` then aborts those of these hand-overs that have not ended
             for client_id in &clients {
                 lock(&self.node.taking).remove(client_id);
@@ -325,14 +350,51 @@ impl Adopter {
         Ok(())
     }
 
-    /// Adopts these clients' sessions in hand-overs that share one cut.
-    async fn adopt(&self, clients: &[CompactString]) -> Outcome<()> {
+    async fn long_queues(&self) -> Outcome<BTreeSet<String>> {
+        let long = self.with(|store, _| store.long_queues()).await?;
+        Ok(long.into_iter().collect())
+    }
+
+    /// Copies the pages of a session's queue that this node does not have yet.
+    async fn copy_pages(
+        &self,
+        client_id: &CompactString,
+        began: u64,
+        received: &mut Received,
+    ) -> Outcome<()> {
+        let read = move |after| async move {
+            let (of, calendar) = (client_id.clone(), self.calendar);
+            // the encoding converts expiry times from one calendar to the other
+            let page = self.with(move |store, _| {
+                Ok(encode_page(
+                    &store.queue_page(&of, after)?,
+                    calendar.now_ms(),
+                ))
+            });
+            let page = decode_page(&page.await?, self.node.holder.calendar.now_ms());
+            page.map_err(|_| HandOverError::Unreadable)
+        };
+        let copied = self.node.copy_pages(client_id, began, received, read);
+        copied.await.map(drop)
+    }
+
+    /// Adopts these clients' sessions in hand-overs that share one cut. If their queues `are_long`, those are copied first.
+    async fn adopt(&self, clients: &[CompactString], are_long: bool) -> Outcome<()> {
         let death = self.node.await_wills().await;
-        let shadowing = stream::iter(clients.to_vec()).map(|client_id| self.shadow(client_id));
-        let shadows: Vec<_> = shadowing
-            .buffer_unordered(self.node.at_once())
-            .collect()
-            .await;
+        let at_once = self.node.at_once();
+        let freezing =
+            stream::iter(clients.to_vec()).map(|client_id| self.freeze(client_id, are_long));
+        // no shadow begins before all long queues are copied, or it would fill up with messages from before the cut
+        let frozen: Vec<_> = freezing.buffer_unordered(at_once).collect().await;
+        let shadowing = stream::iter(frozen).map(|frozen| async move {
+            let (shadow, filters) = frozen?;
+            let step = Step::Shadow(filters);
+            self.node
+                .step(&shadow.client_id, shadow.began, step)
+                .await?;
+            Ok(shadow)
+        });
+        let shadows: Vec<Outcome<Shadow>> = shadowing.buffer_unordered(at_once).collect().await;
         if shadows.contains(&Err(HandOverError::NoRoom)) {
             return Err(HandOverError::NoRoom);
         }
@@ -346,21 +408,27 @@ impl Adopter {
             .await?;
         let is_whole = self.collect(cut).await?;
         self.node.no_death_since(death)?;
+        let long = &self.long_queues().await?;
         let finish = |shadow: Shadow| async move {
             let Shadow {
                 client_id,
                 began,
                 groups,
+                mut received,
             } = shadow;
+            if long.contains(client_id.as_str()) {
+                self.copy_pages(&client_id, began, &mut received).await?;
+            }
+            let after = received.after;
             let (of, calendar) = (client_id.clone(), self.calendar);
             let copy = self.with(move |store, _| {
                 Ok(encode_session(
-                    &store.copy(&of, cut, is_whole)?,
+                    &store.copy_after(&of, cut, is_whole, after)?,
                     calendar.now_ms(),
                 ))
             });
             self.node
-                .adopt(&client_id, began, cut, &copy.await?, &groups)
+                .adopt(&client_id, began, cut, (&copy.await?, received), &groups)
                 .await?;
             self.node
                 .propose(&client_id, began, Stage::Moved)
@@ -375,7 +443,12 @@ impl Adopter {
         ends.into_iter().collect()
     }
 
-    async fn shadow(&self, client_id: CompactString) -> Outcome<Shadow> {
+    /// Begins a session's hand-over, and copies its queue if that `is_long`. Returns the filters for its shadow too.
+    async fn freeze(
+        &self,
+        client_id: CompactString,
+        is_long: bool,
+    ) -> Outcome<(Shadow, Vec<Filter>)> {
         let own = self.node.freeze(&client_id).await?;
         if own.from != self.dead
             || self.node.proposer.look(|tables| tables.died_at(self.dead)) != Some(self.died_at)
@@ -390,14 +463,18 @@ impl Adopter {
             return Err(HandOverError::Missing);
         };
         let groups = groups_of(&filters);
-        self.node
-            .step(&client_id, own.began, Step::Shadow(filters))
-            .await?;
-        Ok(Shadow {
+        let mut received = Received::default();
+        if is_long {
+            self.copy_pages(&client_id, own.began, &mut received)
+                .await?;
+        }
+        let shadow = Shadow {
             client_id,
             began: own.began,
             groups,
-        })
+            received,
+        };
+        Ok((shadow, filters))
     }
 
     /// Moves the messages for the dead node that were matched below the index `below` into the orphaned store, from the
@@ -407,11 +484,11 @@ impl Adopter {
         self.release().await?;
         let (dead, awaited) = (self.dead, self.node.awaited());
         let mut outcome = Ok(());
-        let mut has_come = false;
+        let mut unsettled = 0;
         for member in awaited.iter().copied().chain([self.node.proposer.me()]) {
-            outcome = outcome.and(self.collect_from(member, below, &mut has_come).await);
+            outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
-        if has_come {
+        if unsettled > 0 {
             self.with(|store, targets| store.settle(targets)).await?;
         }
         outcome?;
@@ -422,7 +499,7 @@ impl Adopter {
             .all(|node| *node == dead || awaited.contains(node)))
     }
 
-    async fn collect_from(&self, member: NodeId, below: u64, has_come: &mut bool) -> Outcome<()> {
+    async fn collect_from(&self, member: NodeId, below: u64, unsettled: &mut usize) -> Outcome<()> {
         let (dead, mut shard, mut receipt) = (self.dead, 0, None);
         while let Response::OutboxPage(entries, last) = self
             .ask(
@@ -436,8 +513,12 @@ impl Adopter {
             )
             .await?
         {
-            *has_come |= last.is_some();
+            *unsettled += usize::from(last.is_some());
             self.receive(member, entries).await?;
+            if *unsettled >= UNSETTLED_PAGES_MAX {
+                self.with(|store, targets| store.settle(targets)).await?;
+                *unsettled = 0;
+            }
             (shard, receipt) = (shard + usize::from(last.is_none()), last);
         }
         Ok(())

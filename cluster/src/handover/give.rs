@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
+use crate::level::ProtocolLevel;
 use crate::threads::lock;
 
 /// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
@@ -26,12 +27,16 @@ const ROOM_PERIOD: Duration = Duration::from_millis(20);
 const LEAVE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The old holder's state for one hand-over.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Giving {
     /// The members whose messages had to be awaited when the session was frozen.
     awaited: Vec<NodeId>,
     /// The encoded answer, filters or copy, that the new holder is reading page by page.
     answer: Vec<u8>,
+    /// The answer is a page of the stored range, and is freed as soon as it has been read.
+    is_of_queue: bool,
+    /// The new holder is copying the stored range, and has not asked for the session's copy yet.
+    is_long: bool,
 }
 
 impl HandOvers {
@@ -105,12 +110,17 @@ impl HandOvers {
         while lock(&self.holder.clients).is_claimed(&client_id) {
             sleep(MOMENT).await;
         }
-        let answer = Vec::new();
-        lock(&self.giving).insert((began, client_id.clone()), Giving { awaited, answer });
+        let giving = Giving {
+            awaited,
+            ..Giving::default()
+        };
+        lock(&self.giving).insert((began, client_id.clone()), giving);
         self.thaw_at_end(client_id.clone(), began);
         loop {
             if let Reply::Filters(filters) = self.step(&client_id, began, Step::Freeze).await? {
-                return self.first_page(began, &client_id, encode_filters(&filters));
+                let has_queue =
+                    self.moves_in_pages() && self.range_bytes(&client_id, began).await? > 0;
+                return self.first_page(began, &client_id, encode_filters(&filters), has_queue);
             }
             sleep(MOMENT).await;
         }
@@ -124,12 +134,10 @@ impl HandOvers {
     ) -> Outcome<Response> {
         self.proposer.applied_here(cut).await;
         let mut awaited = self.awaited();
-        awaited.extend(
-            &lock(&self.giving)
-                .get(&(began, client_id.into()))
-                .ok_or(HandOverError::Ended)?
-                .awaited,
-        );
+        self.change_giving(began, client_id, |giving| {
+            giving.is_long = false;
+            awaited.extend(&giving.awaited);
+        })?;
         awaited.sort_unstable();
         awaited.dedup();
         let running = self.proposer.look(|tables| tables.move_of(client_id));
@@ -138,15 +146,21 @@ impl HandOvers {
             .ok_or(HandOverError::Ended)?;
         let is_whole = self.await_arrival_or_bypass(&awaited, running, cut).await?;
         loop {
-            if let Reply::Copy(copy) = self
+            if let Reply::Copy(mut copy) = self
                 .step(client_id, began, Step::Copy { cut, is_whole })
                 .await?
             {
                 while self.giving_bytes() > COPIES_BYTES_MAX {
                     sleep(ROOM_PERIOD).await;
                 }
-                let now_ms = self.holder.calendar.now_ms();
-                return self.first_page(began, client_id, encode_session(&copy, now_ms));
+                let bytes = self.range_bytes(client_id, began).await?;
+                let has_queue = bytes > 0 && self.moves_in_pages();
+                if bytes > 0 && !has_queue {
+                    self.add_range(client_id, (began, cut), bytes, &mut copy)
+                        .await?;
+                }
+                let copy = encode_session(&copy, self.holder.calendar.now_ms());
+                return self.first_page(began, client_id, copy, has_queue);
             }
             sleep(MOMENT).await;
         }
@@ -157,11 +171,58 @@ impl HandOvers {
         giving.values().map(|giving| giving.answer.len()).sum()
     }
 
-    fn first_page(&self, began: u64, client_id: &str, answer: Vec<u8>) -> Outcome<Response> {
-        lock(&self.giving)
-            .get_mut(&(began, client_id.into()))
-            .ok_or(HandOverError::Ended)?
-            .answer = answer;
+    fn moves_in_pages(&self) -> bool {
+        self.proposer.protocol_level() >= ProtocolLevel::PAGED_MOVES
+    }
+
+    fn change_giving(
+        &self,
+        began: u64,
+        client_id: &str,
+        change: impl FnOnce(&mut Giving),
+    ) -> Outcome<()> {
+        let mut giving = lock(&self.giving);
+        let found = giving.get_mut(&(began, client_id.into()));
+        found.map(change).ok_or(HandOverError::Ended)
+    }
+
+    /// Whether the new holder is copying this session's stored range before the cut.
+    pub(super) fn is_giving_queue(&self, began: u64, client_id: &str) -> bool {
+        let giving = lock(&self.giving);
+        giving
+            .get(&(began, client_id.into()))
+            .is_some_and(|of| of.is_long)
+    }
+
+    /// `has_queue`: the new holder is to ask for the session's stored range.
+    fn first_page(
+        &self,
+        began: u64,
+        client_id: &str,
+        answer: Vec<u8>,
+        has_queue: bool,
+    ) -> Outcome<Response> {
+        self.change_giving(began, client_id, |giving| {
+            (giving.answer, giving.is_of_queue) = (answer, false);
+        })?;
+        Ok(match self.page(began, Some(client_id), 0)? {
+            Response::Page { bytes, is_last } if has_queue => {
+                Response::PageWithQueue { bytes, is_last }
+            }
+            page => page,
+        })
+    }
+
+    pub(super) fn first_page_of_queue(
+        &self,
+        began: u64,
+        client_id: &str,
+        answer: Vec<u8>,
+        is_before_cut: bool,
+    ) -> Outcome<Response> {
+        self.change_giving(began, client_id, |giving| {
+            (giving.answer, giving.is_of_queue, giving.is_long) = (answer, true, is_before_cut);
+        })?;
         self.page(began, Some(client_id), 0)
     }
 
@@ -172,16 +233,20 @@ impl HandOvers {
         client_id: Option<&str>,
         offset: usize,
     ) -> Outcome<Response> {
-        let giving = lock(&self.giving);
+        let mut giving = lock(&self.giving);
         let first = (began, CompactString::from(client_id.unwrap_or_default()));
-        let found = giving.range(first..).next().filter(|((index, of), _)| {
+        let found = giving.range_mut(first..).next().filter(|((index, of), _)| {
             *index == began && client_id.is_none_or(|client_id| client_id == *of)
         });
-        let rest = found.and_then(|(_, giving)| giving.answer.get(offset..));
-        let rest = rest.ok_or(HandOverError::Ended)?;
-        Ok(Response::Page {
-            bytes: rest[..rest.len().min(PAGE_BYTES)].to_vec(),
-            is_last: rest.len() <= PAGE_BYTES,
-        })
+        let (_, giving) = found.ok_or(HandOverError::Ended)?;
+        let rest = giving.answer.get(offset..).ok_or(HandOverError::Ended)?;
+        let (bytes, is_last) = (
+            rest[..rest.len().min(PAGE_BYTES)].to_vec(),
+            rest.len() <= PAGE_BYTES,
+        );
+        if is_last && giving.is_of_queue {
+            giving.answer = Vec::new();
+        }
+        Ok(Response::Page { bytes, is_last })
     }
 }

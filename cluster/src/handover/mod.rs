@@ -23,6 +23,7 @@ mod bypass;
 mod give;
 mod horizon;
 mod invariants;
+mod pages;
 mod stop;
 mod take;
 mod wills;
@@ -107,6 +108,9 @@ pub struct HandOvers {
     /// The clients whose sessions are being moved to this node.
     taking: Mutex<BTreeSet<CompactString>>,
     permits: Arc<Semaphore>,
+    /// A hand-over that no client waits for needs one of these too, which leaves permits for the others.
+    background_permits: Semaphore,
+    pages: pages::Pages,
     /// Sessions that are being moved away from this node, by the hand-over's first index and the client id.
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
@@ -179,15 +183,47 @@ pub(crate) enum Question {
     /// Old holder to new: publish again the wills that you have received from `node` and that its bypass at `index` has
     /// invalidated (see `bypass.rs`). Needs [`ProtocolLevel::BYPASS`].
     Reissue { node: NodeId, index: u64 },
+    /// New holder to old: send the page of the session's stored range above the sequence number `after`. `cut` is `None`
+    /// until the cut is proposed. Needs [`ProtocolLevel::PAGED_MOVES`].
+    Queue {
+        client_id: CompactString,
+        began: u64,
+        after: u64,
+        cut: Option<u64>,
+    },
 }
 
 /// The successful answer to a [`Question`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    Page { bytes: Vec<u8>, is_last: bool },
+    Page {
+        #[serde(with = "bytes_at_once")]
+        bytes: Vec<u8>,
+        is_last: bool,
+    },
     Floor(u64),
     OutboxPage(adopter::Packed, adopter::Receipt),
     Done,
+    /// As `Page`, for the first page of the filters or the copy of a session that has a stored range. Needs
+    /// [`ProtocolLevel::PAGED_MOVES`].
+    PageWithQueue {
+        #[serde(with = "bytes_at_once")]
+        bytes: Vec<u8>,
+        is_last: bool,
+    },
+}
+
+/// Encodes and decodes bytes with one copy instead of one by one. The encoding is the same.
+mod bytes_at_once {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(from).map(<[u8]>::to_vec)
+    }
 }
 
 /// Why a hand-over cannot continue.
@@ -240,6 +276,8 @@ impl HandOvers {
             asking: Mutex::default(),
             taking: Mutex::default(),
             permits: Arc::new(Semaphore::new(AT_ONCE)),
+            background_permits: Semaphore::new(AT_ONCE - AT_ONCE / 8),
+            pages: pages::Pages::default(),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
             bypass: bypass::Bypass::default(),
@@ -309,6 +347,12 @@ impl HandOvers {
                     began,
                     offset,
                 } => self.page(began, Some(&client_id), offset),
+                Question::Queue {
+                    client_id,
+                    began,
+                    after,
+                    cut,
+                } => self.give_page(&client_id, began, after, cut).await,
                 Question::Floor { wanted } => {
                     Ok(Response::Floor(self.floor(Some(peer), wanted).await))
                 }
@@ -343,6 +387,7 @@ impl HandOvers {
                     .map(|()| Response::Done),
                 Question::Take { .. } if self.proposer.is_stopping() => Err(HandOverError::NoRoom),
                 Question::Take { client_id } => {
+                    let _permit = self.background_permits.acquire().await;
                     self.take(&client_id).await.map(|()| Response::Done)
                 }
             }
@@ -369,6 +414,7 @@ impl HandOvers {
         loop {
             sleep(TIDY_PERIOD).await;
             self.watch_links();
+            self.pages.forget_old_waiting();
             if self.holder.lease.is_current() {
                 let left = self.tidy().await;
                 self.forwarding_until.store(left.until, Ordering::Relaxed);
@@ -412,6 +458,7 @@ impl HandOvers {
                 .await_tables(|tables| !runs(tables, &client_id, began))
                 .await;
             lock(&this.giving).remove(&(began, client_id.clone()));
+            this.discard_pages(&client_id, began);
             let (row, _) = this.proposer.client(&client_id);
             if row.is_some_and(|row| row.holder() == Some(this.proposer.me())) {
                 this.ask_step(&client_id, began, Step::Thaw).await;

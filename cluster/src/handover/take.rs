@@ -10,6 +10,7 @@ use corqtt_port::handover::{Filter, Step};
 use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::pages::Received;
 use super::{AT_ONCE, HandOverError, HandOvers, Outcome, Question, Response, in_time, runs};
 use crate::entry::ClientEntry;
 use crate::entry::{NodeId, Stage};
@@ -25,10 +26,19 @@ impl HandOvers {
     /// hand-over ends. Returns whether the claim should be made again. A hand-over that exceeds `limit` continues, for the
     /// client's next attempt.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
-        matches!(
-            timeout(limit, self.take(client_id)).await,
+        self.pages.note_waiting(client_id);
+        let bringing = async {
+            self.void_long_move(client_id).await;
+            self.take(client_id).await
+        };
+        let has_ended = matches!(
+            timeout(limit, bringing).await,
             Ok(Ok(()) | Err(HandOverError::Ended))
-        )
+        );
+        if has_ended {
+            self.pages.forget_waiting(client_id);
+        }
+        has_ended
     }
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {
@@ -116,10 +126,16 @@ impl HandOvers {
             client_id: client_id.into(),
             began,
         };
-        let filters = match self.read(from, client_id, began, question).await {
+        let (filters, has_queue) = match self.read(from, client_id, began, question).await {
             Err(HandOverError::Missing) => return Ok(Stage::Missing),
-            read => decode_filters(&read?).map_err(|_| HandOverError::Unreadable)?,
+            read => read?,
         };
+        let filters = decode_filters(&filters).map_err(|_| HandOverError::Unreadable)?;
+        let mut received = Received::default();
+        if has_queue {
+            self.fetch_pages(from, client_id, (began, None), &mut received)
+                .await?;
+        }
         let groups = groups_of(&filters);
         self.step(client_id, began, Step::Shadow(filters)).await?;
         let cut = self.propose(client_id, began, Stage::Cut).await?;
@@ -128,28 +144,29 @@ impl HandOvers {
             began,
             cut,
         };
-        let copy = self.read(from, client_id, began, question).await?;
-        self.adopt(client_id, began, cut, &copy, &groups).await?;
+        let (copy, has_queue) = self.read(from, client_id, began, question).await?;
+        if has_queue {
+            self.fetch_pages(from, client_id, (began, Some(cut)), &mut received)
+                .await?;
+        }
+        self.adopt(client_id, began, cut, (&copy, received), &groups)
+            .await?;
         Ok(Stage::Moved)
     }
 
-    /// Stores the session: the old holder's `copy`, and the messages that this node has queued for it from the cut on. Then
+    /// Stores the session: the old holder's `copy` and pages, and the messages that this node has queued for it from the cut on. Then
     /// waits until the tables count the session among this node's members of its shared `groups`, or the hand-over ends.
     pub(super) async fn adopt(
         &self,
         client_id: &str,
         began: u64,
         cut: u64,
-        copy: &[u8],
+        (copy, received): (&[u8], Received),
         groups: &[Box<str>],
     ) -> Outcome<()> {
         let copy = decode_session(copy, self.holder.calendar.now_ms());
-        let copy = Box::new(copy.map_err(|_| HandOverError::Unreadable)?);
-        let shared = copy
-            .messages
-            .iter()
-            .filter(|each| each.delivery.group.is_some());
-        if let Some(shared_upto) = shared.map(|each| each.seq).max() {
+        let mut copy = Box::new(copy.map_err(|_| HandOverError::Unreadable)?);
+        if let Some(shared_upto) = received.complete(&mut copy) {
             self.propose(client_id, began, Stage::Copied { shared_upto })
                 .await?;
         }
@@ -171,22 +188,26 @@ impl HandOvers {
         .await
     }
 
-    /// Sends `question` and reads all pages of the answer.
-    async fn read(
+    /// Sends `question` and reads all pages of the answer. Also returns whether the session has a stored range.
+    pub(super) async fn read(
         &self,
         from: NodeId,
         client_id: &str,
         began: u64,
         mut question: Question,
-    ) -> Outcome<Vec<u8>> {
-        let mut all = Vec::new();
+    ) -> Outcome<(Vec<u8>, bool)> {
+        let (mut all, mut has_queue) = (Vec::new(), false);
         loop {
-            let Response::Page { bytes, is_last } = self.ask_peer(from, &question).await? else {
+            let response = self.ask_peer(from, &question).await?;
+            has_queue |= matches!(response, Response::PageWithQueue { .. });
+            let (Response::Page { bytes, is_last } | Response::PageWithQueue { bytes, is_last }) =
+                response
+            else {
                 return Err(HandOverError::Unreadable);
             };
             all.extend(bytes);
             if is_last {
-                return Ok(all);
+                return Ok((all, has_queue));
             }
             let offset = all.len();
             question = match self.has_batches() {

@@ -26,7 +26,9 @@ use serde::{Deserialize, Serialize};
 
 pub use compat::KEPT_IN_PLACE_BYTES_MIN;
 pub use publishes::{Body, ZERO_COPY_BYTES_MIN, decode_publishes, encode_publishes};
-pub use sessions::{decode_filters, decode_session, encode_filters, encode_session};
+pub use sessions::{
+    decode_filters, decode_page, decode_session, encode_filters, encode_page, encode_session,
+};
 
 /// The format version of everything in this crate except wills. A stream's header gives the version of its publishes.
 const VERSION: u8 = 4;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corqtt_codec::{Message, PacketId, PublishProperties, QoS, TopicFilter, TopicName, Version};
 use corqtt_port::handover::{Delivery, Filter, SessionCopy, TransferredMessage};
+use corqtt_port::paging::MovingPage;
 use corqtt_port::store::Terms;
 use corqtt_topics::Subscription;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,32 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
 pub fn decode_session(bytes: &[u8], now_ms: u64) -> Result<SessionCopy, InvalidWire> {
     let fields: SessionFields<'_> = decode(bytes, VERSION, InvalidWire::Session)?;
     fields.copy(now_ms).ok_or(InvalidWire::Session)
+}
+
+/// Encodes a page of a session's queue. `now_ms` is the old holder's calendar time.
+#[must_use]
+pub fn encode_page(page: &MovingPage, now_ms: u64) -> Vec<u8> {
+    let messages = page.messages.iter();
+    let messages: Vec<_> = messages
+        .map(|of| TransferredFields::new(of, now_ms))
+        .collect();
+    encode(&(page.upto, page.is_last, messages))
+}
+
+/// Decodes a page of a session's queue. `now_ms` is the new holder's calendar time.
+///
+/// # Errors
+/// The bytes are not what [`encode_page`] writes, or a message is in flight.
+pub fn decode_page(bytes: &[u8], now_ms: u64) -> Result<MovingPage, InvalidWire> {
+    let (upto, is_last, messages): (u64, bool, Vec<TransferredFields<'_>>) =
+        decode(bytes, VERSION, InvalidWire::Session)?;
+    let waiting =
+        |of: TransferredFields<'_>| of.transferred(now_ms).filter(|of| of.packet_id.is_none());
+    let messages: Option<_> = messages.into_iter().map(waiting).collect();
+    let messages = messages
+        .filter(|_| upto < SEQ_MAX)
+        .ok_or(InvalidWire::Session)?;
+    Ok(MovingPage::new(upto, is_last, messages))
 }
 
 fn encode(fields: &impl Serialize) -> Vec<u8> {

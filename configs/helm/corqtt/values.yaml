@@ -120,7 +120,7 @@ tls:
 
 # The settings file, with any key of configs/SETTINGS.md. It is rendered as a template.
 config:
-  storage-way: 1
+  # Without storage-way, a new volume gets fjall, and a volume with a redb store keeps it.
   storage-path: /data/comqtt.db
   auth:
     way: 0

@@ -35,6 +35,7 @@ pub mod kernel;
 pub mod mailbox;
 pub mod orphan;
 pub mod outbox;
+pub mod paging;
 pub mod replica;
 pub mod routes;
 pub mod store;

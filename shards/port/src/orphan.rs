@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::calendar::Calendar;
 use crate::handover::{Fate, Filter, SessionCopy};
 use crate::outbox::OutboxEntry;
+use crate::paging::MovingPage;
 use crate::routes::Batch;
 
 /// Access to the stores of all nodes, by node name.
@@ -73,6 +74,27 @@ pub trait OrphanedStore: Send {
     /// A session without its subscriptions, as for [`Step::Copy`](crate::handover::Step::Copy). Counts as a write, and fails
     /// if there is no such session.
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy>;
+
+    /// The clients whose queues are too long for one copy, and have to be read with [`Self::queue_page`] first.
+    fn long_queues(&mut self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// The page of a session's queue above the sequence number `after`, without messages in flight.
+    fn queue_page(&mut self, _client_id: &str, after: u64) -> io::Result<MovingPage> {
+        Ok(MovingPage::new(after, true, Vec::new()))
+    }
+
+    /// As [`Self::copy`], without the messages that [`Self::queue_page`] has up to the sequence number `after`.
+    fn copy_after(
+        &mut self,
+        client_id: &str,
+        cut: u64,
+        is_whole: bool,
+        _after: u64,
+    ) -> io::Result<SessionCopy> {
+        self.copy(client_id, cut, is_whole)
+    }
 
     /// Deletes the `delivered` entries from the outbox for `peer`, and returns the first page of the remaining outbox
     /// entries.

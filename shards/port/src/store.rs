@@ -15,6 +15,7 @@ use corqtt_topics::{ShardId, Stamp};
 pub use crate::compat::Owed;
 use crate::handover::ForwardingRecord;
 use crate::outbox::OutboxEntry;
+use crate::paging::{Paging, QueueOp};
 use crate::routes::Serial;
 
 /// The limit on the length of a client id plus one of its filters (bytes). The two form the key of a subscription's row.
@@ -192,6 +193,8 @@ pub struct Ops {
     gone: usize,
     /// The buffer of a piece whose operations were all removed. The next piece reuses the buffer.
     emptied: Vec<Option<Op>>,
+    /// Each with the number of slots before it. Only a store with [`Store::paging`] gets any.
+    queue_ops: Vec<(usize, QueueOp)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -265,10 +268,10 @@ impl Ops {
         full.len() * Self::PIECE + last
     }
 
-    /// The number of operations that were not removed.
+    /// The number of operations that were not removed, including [`QueueOp`]s.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.slots() - self.gone
+        self.slots() - self.gone + self.queue_ops.len()
     }
 
     /// Whether no operation is left.
@@ -280,6 +283,26 @@ impl Ops {
     /// The remaining operations, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Op> {
         self.pieces.iter().flat_map(|piece| &piece.ops).flatten()
+    }
+
+    /// Appends a change to a stored queue. It takes no slot, and cannot be removed.
+    pub fn push_queue_op(&mut self, op: QueueOp) {
+        self.queue_ops.push((self.slots(), op));
+    }
+
+    /// The changes to stored queues, in order, each with the number of slots before it.
+    #[inline]
+    #[must_use]
+    pub fn queue_ops(&self) -> &[(usize, QueueOp)] {
+        &self.queue_ops
+    }
+
+    /// The remaining operations with their slots, in order.
+    pub fn with_slots(&self) -> impl Iterator<Item = (usize, &Op)> {
+        self.pieces.iter().enumerate().flat_map(|(number, piece)| {
+            let slots = (number * Self::PIECE..).zip(&piece.ops);
+            slots.filter_map(|(slot, op)| Some((slot, op.as_ref()?)))
+        })
     }
 }
 
@@ -310,6 +333,10 @@ pub trait Store: Send {
     /// Submits a batch; the previous batch must have been answered. Returns the highest durable token if that is known at
     /// once. After `None`, an [`Answer`] arrives later in the shard's mailbox.
     fn put(&mut self, batch: Batch) -> Option<Token>;
+    /// Called once. With `Some`, the shard keeps only a part of each long queue in memory.
+    fn paging(&mut self) -> Option<Paging> {
+        None
+    }
 }
 
 /// The memory store. Sessions end with the process, and a message counts as durable once it is in its session's queue.

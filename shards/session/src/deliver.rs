@@ -2,6 +2,7 @@
 //! Broker to client: sends a message at once or queues it, and moves messages from the queue into the in-flight window.
 
 mod inflight;
+mod paging;
 mod queue;
 
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PublishHeader, QoS};
 
 pub(crate) use self::inflight::Flight;
 use self::inflight::Step;
-pub(crate) use self::queue::Queued;
+pub use self::paging::{PAGED_ENTRY_BYTES, StoredRange, WantedPage};
+pub(crate) use self::queue::{Queue, Queued};
 use crate::alias::OutboundAliases;
 use crate::drops::{DropReason, Drops};
 use crate::held::{Held, HeldIds};
@@ -350,7 +352,9 @@ impl Session {
         {
             return wants;
         }
-        !self.queue.is_empty() && self.may_begin(limits)
+        !self.queue.is_empty()
+            && self.may_begin(limits)
+            && (!self.queue.head.is_empty() || self.queue.may_ask(self.outbound.len()))
     }
 
     /// Sends waiting messages: first those that an earlier connection left in flight, in their original order
@@ -425,7 +429,7 @@ impl Session {
         if !self.may_begin(limits) {
             return None;
         }
-        let next = self.queue.front()?.message();
+        let next = self.queue.head.front()?.message();
         let expires_at_ms = next.expires_at_ms;
         if !may_read(self, next.topic.as_str()) {
             drops.count(DropReason::NotAuthorized);

@@ -21,7 +21,11 @@ pub(crate) const ENTRY_BYTES: usize = 64;
 const MESSAGE_BYTES: usize = 128;
 
 thread_local! {
+    /// Everything but [`Held`] messages.
     static BYTES: Cell<usize> = const { Cell::new(0) };
+    /// [`Held`] messages, without their large payloads.
+    static MESSAGES: Cell<usize> = const { Cell::new(0) };
+    static LARGE_PAYLOADS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// The memory that this thread's sessions hold: queued and in-flight messages, packet ids, wills, topic aliases, and
@@ -29,7 +33,14 @@ thread_local! {
 /// because other threads may hold them too.
 #[must_use]
 pub fn held_bytes() -> usize {
-    BYTES.get()
+    BYTES.get() + MESSAGES.get()
+}
+
+/// The memory of the queued and in-flight messages that this thread's sessions hold, including large payloads.
+#[inline]
+#[must_use]
+pub fn message_bytes() -> usize {
+    MESSAGES.get() + LARGE_PAYLOADS.get()
 }
 
 /// A guard that adds its bytes to [`held_bytes`] until it is dropped. It must stay on the thread that created it.
@@ -128,6 +139,7 @@ impl Held {
     pub fn shared(message: Arc<Message>) -> Self {
         let payload_bytes = message.payload.len();
         let counted_apart = if payload_bytes >= SHARED_PAYLOAD_BYTES_MIN {
+            LARGE_PAYLOADS.set(LARGE_PAYLOADS.get() + payload_bytes);
             payload_bytes
         } else {
             0
@@ -143,7 +155,7 @@ impl Held {
         fill(stored);
         // a reused buffer may be larger than its current contents
         stored.bytes = MESSAGE_BYTES + size.max(stored.rest.capacity());
-        BYTES.set(BYTES.get() + stored.bytes + ENTRY_BYTES);
+        MESSAGES.set(MESSAGES.get() + stored.bytes + ENTRY_BYTES);
         Self(held)
     }
 
@@ -176,19 +188,23 @@ impl Held {
 impl Clone for Held {
     #[inline]
     fn clone(&self) -> Self {
-        BYTES.set(BYTES.get() + ENTRY_BYTES);
+        MESSAGES.set(MESSAGES.get() + ENTRY_BYTES);
         Self(self.0.clone())
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        BYTES.set(BYTES.get() - ENTRY_BYTES);
+        MESSAGES.set(MESSAGES.get() - ENTRY_BYTES);
         let Some(stored) = Rc::get_mut(&mut self.0) else {
             return;
         };
-        BYTES.set(BYTES.get() - stored.bytes);
-        stored.shared = None;
+        MESSAGES.set(MESSAGES.get() - stored.bytes);
+        if let Some(message) = stored.shared.take()
+            && message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN
+        {
+            LARGE_PAYLOADS.set(LARGE_PAYLOADS.get() - message.payload.len());
+        }
         if stored.topic.capacity() + stored.rest.capacity() <= SPARE_BYTES_MAX {
             // the pool may already be destroyed while the thread exits
             _ = SPARE.try_with(|spare| {

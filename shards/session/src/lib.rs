@@ -14,7 +14,8 @@
 //! * An acknowledgement may wait for *answers*: confirmations from the store, other shards or peers. However late those
 //!   come, acknowledgements leave in the order of their packets `[MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2]
 //!   [MQTT5-4.6.0-3]`. SUBACK and UNSUBACK have a separate order.
-//! * A *durable* session is one whose changes are recorded in a store.
+//! * A *durable* session is one whose changes are recorded in a store. If it is also *paged*, the store alone
+//!   holds most of a long queue.
 //! * Times are arguments ([`Now`]); nothing here reads a clock.
 #![forbid(unsafe_code)]
 
@@ -40,9 +41,9 @@ mod transfer;
 mod will;
 
 pub use compat::Carried;
-pub use deliver::{Delivered, Grant, Unsent};
+pub use deliver::{Delivered, Grant, PAGED_ENTRY_BYTES, StoredRange, Unsent, WantedPage};
 pub use drops::{DropReason, Drops};
-pub use held::{Counted, Held, held_bytes};
+pub use held::{Counted, Held, held_bytes, message_bytes};
 pub use inbound::{AckKey, AckRing, FEWER_RECEIVED, Inbound, PublishTopic, Violation};
 pub use journal::{Change, Changes, Delivery, Effect};
 pub use outgoing::{Frame, Outgoing, Receipt};

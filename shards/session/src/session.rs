@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A session: the state of a client that outlives its connections, and the limits of its current connection.
 
-use crate::lazy::{Empty, Lazy};
+use crate::lazy::Lazy;
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use compact_str::CompactString;
 use corqtt_codec::{PacketId, Version};
 
 use crate::alias::{InboundAliases, OutboundAliases};
-use crate::deliver::{Flight, Queued, Unsent};
+use crate::deliver::{Flight, Queue, Queued, Unsent};
 use crate::held::Counted;
 use crate::inbound::{AckRing, Received};
 use crate::journal::{Changes, Effect, Journal};
@@ -69,7 +69,8 @@ pub struct Session {
     /// How many of the `resend` slots got their packet id on this connection and were never sent. When this equals `resend`,
     /// nothing from an earlier connection is left to resend.
     pub(crate) fresh: usize,
-    pub(crate) queue: Lazy<VecDeque<Queued>>,
+    pub(crate) queue: Lazy<Queue>,
+    /// The size of the whole queue, including its stored range.
     pub(crate) queue_bytes: usize,
     pub(crate) filled: Filled,
 
@@ -85,6 +86,8 @@ pub struct Session {
     pub(crate) will: Option<Box<Will>>,
     /// The session's changes are recorded for a store.
     pub(crate) durable: bool,
+    /// See [`Session::set_paged`].
+    pub(crate) is_paged: bool,
     /// The next message's sequence number.
     pub(crate) next_seq: u64,
     pub(crate) journal: Option<Box<Journal>>,
@@ -96,10 +99,6 @@ pub struct Session {
 }
 
 const _: () = assert!(size_of::<Session>() <= 200);
-
-impl Empty for VecDeque<Queued> {
-    const EMPTY: &'static Self = &Self::new();
-}
 
 /// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug)]
@@ -205,6 +204,7 @@ impl Session {
             acks: Lazy::new(),
             will: None,
             durable: false,
+            is_paged: false,
             next_seq: 1,
             journal: None,
             over: false,
@@ -642,23 +642,23 @@ impl Session {
             }
             last.as_ref().is_some_and(|(_, goes)| *goes)
         };
-        let going = self.queue.iter().filter(|queued| goes(queued)).count();
+        let going = self.queue.head.iter().filter(|queued| goes(queued)).count();
         let mut shared = VecDeque::new();
-        if going == self.queue.len() {
-            // usually the whole queue goes; moving it at once saves a second pass over what may be a long queue
-            shared = self.queue.take_all();
-            self.queue_bytes = 0;
-        } else if going > 0 {
-            let queue = self.queue.take_all();
-            (shared, *self.queue) = queue.into_iter().partition(goes);
+        if going > 0 {
+            let queue = &mut *self.queue;
+            // usually the whole head goes; moving it at once saves a second pass over what may be a long queue
+            shared = std::mem::take(&mut queue.head);
+            if going < shared.len() {
+                (shared, queue.head) = shared.into_iter().partition(goes);
+            }
             self.queue_bytes -= shared.iter().map(Queued::size).sum::<usize>();
+            let newest = shared.back().map_or(0, |queued| queued.seq);
+            queue.lent_upto = queue.lent_upto.max(newest);
         }
-        Leftover {
-            flights: VecDeque::new(),
-            queue: shared,
-            returned: VecDeque::new(),
-            durable: self.durable,
+        if self.queue.is_empty() && (!self.is_paged || self.queue.lent_upto == 0) {
+            self.queue.take_all();
         }
+        Leftover::of_queue(shared, self.durable)
     }
 
     /// Records that another member has accepted a message from [`Session::take_unsent_shared`].
@@ -670,19 +670,25 @@ impl Session {
     /// may reorder them, but only non-shared subscriptions have a guaranteed order `[MQTT5-4.6.0-6]`.
     pub fn take_back(&mut self, mut left: Leftover) {
         left.begin_again();
+        if left.queue.is_empty() {
+            return;
+        }
+        // these messages stay in memory, so no more may follow them
+        self.stop_lending();
         self.queue_bytes += left.queue.iter().map(Queued::size).sum::<usize>();
-        if left.queue.len() < self.queue.len() {
+        let head = &mut self.queue.head;
+        if left.queue.len() < head.len() {
             while let Some(queued) = left.queue.pop_back() {
-                self.queue.push_front(queued);
+                head.push_front(queued);
             }
         } else {
-            left.queue.append(&mut self.queue);
-            *self.queue = left.queue;
+            left.queue.append(head);
+            *head = left.queue;
         }
     }
 
     /// Takes the queued and in-flight messages out of a session that ends. Those with an [`Unsent::group`] may go to another
-    /// member of that shared group.
+    /// member of that shared group. For a paged session, call [`Session::take_range`] first.
     pub fn into_unsent(&mut self) -> Leftover {
         self.queue_bytes = 0;
         self.resend = 0;
@@ -691,7 +697,7 @@ impl Session {
         self.journal = None;
         Leftover {
             flights: self.outbound.take_all().take(),
-            queue: self.queue.take_all(),
+            queue: self.queue.take_all().head,
             returned: VecDeque::new(),
             durable: self.durable,
         }
@@ -712,6 +718,20 @@ pub struct Leftover {
 }
 
 impl Leftover {
+    /// Messages that a durable session has left in the store, each with its sequence number.
+    pub fn of_page(messages: impl Iterator<Item = (u64, Held, crate::Delivery)>) -> Self {
+        let queued = |(seq, message, delivery)| Queued::restored(seq, message, delivery);
+        Self::of_queue(messages.map(queued).collect(), true)
+    }
+
+    pub(crate) fn of_queue(queue: VecDeque<Queued>, durable: bool) -> Self {
+        Self {
+            queue,
+            durable,
+            ..Self::default()
+        }
+    }
+
     /// Whether no entries are left; messages that were put back do not count. The iterator skips in-flight entries that hold
     /// no message, so it may yield nothing although this is false.
     #[must_use]

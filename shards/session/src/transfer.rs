@@ -30,7 +30,7 @@ impl TransferredMessage {
 }
 
 impl Session {
-    /// The session's messages in delivery order: those in flight, then the queue.
+    /// The session's messages in delivery order: those in flight, then the queue without its stored range.
     pub fn transferred_messages(&self) -> impl Iterator<Item = TransferredMessage> {
         let flights = self.outbound.iter();
         let flights = flights.map(|(id, flight)| flight.to_transferred(id));
@@ -67,7 +67,7 @@ impl Session {
 
     /// Discards all messages except those of shared groups with a sequence number above `seq`, which will go to other
     /// members. For a session that is about to end because its client has moved to another node. Records no change for the
-    /// store.
+    /// store. For a paged session, call [`Session::take_range`] first.
     pub fn keep_shared_above(&mut self, seq: u64) {
         let stays = |flight: &Flight| flight.is_shared() && flight.seq > seq;
         for (id, flight) in self.outbound.take() {
@@ -76,6 +76,7 @@ impl Session {
             }
         }
         self.queue
+            .head
             .retain(|queued| queued.is_shared() && queued.seq > seq);
         self.queue_bytes = self.queue.iter().map(Queued::size).sum();
     }

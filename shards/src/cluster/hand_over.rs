@@ -56,7 +56,9 @@ impl Shard {
                 self.tidy_forwarding(&arrived, applied);
                 Reply::Left(Left {
                     until: self.forwarding.until(),
-                    may_send: !self.outboxes.is_empty() || self.takes_publishes(),
+                    may_send: !self.outboxes.is_empty()
+                        || !self.persistence.ended_queues().is_empty()
+                        || self.takes_publishes(),
                     is_full: self.persistence.is_full(),
                 })
             }
@@ -85,7 +87,9 @@ impl Shard {
             (Step::Copy { cut, is_whole }, Some(session)) => self.copy(session, cut, is_whole),
             // other sessions may have filled the store or memory since the shadow was made
             (Step::Adopt { .. }, Some(_)) if !self.takes_sessions() => Reply::Refused,
-            (Step::Adopt { cut, copy }, Some(session)) => self.adopt_copy(session, cut, *copy),
+            (Step::Adopt { cut, copy }, Some(session)) => {
+                self.adopt_copy(session, began, cut, *copy)
+            }
             (Step::Thaw, Some(session)) => self.thaw(session),
             (_, None) => Reply::Missing,
         };
@@ -222,6 +226,9 @@ impl Shard {
             return Reply::NotYet;
         }
 
+        let upto = self.complete_range(session);
+        self.hand_overs.note_copied(session, upto);
+        let state = &self.sessions[session].session;
         let copy = SessionCopy {
             terms: Terms {
                 username: self.owner(session).encode(),
@@ -244,7 +251,13 @@ impl Shard {
     }
 
     /// Replaces the placeholder session of [`Step::Shadow`] by the copied session, in one commit.
-    fn adopt_copy(&mut self, session: SessionSlot, cut: u64, copy: SessionCopy) -> Reply {
+    fn adopt_copy(
+        &mut self,
+        session: SessionSlot,
+        began: u64,
+        cut: u64,
+        copy: SessionCopy,
+    ) -> Reply {
         let SessionCopy {
             terms,
             left_ago_ms,
@@ -263,10 +276,10 @@ impl Shard {
         let mut state =
             Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
         state.restore_left(will, left_ago_ms, self.now);
-        if self.persistence.has_store() {
-            state.set_durable();
-        }
         let shadow = std::mem::replace(&mut slot.session, state);
+        if self.persistence.has_store() {
+            self.make_durable(session);
+        }
         if self.store_terms(session, terms.version, terms.expiry_secs, true) {
             self.store_as_before(session);
         }
@@ -275,22 +288,15 @@ impl Shard {
             .transferred_messages()
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
-        for mut message_copy in messages {
-            message_copy.message = message_copy
-                .message
-                .map(|message| self.restored_message(message));
+        let (in_flight, queued): (Vec<_>, Vec<_>) =
+            messages.into_iter().partition(|of| of.packet_id.is_some());
+        self.restore_copied(session, in_flight);
+        self.attach_incoming(session, began);
+        self.restore_copied(session, queued);
+        for message_copy in own {
             self.restore_transferred(session, message_copy);
         }
-        for message_copy in own {
-            let seq = self.sessions[session].session.last_seq() + 1;
-            self.restore_transferred(
-                session,
-                TransferredMessage {
-                    seq,
-                    ..message_copy
-                },
-            );
-        }
+        self.page_all_out(session);
         for packet_id in received {
             self.sessions[session].session.restore_received(packet_id);
             self.store_change(session, Change::Received { packet_id });
@@ -317,8 +323,19 @@ impl Shard {
         Reply::Done
     }
 
-    fn restore_transferred(&mut self, session: SessionSlot, message_copy: TransferredMessage) {
+    fn restore_copied(&mut self, session: SessionSlot, messages: Vec<TransferredMessage>) {
+        for mut message_copy in messages {
+            message_copy.message = message_copy
+                .message
+                .map(|message| self.restored_message(message));
+            self.restore_transferred(session, message_copy);
+        }
+    }
+
+    /// Adds a message under a new sequence number, because the store needs ascending ones.
+    fn restore_transferred(&mut self, session: SessionSlot, mut message_copy: TransferredMessage) {
         self.budget.spend(1);
+        message_copy.seq = self.sessions[session].session.last_seq() + 1;
         if let Some(id) = self.persistence.next_message_id(self.me) {
             let TransferredMessage {
                 seq,
@@ -366,6 +383,12 @@ impl Shard {
     pub(crate) fn give_up_session(&mut self, session: SessionSlot, epoch: u64, fate: Fate) {
         let slot = &mut self.sessions[session];
         let (client_id, inflight) = (slot.client_id(), slot.session.inflight_len());
+        match fate {
+            Fate::Ended => {}
+            Fate::Copied { shared_upto } => _ = self.detach_range(session, shared_upto, None),
+            Fate::Stranded => _ = self.detach_range(session, 0, Some((client_id.clone(), epoch))),
+        }
+        let slot = &mut self.sessions[session];
         let mut stranded = Vec::new();
         match fate {
             Fate::Ended => {}

@@ -2,8 +2,11 @@
 //! The sessions of this shard that are moving to or from another node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use corqtt_codec::MessageId;
 use corqtt_port::handover::{Filter, Reply, TransferredMessage};
+use corqtt_port::paging::StoredRange;
 
 use crate::slot::SessionSlot;
 
@@ -14,6 +17,8 @@ pub(crate) struct HandOvers {
     /// By the ticket of the cluster thread's request: how many confirmations, such as the store's or another shard's, the
     /// reply still waits for, and the reply.
     replies: BTreeMap<u64, (usize, Reply)>,
+    /// By client id and the hand-over's first Raft index: the stored queue with the pages that have arrived.
+    incoming: BTreeMap<(Arc<str>, u64), (MessageId, StoredRange)>,
 }
 
 /// A session that moves: the disconnected original on the old node, or its placeholder (*shadow*) on the new node.
@@ -25,6 +30,10 @@ struct Moving {
     taken: Vec<(u64, u64)>,
     /// For a shadow: all subscriptions of the session.
     filters: Vec<Filter>,
+    /// The end of the stored range when the session was copied; 0 if it had none.
+    copied_upto: u64,
+    /// The stored range is known to be committed up to this sequence number.
+    committed_upto: u64,
 }
 
 impl Moving {
@@ -63,8 +72,8 @@ impl HandOvers {
             session,
             Moving {
                 began,
-                taken: Vec::new(),
                 filters,
+                ..Moving::default()
             },
         );
     }
@@ -88,6 +97,54 @@ impl HandOvers {
         message: &TransferredMessage,
     ) -> bool {
         self.moving[&session].is_from(cut, message)
+    }
+
+    /// A page above `after` is asked for, of a range that ends at `last`. Returns where the page may end, and whether that much
+    /// is committed. The cut is not proposed yet, so every message so far belongs to the old holder.
+    pub(super) fn read_before_cut(
+        &mut self,
+        session: SessionSlot,
+        after: u64,
+        last: u64,
+    ) -> (u64, bool) {
+        let moving = self.moving.entry(session).or_default();
+        moving.taken.clear();
+        if after < moving.committed_upto {
+            (moving.committed_upto, true)
+        } else {
+            (last, false)
+        }
+    }
+
+    pub(super) fn note_committed(&mut self, session: SessionSlot, upto: u64) {
+        self.moving.entry(session).or_default().committed_upto = upto;
+    }
+
+    pub(super) fn note_copied(&mut self, session: SessionSlot, upto: u64) {
+        self.moving.entry(session).or_default().copied_upto = upto;
+    }
+
+    pub(super) fn copied_upto(&self, session: SessionSlot) -> u64 {
+        self.moving[&session].copied_upto
+    }
+
+    /// The pages that have arrived in a hand-over. `new` names their queue if there are none yet.
+    pub(super) fn incoming(
+        &mut self,
+        client_id: Arc<str>,
+        began: u64,
+        new: MessageId,
+    ) -> &mut (MessageId, StoredRange) {
+        let incoming = self.incoming.entry((client_id, began));
+        incoming.or_insert_with(|| (new, StoredRange::default()))
+    }
+
+    pub(super) fn take_incoming(
+        &mut self,
+        client_id: Arc<str>,
+        began: u64,
+    ) -> Option<(MessageId, StoredRange)> {
+        self.incoming.remove(&(client_id, began))
     }
 
     /// Holds a reply until [`HandOvers::confirm`] has been called `confirmations` times.

@@ -11,18 +11,24 @@
 //!   The peer recognizes a repeated message by its serial.
 //! * A message that nobody would send again after a crash is stored at once, if the store has room. With QoS 2 it is sent
 //!   only after that commit, or the peer could get it under two serials.
+//! * If the store pages, an outbox is a stored queue. Spilled entries beyond a window leave memory, and form its [`Gap`].
+
+mod stored;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corqtt_codec::MessageId;
+use corqtt_codec::{MessageId, QoS};
 use corqtt_port::outbox::{Backlog, OutboxEntry, page};
+use corqtt_port::paging::{Page, QueueName, QueueOp, Read, StoredRange};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::routes::{CumulativeAck, Serial};
 use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::ShardId;
 
+use crate::cluster::outbox_gap::Gap;
 use crate::config::Limits;
+use crate::persist::pager::Reader;
 use crate::persist::persistence::Persistence;
 use crate::route::outbound_streams::OutboundStreams;
 use crate::route::stream::Stream;
@@ -61,11 +67,24 @@ pub(super) struct OutboxContext<'a> {
 /// The messages for one peer, oldest first. Neither `sent` nor `spilled` exceeds `entries.len()`.
 #[derive(Debug, Default)]
 struct Outbox {
+    /// The entries in memory.
     entries: VecDeque<Entry>,
+    gap: Gap,
+    /// How many of the entries lie before the gap, if there is one. All of them are spilled.
+    gap_at: usize,
+    /// The sequence number up to which the gap is being read; 0 while the read has not begun.
+    reading: Option<u64>,
+    /// The memory of the page that was read last.
+    page_bytes: usize,
+    /// The oldest entries were to be dropped for `outbox-bytes`, but were in the gap.
+    is_over_limit: bool,
+    /// The sequence number of the last entry in this shard's stored queue.
+    last_seq: u64,
     /// How many of the first entries are on the stream.
     sent: usize,
     /// How many of the first entries are spilled: written to the store, whose commit acknowledges their publishers.
     spilled: usize,
+    /// The size of all entries, including those in the gap.
     bytes: u64,
     sent_bytes: u64,
     /// The client id hashes of the publishers of the unsent entries.
@@ -90,11 +109,24 @@ pub(super) struct Entry {
     /// The entry's item number on the stream, once it is sent.
     item: u64,
     /// The entry is not sent before the batch with this token is durable.
-    pub(super) after: Token,
-    is_stored: bool,
+    after: Token,
+    place: Place,
     /// The message can no longer be refused to its publisher.
     pub(super) is_accepted: bool,
     waiter: Option<Waiter>,
+}
+
+/// Where the store has an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Nowhere,
+    /// In a row of its own, which a start reads into memory.
+    Row,
+    /// In that shard's stored queue.
+    Queue {
+        shard: u8,
+        seq: u64,
+    },
 }
 
 /// A multiset of numbers.
@@ -125,12 +157,14 @@ impl Outboxes {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.peers.values().all(|outbox| outbox.entries.is_empty())
+        self.peers.values().all(Outbox::is_empty)
     }
 
     /// The lowest Raft index at which an entry for that peer was matched.
     pub(crate) fn floor(&self, peer: u64) -> Option<u64> {
-        self.peers.get(&peer)?.indexes.0.keys().next().copied()
+        let outbox = self.peers.get(&peer)?;
+        let in_memory = outbox.indexes.0.keys().next().copied();
+        in_memory.into_iter().chain(outbox.gap.floor()).min()
     }
 
     /// Bytes of that peer's unsent entries, with `ENTRY_BYTES` for each. 0 while the peer's store is full.
@@ -149,11 +183,95 @@ impl Outboxes {
     pub(crate) fn restore(&mut self, record: OutboxEntry) {
         let outbox = self.peers.entry(record.peer).or_default();
         outbox.push(Entry {
-            is_stored: true,
+            place: Place::Row,
             is_accepted: true,
             ..Entry::new(record)
         });
         outbox.spilled += 1;
+    }
+
+    /// Adds the stored queue of `shard`, after all calls of [`Self::restore`].
+    pub(crate) fn restore_range(&mut self, peer: u64, shard: u8, me: ShardId, range: StoredRange) {
+        let outbox = self.peers.entry(peer).or_default();
+        outbox.gap.restore(shard, shard == me.0, range);
+        outbox.gap_at = outbox.entries.len();
+        outbox.bytes += range.bytes + range.messages * ENTRY_BYTES as u64;
+        if shard == me.0 {
+            outbox.last_seq = range.last;
+        }
+        self.has_more = true;
+    }
+
+    /// Begins the read that an outbox has asked for.
+    pub(super) fn read(&mut self, peer: u64, persistence: &mut Persistence) {
+        let Some(outbox) = self.peers.get_mut(&peer) else {
+            return;
+        };
+        let Some((shard, range)) = outbox.gap.ranges().next() else {
+            outbox.reading = None;
+            return;
+        };
+        let committed = outbox.gap.committed_upto();
+        let upto = *outbox.reading.insert(committed.unwrap_or(range.last));
+        // a peer that takes nothing gets a small page, for expiry and `outbox-bytes`
+        let bytes_max = persistence.pager().page_bytes(outbox.wanted_bytes());
+        let queue = QueueName::Outbox { peer, shard };
+        let read = Read::new(queue, range.first, upto, bytes_max);
+        let usual_bytes = (range.bytes / range.messages.max(1)) as usize;
+        persistence.read(Reader::Outbox(peer), read, usual_bytes, committed.is_none());
+    }
+
+    /// Puts the first page of an outbox's gap before the gap.
+    pub(super) fn page_in(
+        &mut self,
+        peer: u64,
+        me: ShardId,
+        page: Page,
+        context: OutboxContext<'_>,
+    ) {
+        let Some(outbox) = self.peers.get_mut(&peer) else {
+            return;
+        };
+        let (Some(asked_upto), Some((shard, _))) =
+            (outbox.reading.take(), outbox.gap.ranges().next())
+        else {
+            return;
+        };
+        for seq in page.damaged {
+            let queue = QueueName::Outbox { peer, shard };
+            context
+                .persistence
+                .push_queue_op(QueueOp::Remove { queue, seq });
+        }
+        outbox.bytes -= outbox.gap_bytes();
+        let missing = outbox.gap.pop(me.0, (page.upto, asked_upto), &page.entries);
+        outbox.bytes += outbox.gap_bytes();
+        if missing > 0 {
+            log::error!(node:% = format_args!("{peer:016x}"), messages = missing; "the store has lost messages of the outbox for this node");
+        }
+        let mut behind = outbox.entries.split_off(outbox.gap_at);
+        outbox.gap_at += page.entries.len();
+        outbox.spilled += page.entries.len();
+        outbox.page_bytes = 0;
+        for (seq, record) in page.entries {
+            outbox.page_bytes += ENTRY_BYTES + record.message.size();
+            outbox.push(Entry {
+                place: Place::Queue { shard, seq },
+                is_accepted: true,
+                ..Entry::new(record)
+            });
+        }
+        outbox.entries.append(&mut behind);
+        let bytes_max = bytes_max(context.limits, context.persistence);
+        while std::mem::take(&mut outbox.is_over_limit)
+            && outbox.bytes + outbox.others_bytes > bytes_max
+        {
+            let has_dropped = outbox.drop_oldest(context.persistence, context.drops);
+            outbox.is_over_limit = has_dropped || !outbox.gap.is_empty();
+            if !has_dropped {
+                break;
+            }
+        }
     }
 
     /// Drops the outboxes of peers that are not `members`, over the next turns, and pauses those of peers whose stores are
@@ -168,7 +286,7 @@ impl Outboxes {
                 && !std::mem::replace(&mut outbox.is_removed, true)
                 && outbox.bytes > 0
             {
-                let (node, messages) = (format!("{peer:016x}"), outbox.entries.len());
+                let (node, messages) = (format!("{peer:016x}"), outbox.len());
                 log::warn!(node = node.as_str(), messages = messages, bytes = outbox.bytes; "dropping the outbox of a node that is no longer a member of this cluster");
             }
         }
@@ -191,9 +309,9 @@ impl Outboxes {
 
     /// Whether a message of that publisher waits to be sent, which later ones must not overtake.
     pub(super) fn has_unsent_of(&self, peer: u64, publisher: u64) -> bool {
-        self.peers
-            .get(&peer)
-            .is_some_and(|outbox| outbox.unsent.0.contains_key(&publisher))
+        self.peers.get(&peer).is_some_and(|outbox| {
+            outbox.unsent.0.contains_key(&publisher) || outbox.gap.may_have(publisher)
+        })
     }
 
     /// Makes room for one more entry, which may then exceed `outbox-bytes`, or returns why there is none. A message that can
@@ -215,49 +333,48 @@ impl Outboxes {
         if persistence.is_full() && !is_linked && !is_accepted {
             return Err(DropReason::StoreFull);
         }
-        let bytes_max = limits
-            .outbox_bytes()
-            .saturating_mul(1 + u64::from(is_accepted));
+        let bytes_max = bytes_max(limits, persistence).saturating_mul(1 + u64::from(is_accepted));
         let outbox = self.peers.entry(peer).or_default();
         if is_linked && !outbox.is_paused && !is_accepted {
             // backpressure bounds what clients add for a live peer
             return Ok(());
         }
-        if !is_linked && outbox.entries.is_empty() {
+        if !is_linked && outbox.is_empty() {
             outbox.others_bytes = replica.backlogs().of(peer).bytes;
-        } else if is_linked && outbox.spilled == 0 {
+        } else if is_linked && !outbox.has_spilled() {
             outbox.others_bytes = 0;
         }
         while outbox.bytes + outbox.others_bytes >= bytes_max {
-            if !limits.outbox_drops_oldest || outbox.bytes >= bytes_max && outbox.spilled == 0 {
+            if !limits.outbox_drops_oldest || outbox.bytes >= bytes_max && !outbox.has_spilled() {
                 return Err(DropReason::OutboxFull);
             }
-            if outbox.spilled == 0 {
-                // the oldest entries are in other shards' outboxes
+            if !outbox.drop_oldest(persistence, drops) {
+                // the oldest entries are in the gap, or in other shards' outboxes
+                outbox.is_over_limit = !outbox.gap.is_empty();
                 break;
             }
-            // prefers an unsent entry, because one on the stream arrives anyway
-            let oldest = if outbox.sent < outbox.spilled {
-                outbox.sent
-            } else {
-                0
-            };
-            outbox.remove(oldest, persistence);
-            drops.count(DropReason::OutboxFull);
         }
         Ok(())
     }
 
-    /// Adds an entry. With a `stream` to the peer, also sends the next entry if that may go.
+    /// Adds an entry, and writes it to the store if it `is_stored` at once. With a `stream` to the peer, also sends the next entry if that may go.
     pub(super) fn push(
         &mut self,
         entry: Entry,
+        is_stored: bool,
         me: ShardId,
         stream: Option<&mut Stream>,
-        persistence: &Persistence,
+        persistence: &mut Persistence,
     ) {
         let outbox = self.peers.entry(entry.record.peer).or_default();
         outbox.push(entry);
+        if is_stored {
+            let last = outbox.entries.len() - 1;
+            outbox.store(last, me, persistence);
+            if outbox.entries[last].record.message.qos == QoS::ExactlyOnce {
+                outbox.entries[last].after = persistence.batch().last_token();
+            }
+        }
         if let Some(stream) = stream.filter(|_| !outbox.is_paused) {
             outbox.send_next(me, stream, persistence);
         }
@@ -304,7 +421,7 @@ impl Outboxes {
     }
 
     /// Returns the next entries that were matched below the Raft index `below`, for the adopter of a dead peer. Entries up
-    /// to `adopted_upto` have reached the adopter and are removed. `None`: an entry still waits for its commit.
+    /// to `adopted_upto` have reached the adopter and are removed. `None`: an entry still waits for its commit, or its page.
     pub(super) fn collect(
         &mut self,
         peer: u64,
@@ -313,19 +430,22 @@ impl Outboxes {
         persistence: &mut Persistence,
     ) -> Option<Vec<OutboxEntry>> {
         let outbox = self.peers.entry(peer).or_default();
-        while outbox
-            .entries
-            .front()
-            .is_some_and(|first| Some(first.record.id) <= adopted_upto)
-        {
+        // by position, because the ids of several shards' stored queues do not ascend
+        let mut entries = outbox.entries.iter().take(STEP_ENTRIES);
+        let last = entries.position(|entry| Some(entry.record.id) == adopted_upto);
+        for _ in 0..last.map_or(0, |last| last + 1) {
             if let Some(waiter) = outbox.remove(0, persistence).and_then(|entry| entry.waiter) {
                 persistence.wait(waiter);
             }
+        }
+        if !outbox.gap.is_empty() && outbox.gap_at == 0 {
+            return None;
         }
         let mut fits = page();
         let next = outbox
             .entries
             .iter()
+            .take(outbox.head_len())
             .take_while(|entry| entry.record.index < below && fits(&entry.record));
         next.map(|entry| {
             persistence
@@ -356,6 +476,7 @@ impl Outboxes {
         for (&peer, outbox) in &mut self.peers {
             let mut linked = replica.linked_streams().iter();
             if outbox.is_removed {
+                outbox.discard_gap(peer, persistence, drops);
                 has_more |= steps(|| {
                     let Some(entry) = outbox.remove(0, persistence) else {
                         return false;
@@ -373,17 +494,20 @@ impl Outboxes {
                 let stream = &mut outbound[stream];
                 has_more |= steps(|| outbox.send_next(me, stream, persistence));
                 let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                has_more |= steps(|| outbox.spill_next(stalled_ms, persistence));
+                has_more |= steps(|| outbox.spill_next(stalled_ms, me, persistence));
             } else {
-                has_more |= steps(|| outbox.spill_next(u64::MAX, persistence));
+                has_more |= steps(|| outbox.spill_next(u64::MAX, me, persistence));
                 has_more |= steps(|| outbox.expire_next(now_ms, persistence, drops));
+            }
+            if outbox.has_spilled() && persistence.pager().is_on() {
+                outbox.page(peer, me, persistence);
             }
             let backlog = outbox.backlog(now_ms);
             if std::mem::replace(&mut outbox.reported, backlog) != backlog {
                 let backlogs = replica.backlogs();
                 backlogs.set(peer, me, backlog);
                 outbox.others_bytes = backlogs.of(peer).bytes - backlog.bytes;
-                outbox.warn(peer, limits.outbox_bytes());
+                outbox.warn(peer, bytes_max(limits, persistence));
             }
         }
         self.has_more = has_more;
@@ -394,7 +518,10 @@ impl Outboxes {
             assert!(outbox.sent <= outbox.entries.len());
             assert!(outbox.spilled <= outbox.entries.len());
             assert!(outbox.sent_bytes <= outbox.bytes);
-            assert_eq!(outbox.bytes == 0, outbox.entries.is_empty());
+            let in_memory: u64 = outbox.entries.iter().map(Entry::bytes).sum();
+            assert_eq!(outbox.bytes, in_memory + outbox.gap_bytes());
+            assert!(outbox.sent <= outbox.head_len());
+            assert!(outbox.gap.is_empty() || outbox.gap_at <= outbox.spilled);
             assert_eq!(
                 outbox.unsent.0.is_empty(),
                 outbox.sent == outbox.entries.len()
@@ -416,7 +543,7 @@ impl Entry {
             record,
             item: 0,
             after: Token(0),
-            is_stored: false,
+            place: Place::Nowhere,
             is_accepted: false,
             waiter: None,
         }
@@ -424,12 +551,6 @@ impl Entry {
 
     fn bytes(&self) -> u64 {
         (ENTRY_BYTES + self.record.message.size()) as u64
-    }
-
-    pub(super) fn store(&mut self, persistence: &mut Persistence) {
-        if !std::mem::replace(&mut self.is_stored, true) {
-            persistence.push(Op::Posted(Box::new(self.record.clone())));
-        }
     }
 }
 
@@ -446,22 +567,30 @@ impl Outbox {
         self.bytes -= entry.bytes();
         self.indexes.remove(entry.record.index);
         self.spilled -= usize::from(at < self.spilled);
+        self.gap_at -= usize::from(at < self.gap_at);
         if at < self.sent {
             self.sent -= 1;
             self.sent_bytes -= entry.bytes();
         } else {
             self.unsent.remove(entry.record.publisher);
         }
-        if entry.is_stored {
-            let (peer, id) = (entry.record.peer, entry.record.id);
-            persistence.push(Op::Unposted { peer, id });
+        let (peer, id) = (entry.record.peer, entry.record.id);
+        match entry.place {
+            Place::Nowhere => {}
+            Place::Row => persistence.push(Op::Unposted { peer, id }),
+            Place::Queue { shard, seq } => {
+                let queue = QueueName::Outbox { peer, shard };
+                persistence.push_queue_op(QueueOp::Remove { queue, seq });
+            }
         }
         Some(entry)
     }
 
     /// Sends the next entry. Returns false if none may go.
     fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
-        let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
+        let has_room = self.sent < WINDOW_ENTRIES
+            && self.sent_bytes < WINDOW_BYTES
+            && self.sent < self.head_len();
         let next = self.entries.get_mut(self.sent);
         let Some(entry) =
             next.filter(|entry| has_room && persistence.store().is_durable(entry.after))
@@ -477,14 +606,13 @@ impl Outbox {
 
     /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if there is no
     /// next entry, it was added after `upto_ms`, or the store is full.
-    fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
-        let next = self.entries.get_mut(self.spilled);
-        let Some(entry) =
-            next.filter(|entry| entry.record.at_ms <= upto_ms && !persistence.is_full())
-        else {
+    fn spill_next(&mut self, upto_ms: u64, me: ShardId, persistence: &mut Persistence) -> bool {
+        let next = self.entries.get(self.spilled);
+        if next.is_none_or(|entry| entry.record.at_ms > upto_ms) || persistence.is_full() {
             return false;
-        };
-        entry.store(persistence);
+        }
+        self.store(self.spilled, me, persistence);
+        let entry = &mut self.entries[self.spilled];
         entry.is_accepted = true;
         if let Some(waiter) = entry.waiter.take() {
             persistence.wait(waiter);
@@ -500,7 +628,10 @@ impl Outbox {
         persistence: &mut Persistence,
         drops: &mut Drops,
     ) -> bool {
-        let oldest = self.entries.front().filter(|_| self.spilled > 0);
+        let oldest = self
+            .entries
+            .front()
+            .filter(|_| self.spilled.min(self.head_len()) > 0);
         let expires_at_ms = oldest.and_then(|entry| entry.record.message.expires_at_ms);
         let has_expired = expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if has_expired {
@@ -511,12 +642,16 @@ impl Outbox {
     }
 
     fn backlog(&self, now_ms: u64) -> Backlog {
-        let oldest = self.entries.front().filter(|_| self.spilled > 0);
-        oldest.map_or_else(Backlog::default, |oldest| Backlog {
-            messages: self.entries.len() as u64,
+        if !self.has_spilled() {
+            return Backlog::default();
+        }
+        let oldest = self.entries.front().filter(|_| self.head_len() > 0);
+        let age_secs = |oldest: &Entry| now_ms.saturating_sub(oldest.record.at_ms) / 1000;
+        Backlog {
+            messages: self.len(),
             bytes: self.bytes,
-            age_secs: now_ms.saturating_sub(oldest.record.at_ms) / 1000,
-        })
+            age_secs: oldest.map_or(self.reported.age_secs, age_secs),
+        }
     }
 
     fn warn(&mut self, peer: u64, bytes_max: u64) {
@@ -528,6 +663,15 @@ impl Outbox {
             self.warned = reached;
             log::warn!(node:% = format_args!("{peer:016x}"), percent = percent, outbox_bytes = bytes_max; "an outbox fills up: bring its node back or remove it; GET /api/v1/cluster/held says which");
         }
+    }
+}
+
+/// `outbox-bytes`. Memory lowers it only if the store does not page.
+fn bytes_max(limits: &Limits, persistence: &Persistence) -> u64 {
+    if persistence.pager().is_on() {
+        limits.outbox_bytes_max
+    } else {
+        limits.outbox_bytes()
     }
 }
 

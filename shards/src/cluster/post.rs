@@ -3,6 +3,7 @@
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::outbox::OutboxEntry;
+use corqtt_port::paging::Page;
 use corqtt_port::routes::CumulativeAck;
 use corqtt_session::DropReason;
 use corqtt_topics::{Publisher, ShardId, Stamp, StreamSet};
@@ -94,21 +95,17 @@ impl Shard {
             at_ms: self.now.wall_ms,
         });
         entry.is_accepted = is_accepted;
-        if is_stored_at_once
-            && (!self.persistence.is_full() || is_relayed || routed.ignores_full_store)
-        {
-            entry.store(&mut self.persistence);
+        let stores = is_stored_at_once
+            && (!self.persistence.is_full() || is_relayed || routed.ignores_full_store);
+        if stores {
             (routed.stored, routed.needs_commit) = (true, true);
-            if is_exactly_once {
-                entry.after = self.persistence.batch().last_token();
-            }
         }
         if outgoing.waits && !is_accepted {
             routed.outboxes.insert(stream);
         }
         let stream = is_linked.then(|| &mut self.outbound[stream]);
         self.outboxes
-            .push(entry, self.me, stream, &self.persistence);
+            .push(entry, stores, self.me, stream, &mut self.persistence);
         true
     }
 
@@ -177,6 +174,23 @@ impl Shard {
         let (me, now_ms) = (self.me, self.now.wall_ms);
         let (outboxes, outbound, context) = self.outbox_parts();
         outboxes.advance(me, outbound, now_ms, context);
+    }
+
+    /// See [`Outboxes::read`].
+    pub(crate) fn read_outbox(&mut self, peer: u64) {
+        self.outboxes.read(peer, &mut self.persistence);
+    }
+
+    /// See [`Outboxes::page_in`].
+    pub(crate) fn page_outbox_in(&mut self, peer: u64, mut page: Page) {
+        for (_, entry) in &mut page.entries {
+            if entry.message.payload.len() >= corqtt_session::SHARED_PAYLOAD_BYTES_MIN {
+                entry.message = self.restored_message(entry.message.clone());
+            }
+        }
+        let me = self.me;
+        let (outboxes, _, context) = self.outbox_parts();
+        outboxes.page_in(peer, me, page, context);
     }
 
     fn outbox_parts(&mut self) -> (&mut Outboxes, &mut OutboundStreams, OutboxContext<'_>) {

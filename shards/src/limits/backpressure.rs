@@ -41,6 +41,9 @@ const BROADCAST_COPIES_MAX: u64 = 1 << 19;
 /// shards thus get more in all.
 const SHARING_SHARDS_MAX: u8 = 8;
 
+/// How often a shard with held publishers looks at the other shards' batches (ms).
+const UNWRITTEN_POLL_MS: u64 = 4;
+
 /// Whether that connection is still there, with a held PUBLISH.
 fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
     connections.find(key).is_some_and(|slot| {
@@ -193,17 +196,29 @@ impl Shard {
             }
         };
         // a batch leaves all at once, so it is never above its limit for longer than one commit
-        let batch = load(
+        let mut batch = load(
             self.persistence.batch().operations(),
             STORE_OPERATIONS_MAX,
             0,
         );
+        // nothing else bounds the memory of paged-out messages, which other shards' publishers add to a batch too
+        self.persistence.pager_mut().report_unwritten();
+        let (unwritten, unwritten_max) = self.persistence.pager().unwritten();
+        if unwritten > 0 && !holds_nobody {
+            batch.queued = batch.queued.max(unwritten * batch.limit / unwritten_max);
+        }
         self.limits.paths_mut().observe(Destination::Store, batch);
         let backlog = self.persistence.backlog();
         let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());
         self.limits
             .paths_mut()
             .observe(Destination::Broadcasts, broadcasts);
+    }
+
+    /// When held publishers may go on because another shard's batch has left, which wakes nobody (monotonic ms).
+    pub(crate) fn store_path_deadline_ms(&self) -> Option<u64> {
+        let is_held = self.limits.paths().is_active() && self.persistence.pager().unwritten().0 > 0;
+        is_held.then_some(self.now.mono_ms + UNWRITTEN_POLL_MS)
     }
 
     /// Whether [`Self::release_publishers`] has something to do.

@@ -5,11 +5,15 @@
 
 use std::sync::Arc;
 
+use corqtt_port::paging::PagingLimits;
+use corqtt_session::Session;
+
 use crate::config::Config;
 use crate::limits::admission::Admission;
 use crate::limits::memory::Memory;
 use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
+use crate::limits::queue_scan::QueueScan;
 use crate::limits::shares::Shares;
 use crate::retained::holders::Holders;
 
@@ -18,16 +22,28 @@ pub(crate) struct Limiters {
     admission: Arc<Admission>,
     memory: Memory,
     session: corqtt_session::Limits,
+    /// As `session`, with the queue limits of a paged session.
+    paged: corqtt_session::Limits,
+    /// As `paged`, with the length from which `queued-bytes` makes a queue full; `None` while it makes none full.
+    level: Option<corqtt_session::Limits>,
+    queue_scan: QueueScan,
     rates: PublishRates,
     paths: Paths,
 }
 
 impl Limiters {
-    pub(crate) fn new(admission: Arc<Admission>, config: &Config) -> Self {
+    pub(crate) fn new(admission: Arc<Admission>, config: &Config, paging: &PagingLimits) -> Self {
         Self {
             admission,
             memory: Memory::new(config.limits.memory_bytes_max),
             session: config.session.clone(),
+            paged: corqtt_session::Limits {
+                queue_messages_max: paging.messages_max,
+                queue_bytes_max: paging.bytes_max,
+                ..config.session.clone()
+            },
+            level: None,
+            queue_scan: QueueScan::default(),
             rates: PublishRates::new(config.limits.publishes_per_sec),
             paths: Paths::default(),
         }
@@ -66,9 +82,49 @@ impl Limiters {
 
     pub(super) const fn set_memory_full(&mut self, is_full: bool) {
         self.session.memory_full = is_full;
+        self.paged.memory_full = is_full;
     }
 
-    /// The limits of every session.
+    /// The limits that apply to a new message for this session's queue.
+    #[inline]
+    pub(crate) fn of_queue(&self, session: &Session) -> &corqtt_session::Limits {
+        match &self.level {
+            _ if !session.is_paged() => &self.session,
+            // a subscriber that keeps up adds nothing to the store for long
+            Some(level) if !session.is_connected() || session.queue_bytes() > 0 => level,
+            _ => &self.paged,
+        }
+    }
+
+    /// Whether [`Self::of_queue`] returned these limits because of `queued-bytes`.
+    pub(crate) fn is_level(&self, limits: &corqtt_session::Limits) -> bool {
+        self.level.is_some() && limits.queue_bytes_max != self.paged.queue_bytes_max
+    }
+
+    /// The limits of a paged session's queue, apart from `queued-bytes`.
+    pub(crate) const fn paged(&self) -> &corqtt_session::Limits {
+        &self.paged
+    }
+
+    pub(super) fn set_queue_level(&mut self, bytes: Option<usize>) {
+        let bytes_max = self.paged.queue_bytes_max;
+        let bytes = bytes.filter(|bytes| bytes_max == 0 || *bytes < bytes_max);
+        self.level = bytes.map(|queue_bytes_max| corqtt_session::Limits {
+            queue_bytes_max,
+            ..self.paged.clone()
+        });
+    }
+
+    #[inline]
+    pub(crate) const fn queue_scan(&self) -> &QueueScan {
+        &self.queue_scan
+    }
+
+    pub(super) const fn queue_scan_mut(&mut self) -> &mut QueueScan {
+        &mut self.queue_scan
+    }
+
+    /// The limits of every session. For the queue of a paged one, see [`Self::of_queue`].
     #[inline]
     pub(crate) const fn session(&self) -> &corqtt_session::Limits {
         &self.session

@@ -51,6 +51,7 @@ impl Shard {
     pub(crate) fn held_bytes(&self) -> usize {
         self.connections.held_bytes()
             + corqtt_session::held_bytes()
+            + self.persistence.pager().uncommitted_bytes()
             + self.sessions.count() * SESSION_BYTES
             + self.router.memory_bytes(self.me)
             + self.retained.memory_bytes()

@@ -10,6 +10,8 @@ pub(crate) mod memory;
 pub(crate) mod memory_max;
 pub(crate) mod paths;
 pub(crate) mod publish_rates;
+pub(crate) mod queue_scan;
+pub(crate) mod queued_bytes;
 pub(crate) mod rate;
 pub(crate) mod report;
 pub(crate) mod shares;

@@ -263,11 +263,11 @@ impl Shard {
         of_session.is_held = claimed && (persistent || of_session.is_held);
         // claiming the client id may have ended a stored session before this shard got the cluster's answer
         ended |= claimed && connect.clean_start && self.persistence.lags();
-        let state = &mut self.sessions[session].session;
+        let state = &self.sessions[session].session;
         let is_stored = self.persistence.has_store() && (persistent || ended || state.is_durable());
         if is_stored {
             if persistent {
-                state.set_durable();
+                self.make_durable(session);
             }
             self.store_session(session, &terms.opening, !session_present);
         }

@@ -94,7 +94,12 @@ impl Shard {
                 if !unsent.is_empty() {
                     self.redispatch(unsent, from);
                 }
+                self.page_all_out(session);
+                self.start_lending(session);
+            } else {
+                self.page_all_out(session);
             }
+            self.ask_for_page(session);
         }
         if let Some((will, owner)) = will {
             self.send_will(*will, owner);
@@ -135,6 +140,7 @@ impl Shard {
 
     /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
     pub(crate) fn remove_session(&mut self, session: SessionSlot) {
+        self.end_range(session);
         let slot = &mut self.sessions[session];
         let will = slot.session.take_will();
         let announced = slot.will_is_announced.then(|| slot.client_id());

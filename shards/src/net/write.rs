@@ -146,5 +146,6 @@ impl Shard {
         self.metrics.count_sent(sent);
         self.budget.spend(sent as i64);
         self.record_changes(session);
+        self.ask_for_page(session);
     }
 }

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::QoS;
+use corqtt_port::paging::QueueOp;
 use corqtt_port::store::{Batch, Op, Ops, Token};
 use corqtt_session::Change;
 
@@ -100,7 +101,7 @@ impl OpenBatch {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        self.positions() == 0
+        self.positions() == 0 && self.ops.queue_ops().is_empty()
     }
 
     /// Whether the batch has grown so large that the shard refuses what would add more, such as persistent clients.
@@ -144,6 +145,11 @@ impl OpenBatch {
     /// Adds an operation that no acknowledgement can cancel.
     pub(super) fn push(&mut self, op: Op) {
         self.ops.push(op);
+        self.delay.end();
+    }
+
+    pub(super) fn push_queue_op(&mut self, op: QueueOp) {
+        self.ops.push_queue_op(op);
         self.delay.end();
     }
 

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
+use corqtt_port::paging::{QueueOp, Read};
 use corqtt_port::routes::Serial;
 use corqtt_port::store::{self, Op, Store, Token};
 use corqtt_session::{Effect, Receipt};
@@ -22,11 +23,13 @@ use crate::persist::ack_wait::{AckWait, Writes, ack_wait};
 use crate::persist::backlog::StoreBacklog;
 use crate::persist::batch_writes::BatchWrites;
 use crate::persist::commit_delay::Decision;
+use crate::persist::ended_queues::EndedQueues;
 use crate::persist::ending_sessions::EndingSessions;
 use crate::persist::forwards::{Forward, Forwards};
 use crate::persist::long_batch::LongBatch;
 use crate::persist::message_ids::MessageIds;
 use crate::persist::open_batch::OpenBatch;
+use crate::persist::pager::{Pager, Reader, ReplyTo};
 use crate::persist::receipts::Receipts;
 use crate::persist::store_port::StorePort;
 use crate::persist::stream_acks::StreamAcks;
@@ -48,6 +51,8 @@ pub(crate) struct Persistence {
     ending: EndingSessions,
     will_watermarks: WillWatermarks,
     message_ids: MessageIds,
+    pager: Pager,
+    ended_queues: EndedQueues,
 }
 
 /// The result of [`Persistence::poll_batch`].
@@ -60,9 +65,11 @@ pub(super) enum NextBatch {
 
 /// Construction, and access to the parts.
 impl Persistence {
-    pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
+    pub(crate) fn new(mut store: Box<dyn Store>, config: &Config) -> Self {
         let streams = usize::from(config.stream_count());
         Self {
+            pager: Pager::new(store.paging(), config.shards),
+            ended_queues: EndedQueues::default(),
             store: StorePort::new(store),
             batch: OpenBatch::new(),
             long: LongBatch::default(),
@@ -130,7 +137,26 @@ impl Persistence {
         &mut self.receipts
     }
 
+    #[inline]
+    pub(crate) const fn pager(&self) -> &Pager {
+        &self.pager
+    }
+
+    #[inline]
+    pub(crate) const fn pager_mut(&mut self) -> &mut Pager {
+        &mut self.pager
+    }
+
+    pub(crate) const fn ended_queues(&self) -> &EndedQueues {
+        &self.ended_queues
+    }
+
+    pub(super) const fn ended_queues_mut(&mut self) -> &mut EndedQueues {
+        &mut self.ended_queues
+    }
+
     pub(crate) fn assert_invariants(&self) {
+        self.pager.assert_invariants();
         self.store.assert_invariants(self.batch.token());
         self.waiting.assert_invariants(self.batch.last_token());
         self.forwards.assert_invariants();
@@ -160,6 +186,11 @@ impl Persistence {
     /// Adds an operation to the open batch.
     pub(crate) fn push(&mut self, op: Op) {
         self.batch.push(op);
+    }
+
+    /// Adds a change to a stored queue to the open batch. Only for a store that pages.
+    pub(crate) fn push_queue_op(&mut self, op: QueueOp) {
+        self.batch.push_queue_op(op);
     }
 
     pub(crate) const fn has_room_for_retained(&self) -> bool {
@@ -320,11 +351,35 @@ impl Persistence {
     }
 }
 
+/// Reading stored queues.
+impl Persistence {
+    /// Reads a page of messages of about `usual_bytes`. If it `waits`, all operations so far are durable first.
+    pub(crate) fn read(&mut self, reader: Reader, read: Read, usual_bytes: usize, waits: bool) {
+        let after = waits.then(|| self.batch.awaited());
+        self.pager.read(reader, read, usual_bytes, after);
+    }
+
+    /// Confirms a step of a move once all operations so far are durable.
+    pub(crate) fn reply_when_durable(&mut self, reply_to: ReplyTo) {
+        self.pager.reply_after(self.batch.awaited(), reply_to);
+    }
+
+    pub(super) fn release_reads(&mut self) {
+        self.pager.release(self.store.durable());
+    }
+
+    #[inline]
+    pub(crate) fn has_reads(&self, is_memory_full: bool) -> bool {
+        !self.pager.is_idle() && self.pager.has_work(self.store.durable(), is_memory_full)
+    }
+}
+
 /// Committing.
 impl Persistence {
     /// The next batch, if the commit delay releases one, no atomic change is incomplete, and the previous batch is durable.
     pub(super) fn poll_batch(&mut self, now_ms: u64) -> Option<NextBatch> {
         if self.batch.is_unused() {
+            self.pager.forget_unwritten();
             return None;
         }
         // polled first, because the open batch ages during a commit too
@@ -337,6 +392,7 @@ impl Persistence {
             Decision::Flush => {
                 self.backlog.begin_slice();
                 self.long.begin_batch();
+                self.pager.begin_commit();
                 let batch = self.batch.take_all();
                 if batch.ops.is_empty() {
                     return Some(NextBatch::Cancelled(batch.token));
@@ -360,6 +416,7 @@ impl Persistence {
     pub(super) fn handle_durable(&mut self, token: Token) {
         if self.store.handle_durable(token, self.batch.token()) {
             self.ending.end_commit();
+            self.pager.end_commit();
         }
     }
 

@@ -59,6 +59,10 @@ impl Shard {
             }
         }
         self.finish_restoring(&mut restoring);
+        self.persistence.pager_mut().fetch();
+        while let Some(message) = self.persistence.pager_mut().pop_arrived() {
+            self.handle_pager_message(message);
+        }
         if !retained.is_empty() {
             for (message, _) in &retained {
                 self.limits.holders().add(self.me, &message.topic);
@@ -76,10 +80,10 @@ impl Shard {
             } => {
                 self.finish_restoring(restoring);
                 let owner = Owner::decode(terms.username.as_deref());
-                let mut session =
+                let session =
                     Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
-                session.set_durable();
                 let session = self.add_absent(session);
+                self.make_durable(session);
                 self.access.set_login(session, owner.login);
                 self.declare_held(session);
                 restoring.session = Some(session);

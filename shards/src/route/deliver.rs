@@ -113,11 +113,16 @@ impl Shard {
         let slot = &mut self.sessions[session];
         let before = slot.session.inflight_len();
         let dropped = self.metrics.dropped();
+        let limits = if is_stored {
+            self.limits.of_queue(&slot.session)
+        } else {
+            self.limits.session()
+        };
         let delivered = slot.session.deliver(
             outgoing,
             grant,
             out,
-            self.limits.session(),
+            limits,
             self.metrics.drops_mut(),
             self.now,
         );
@@ -132,6 +137,8 @@ impl Shard {
             && let Some(limit) = slot.session.has_filled()
         {
             let client = slot.session.client_id();
+            let is_level = self.limits.is_level(limits);
+            let limit = if is_level { "queued-bytes" } else { limit };
             log::warn!(client = client, limit = limit; "its queue is full: from now on messages go as queue-full says, and are counted");
         }
         match delivered {
@@ -167,6 +174,9 @@ impl Shard {
             }
         }
         if is_stored {
+            if delivered == Delivered::Queued && self.sessions[session].session.is_paged() {
+                self.page_out(session, outgoing.id(), outgoing.message().size());
+            }
             if reached {
                 routed.stored = true;
                 match routed.receipt {

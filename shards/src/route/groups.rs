@@ -78,7 +78,7 @@ impl Shard {
 
     fn queue_takes(&self, client: ClientKey, outgoing: &Outgoing<'_>) -> bool {
         let session = &self.sessions[SessionSlot::of(client)].session;
-        session.has_room(outgoing.message(), self.limits.session())
+        session.has_room(outgoing.message(), self.limits.of_queue(session))
     }
 
     /// Gives the message to one member of a shared group. The member is on this shard or behind a stream in `among`,
@@ -349,6 +349,7 @@ impl Shard {
             if slot.connection != ConnectionSlot::NONE {
                 self.pump(session);
             }
+            self.ask_for_page(session);
         }
     }
 }

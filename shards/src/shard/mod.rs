@@ -170,6 +170,15 @@ impl Shard {
             Some(digests) => Retained::shared(digests.clone()),
             None => Retained::new(),
         };
+        let mut persistence = Persistence::new(ports.store, &config);
+        if let Some(mailbox) = persistence.pager().fd() {
+            poller.watch_pages(mailbox)?;
+        }
+        if ports.restored.is_none() {
+            // arms the mailbox, as the end of a restore does
+            persistence.pager_mut().fetch();
+        }
+        let limits = Limiters::new(ports.admission, &config, persistence.pager().limits());
         let mut shard = Self {
             me,
             now,
@@ -189,14 +198,14 @@ impl Shard {
             inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),
             retained,
             pages: PageTable::default(),
-            persistence: Persistence::new(ports.store, &config),
+            persistence,
             cluster: ClusterPort::new(ports.claims, ports.copies),
             fence: Fence::new(ports.lease),
             outboxes: Outboxes::new(seed),
             hand_overs: HandOvers::default(),
             forwarding: ForwardingRecords::default(),
             redirects: Redirects::default(),
-            limits: Limiters::new(ports.admission, &config),
+            limits,
             metrics: Metrics::new(usize::from(config.stream_count()), ports.clients),
             observers: Observers::new(ports.events),
             operators: Operators::default(),

@@ -29,6 +29,7 @@ const ACCEPT_PAUSE_MS: u64 = 100;
 const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
 const KEY_TIMER: u64 = u64::MAX - 1;
+const KEY_PAGES: u64 = u64::MAX - 2;
 const KEY_LISTENER: u64 = u64::MAX - 1024;
 
 /// The source of an epoll event.
@@ -36,6 +37,8 @@ const KEY_LISTENER: u64 = u64::MAX - 1024;
 pub(crate) enum Ready {
     /// The mailbox or the timer. Every turn looks at both anyway.
     Wakeup,
+    /// The mailbox for pages of stored queues.
+    Pages,
     /// A listener has connections waiting. The number is its index for [`Poller::accept`].
     Listener(usize),
     Connection(ConnectionKey),
@@ -107,6 +110,11 @@ impl Poller {
         })
     }
 
+    pub(crate) fn watch_pages(&self, mailbox: BorrowedFd<'_>) -> rustix::io::Result<()> {
+        let flags = EventFlags::IN | EventFlags::ET;
+        epoll::add(&self.epoll, mailbox, EventData::new_u64(KEY_PAGES), flags)
+    }
+
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.epoll.as_fd()
     }
@@ -166,6 +174,7 @@ impl Poller {
         let event = self.events[index];
         let ready = match event.data.u64() {
             KEY_INBOX => Ready::Wakeup,
+            KEY_PAGES => Ready::Pages,
             KEY_TIMER => {
                 self.timer_ms = u64::MAX;
                 Ready::Wakeup

@@ -34,6 +34,7 @@ impl Shard {
             self.forget_stored(message, stamp);
         }
         self.drop_expired();
+        self.persistence.pager_mut().resume_postponed();
         self.outbound.shrink();
         self.check_memory();
         self.log_limits();
@@ -57,6 +58,9 @@ impl Shard {
             if dropped > 0 {
                 self.record_changes(session);
             }
+            // a stored range is read for its expired messages, and for a client whose page was postponed
+            self.sessions[session].session.end_postponement();
+            self.ask_for_page(session);
             left -= dropped;
             if left == 0 {
                 break;

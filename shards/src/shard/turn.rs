@@ -12,8 +12,8 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_MAX;
 use crate::shard::poller::Ready;
 
-/// The units of work that even a busy turn grants to each of three steps: resuming held publishers, reading connections, and
-/// sending retained messages. TLS handshakes and large packets have their own shares.
+/// The units of work that even a busy turn grants to each of four steps: resuming held publishers, reading connections,
+/// sending retained messages, and paging queues in. TLS handshakes and large packets have their own shares.
 const SERVED_WORK: i64 = 500;
 /// The units of work that even a busy turn grants to packets, such as CONNECT, that arrive as a TLS handshake ends.
 const HANDSHAKES_WORK: i64 = 500;
@@ -45,7 +45,12 @@ impl Shard {
     /// Prepares for waiting. Returns false if there is work already, so that the driver takes a turn at once.
     pub fn arm(&mut self) -> bool {
         let waits = !self.has_work() && {
-            let deadlines = [self.timers.next_ms(), self.persistence.deadline_ms()];
+            let deadlines = [
+                self.timers.next_ms(),
+                self.persistence.deadline_ms(),
+                self.store_path_deadline_ms(),
+                self.limits.queue_scan().deadline_ms(),
+            ];
             if let Some(at_ms) = deadlines.into_iter().flatten().min()
                 && self.lifecycle.is_open()
             {
@@ -69,6 +74,7 @@ impl Shard {
             || self.connections.has_closing()
             || self.pages.has_work()
             || self.persistence.has_work()
+            || self.persistence.has_reads(self.limits.is_memory_full())
             || self.outboxes.has_more()
             || self.access.has_renewals()
             || self.lifecycle.is_finished()
@@ -104,6 +110,7 @@ impl Shard {
         for index in 0..self.poller.event_count() {
             match self.poller.take_event(index) {
                 (Ready::Wakeup, _) => {}
+                (Ready::Pages, _) => self.persistence.pager_mut().fetch(),
                 (Ready::Listener(index), _) => self.accept(index),
                 (Ready::Connection(key), flags) => self.connections.handle_event(key, flags),
             }
@@ -123,6 +130,10 @@ impl Shard {
         self.with_work(HANDSHAKES_WORK, Self::serve_handshakes);
         self.serve_bulk();
         self.with_work(SERVED_WORK, Self::continue_paging);
+        self.watch_queued_bytes();
+        if !self.persistence.pager().is_idle() {
+            self.with_work(SERVED_WORK, Self::continue_reads);
+        }
         self.close_connections();
         self.continue_backlog();
         self.commit();

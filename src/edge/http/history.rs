@@ -70,6 +70,12 @@ pub(crate) struct StoreLoad {
     bytes: u64,
     /// Operations that wait for a commit.
     backlog: u64,
+    /// Messages in the queues of stored sessions, including those in flight.
+    queued_messages: u64,
+    /// The bytes of those queues in the store.
+    queued_bytes: u64,
+    /// The limit of `queued_bytes`; 0 if there is none.
+    queued_bytes_max: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     commit_p99_us: Option<u64>,
 }
@@ -88,6 +94,9 @@ impl Sample {
             store: store.map(|(earlier, later)| StoreLoad {
                 bytes: later.bytes,
                 backlog: later.backlog + new.iter().map(|of| of.store_gathered).sum::<u64>(),
+                queued_messages: later.queued_messages,
+                queued_bytes: later.queued_bytes,
+                queued_bytes_max: later.queued_bytes_max,
                 commit_p99_us: p99_us(&earlier.commits, &later.commits),
             }),
         }
@@ -183,6 +192,9 @@ pub(super) struct Reading {
 struct StoreReading {
     bytes: u64,
     backlog: u64,
+    queued_messages: u64,
+    queued_bytes: u64,
+    queued_bytes_max: u64,
     commits: Buckets,
 }
 
@@ -195,6 +207,9 @@ impl Reading {
             store: store.map(|store| StoreReading {
                 bytes: load(&store.bytes),
                 backlog: load(&store.backlog),
+                queued_messages: load(&store.queued_messages),
+                queued_bytes: load(&store.queued_bytes),
+                queued_bytes_max: load(&store.queued_bytes_max),
                 commits: store.commits_by_ns.each_ref().map(load),
             }),
         }

@@ -273,6 +273,13 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
         ("corqtt_store_expired_retained_total", Counter, "retained messages that had expired then", &store.expired_retained),
         ("corqtt_store_full", Gauge, "1 while there is no room for more", &store.full),
         ("corqtt_store_unreachable", Gauge, "1 while the store cannot be reached", &store.unreachable),
+        ("corqtt_store_queued_messages", Gauge, "messages in the queues of stored sessions, including those in flight", &store.queued_messages),
+        ("corqtt_store_queued_bytes", Gauge, "bytes of those queues in the store, which count against queued-bytes", &store.queued_bytes),
+        ("corqtt_store_queued_max_bytes", Gauge, "queued-bytes in force; 0 = no limit", &store.queued_bytes_max),
+        ("corqtt_store_discarded_queues", Gauge, "queues that are being deleted in the background", &store.discarded_queues),
+        ("corqtt_store_pages_read_total", Counter, "pages of queues and outboxes that were read", &store.pages_read),
+        ("corqtt_store_read_failures_total", Counter, "reads that failed and are retried", &store.read_failures),
+        ("corqtt_store_damaged_rows_total", Counter, "damaged rows of queues and outboxes, whose messages are lost", &store.damaged_rows),
     ];
     for (name, kind, help, value) in rows {
         page.family(name, kind, help);
@@ -514,6 +521,9 @@ mod tests {
         store.commits_by_ns[1].store(2, Ordering::Relaxed);
         store.commit_ns.store(200_000, Ordering::Relaxed);
         store.backlog.store(7, Ordering::Relaxed);
+        store.queued_messages.store(11, Ordering::Relaxed);
+        store.queued_bytes.store(12, Ordering::Relaxed);
+        store.queued_bytes_max.store(13, Ordering::Relaxed);
         text(&snapshot(), process, Some(&store), Some(&cluster()))
     }
 
@@ -602,6 +612,9 @@ mod tests {
         let bucket = r#"corqtt_store_commit_seconds_bucket{le="0.00005"}"#;
         assert_eq!(value(&with, bucket), "0");
         assert_eq!(value(&with, "corqtt_store_backlog_operations"), "1017");
+        assert_eq!(value(&with, "corqtt_store_queued_messages"), "11");
+        assert_eq!(value(&with, "corqtt_store_queued_bytes"), "12");
+        assert_eq!(value(&with, "corqtt_store_queued_max_bytes"), "13");
         let without = text(&snapshot(), OfProcess::default(), None, None);
         assert!(!without.contains("corqtt_store_"));
     }

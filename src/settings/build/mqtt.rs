@@ -38,15 +38,10 @@ impl Builder<'_> {
 
     pub(super) fn limits(&mut self) -> LimitSettings {
         let values = self.values;
-        let limit = |name: &str| match values.number(name) {
-            None => Limit::Derived,
-            Some(0) => Limit::None,
-            Some(max) => Limit::Max(max),
-        };
         let key = |name: &str| format!("mqtt.limits.{name}");
-        let of_limits = limit("mqtt.limits.connections");
+        let of_limits = limit(values, "mqtt.limits.connections");
         let maximum_clients = "mqtt.options.capabilities.maximum-clients";
-        let of_capabilities = limit(maximum_clients);
+        let of_capabilities = limit(values, maximum_clients);
         let connections = if of_limits == Limit::Derived {
             of_capabilities
         } else {
@@ -61,7 +56,7 @@ impl Builder<'_> {
                     .problem("is the same limit as mqtt.limits.connections, which has another value; leave one out"),
             );
         }
-        let memory_bytes = limit(&key("memory-max"));
+        let memory_bytes = limit(values, &key("memory-max"));
         if matches!(memory_bytes, Limit::Max(max) if max < MEMORY_BYTES_MIN)
             && let Some(named) = values.named(&key("memory-max"))
         {
@@ -87,6 +82,15 @@ impl Builder<'_> {
             store_bytes: values.above_zero(&key("store-bytes")),
             drain_timeout: seconds(values, &key("drain-timeout")),
         }
+    }
+}
+
+/// The value of a limit whose default is derived, and for which 0 means no limit.
+pub(super) fn limit(values: &Values, name: &str) -> Limit {
+    match values.number(name) {
+        None => Limit::Derived,
+        Some(0) => Limit::None,
+        Some(max) => Limit::Max(max),
     }
 }
 

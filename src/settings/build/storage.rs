@@ -15,6 +15,9 @@ use crate::settings::{
 /// The port of a Sentinel that is named without one.
 const SENTINEL_PORT: u16 = 26379;
 
+/// The file of a redb store below `storage-path`.
+const REDB_FILE: &str = "corqtt.redb";
+
 impl Builder<'_> {
     pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
         let values = self.values;
@@ -28,6 +31,9 @@ impl Builder<'_> {
             let text = "redis.sentinel.master-name and redis.sentinel.addrs must be named together";
             self.problems.push(Problem::new(text.to_owned(), false));
         }
+        let path = values
+            .path("storage-path")
+            .unwrap_or_else(|| PathBuf::from("data").join(node_name));
         let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
         if values.named("storage-way").is_none()
             && let Some(named) = values.named("redis.options.addr").or_else(sentinels)
@@ -38,6 +44,9 @@ impl Builder<'_> {
                 level: log::Level::Info,
                 text: format!("{origin} selects the redis store, since storage-way is not named"),
             });
+        } else if values.named("storage-way").is_none() && path.join(REDB_FILE).exists() {
+            // redb was the default of earlier releases, and their stores must still open
+            way = StorageWay::Redb;
         }
         self.warn_of_other_stores(way);
         let sync = if values.is_always("storage-sync") {
@@ -47,13 +56,7 @@ impl Builder<'_> {
                 .duration("storage-sync")
                 .map_or(StorageSync::Never, StorageSync::Every)
         };
-        StorageSettings {
-            way,
-            path: values
-                .path("storage-path")
-                .unwrap_or_else(|| PathBuf::from("data").join(node_name)),
-            sync,
-        }
+        StorageSettings { way, path, sync }
     }
 
     /// Warns of the flags of a store that is not in use, and of their variables. Keys in the file are exempt: comqtt's files

@@ -111,8 +111,8 @@ impl<'t, 'k> Editor<'t, 'k> {
 fn is_next(table: Table, previous: &[u8], key: &[u8]) -> bool {
     // the position of the counter's lowest byte; a message id ends with its shard's byte
     let from_end = match table {
-        Table::Queue | Table::Flights | Table::Received => 1,
-        Table::Bodies | Table::Intents | Table::Outbox => 2,
+        Table::Queue | Table::Flights | Table::Received | Table::Chunks => 1,
+        Table::Bodies | Table::References | Table::Intents | Table::Outbox => 2,
         _ => return false,
     };
     let Some(at) = key.len().checked_sub(from_end) else {

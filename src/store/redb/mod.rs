@@ -4,6 +4,9 @@
 //! A commit writes its pages and the inactive header slot, and syncs once. After a crash, redb trusts a header only if
 //! all its checksums match, so a torn commit falls back to the previous one. An unsynced redb commit would not even
 //! survive a killed process, so every commit here syncs.
+//!
+//! That check walks the whole file. A large file is therefore committed with *quick repair*, which also saves the allocator's
+//! state and costs a second sync.
 
 mod editor;
 
@@ -12,6 +15,8 @@ use std::fs::File;
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use redb::{
     Builder, CommitError, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, StorageError,
@@ -21,11 +26,19 @@ use redb::{
 use rustix::fs::{Advice, fadvise};
 
 use super::budget::Budget;
-use super::engine::{Each, Engine, EngineError, Result, Row, Table, Walk, forget_unwritten, probe};
+use super::engine::{
+    Each, Engine, EngineError, Reader, Result, Row, Rows, Span, SpanRows, Table, Walk,
+    forget_unwritten, probe,
+};
 use editor::Editor;
 
 /// The size of one read-ahead request. The kernel may ignore what exceeds the disk's `read_ahead_kb`.
 const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero");
+
+/// From this size of the file on, commits use quick repair.
+const QUICK_REPAIR_BYTES: u64 = 256 << 20;
+/// A larger file is mostly queues, which a restore does not read.
+const READ_AHEAD_FILE_BYTES: u64 = 1 << 30;
 
 pub(crate) const FILE: &str = "corqtt.redb";
 
@@ -40,14 +53,73 @@ pub(crate) struct Redb {
     /// A snapshot of all tables, opened by the first read after a commit. It is dropped before the next commit, so that
     /// redb can reuse the pages that this commit frees.
     reader: OnceCell<Vec<ReadTable>>,
-    /// `None` after a failed commit, until [`Engine::ready`] reopens the database.
-    database: Option<Database>,
+    shared: Arc<Shared>,
     used_bytes: u64,
     /// The restore is over.
     serves: bool,
     /// Verify all pages when the database is opened.
     checks: bool,
     budget: Budget,
+}
+
+/// The database, which other threads read too.
+#[derive(Default)]
+struct Shared {
+    /// `None` after a failed commit, until [`Engine::ready`] reopens the database.
+    database: RwLock<Option<Database>>,
+    /// Another thread's read has failed. redb refuses everything after an I/O error, until it is reopened.
+    has_failed: AtomicBool,
+}
+
+impl Shared {
+    fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
+        let closed =
+            || EngineError::Broken("the database was not reopened after an error".to_owned());
+        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        work(database.as_ref().ok_or_else(closed)?)
+    }
+
+    fn replace(&self, database: Option<Database>) -> Option<Database> {
+        let mut shared = self
+            .database
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut shared, database)
+    }
+
+    fn read<T>(&self, table: Table, read: impl FnOnce(&ReadTable) -> Result<T>) -> Result<T> {
+        self.with(|database| {
+            let attempt = || read(&database.begin_read()?.open_table(definition(table))?);
+            attempt().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+        })
+    }
+}
+
+impl Reader for Arc<Shared> {}
+
+impl Rows for Arc<Shared> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.read(table, |table| get(table, key))
+    }
+
+    fn get_all(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.read(table, |table| {
+            keys.iter().map(|key| get(table, key)).collect()
+        })
+    }
+
+    fn spans(&self, table: Table, wanted: &[Span]) -> Result<Vec<SpanRows>> {
+        self.read(table, |table| spans(table, wanted))
+    }
+}
+
+fn get(table: &ReadTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    Ok(table.get(key)?.map(|value| value.value().to_vec()))
+}
+
+fn spans(table: &ReadTable, spans: &[Span]) -> Result<Vec<SpanRows>> {
+    let rows = |span: &Span| span.collect(|each| scan(table, &span.from, each));
+    spans.iter().map(rows).collect()
 }
 
 const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
@@ -58,6 +130,8 @@ impl From<StorageError> for EngineError {
     fn from(error: StorageError) -> Self {
         match error {
             StorageError::Io(error) => Self::of_io(&error),
+            // another thread's read has failed; the retry reopens the database
+            error @ StorageError::PreviousIo => Self::Full(error.to_string()),
             error => Self::Broken(error.to_string()),
         }
     }
@@ -86,7 +160,7 @@ fn read_ahead(path: &Path) {
     let run = move || -> std::io::Result<()> {
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
-        if bytes > crate::os::memory::available() / 2 {
+        if bytes > READ_AHEAD_FILE_BYTES.min(crate::os::memory::available() / 2) {
             return Ok(());
         }
         let mut offset = 0;
@@ -122,7 +196,7 @@ impl Redb {
         let mut redb = Self {
             directory: directory.to_owned(),
             reader: OnceCell::new(),
-            database: None,
+            shared: Arc::default(),
             used_bytes: 0,
             serves: false,
             checks,
@@ -150,7 +224,7 @@ impl Redb {
             .create(path)?;
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
         // create all tables now, so that no read finds one missing
-        let transaction = database.begin_write()?;
+        let transaction = self.begin_write(&database)?;
         for table in Table::ALL {
             transaction.open_table(definition(table))?;
         }
@@ -160,21 +234,21 @@ impl Redb {
             bytes.map_or(0, |bytes| bytes.value())
         };
         transaction.commit()?;
-        self.database = Some(database);
+        self.shared.replace(Some(database));
         Ok(())
     }
 
-    fn database(&self) -> Result<&Database> {
-        let closed =
-            || EngineError::Broken("the database was not reopened after an error".to_owned());
-        self.database.as_ref().ok_or_else(closed)
+    fn begin_write(&self, database: &Database) -> Result<redb::WriteTransaction> {
+        let mut transaction = database.begin_write()?;
+        transaction.set_quick_repair(self.bytes() >= QUICK_REPAIR_BYTES);
+        Ok(transaction)
     }
 
-    fn reader(&self) -> Result<&[ReadTable]> {
+    fn tables(&self) -> Result<&[ReadTable]> {
         if let Some(tables) = self.reader.get() {
             return Ok(tables);
         }
-        let transaction = self.database()?.begin_read()?;
+        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
         let mut tables = Vec::with_capacity(Table::ALL.len());
         for table in Table::ALL {
             tables.push(transaction.open_table(definition(table))?);
@@ -183,12 +257,11 @@ impl Redb {
     }
 
     /// Commits `rows`. Returns the new total size of all keys and values.
-    fn write(&self, rows: &mut dyn Iterator<Item = Row<'_>>) -> Result<u64> {
-        let database = self.database()?;
+    fn write(&self, database: &Database, rows: &mut dyn Iterator<Item = Row<'_>>) -> Result<u64> {
         // After a commit, redb frees the replaced pages and keeps bookkeeping pages in memory, which every later read
         // has to look up. An open reader prevents that, and halves the work of a restore.
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
-        let transaction = database.begin_write()?;
+        let transaction = self.begin_write(database)?;
         let mut used_bytes = self.used_bytes;
         let mut rows = rows.peekable();
         while let Some(&(table, ..)) = rows.peek() {
@@ -205,9 +278,34 @@ impl Redb {
     }
 }
 
+impl Drop for Redb {
+    /// Closes the file, although readers still share it.
+    fn drop(&mut self) {
+        self.reader.take();
+        self.shared.replace(None);
+    }
+}
+
+impl Rows for Redb {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        get(&self.tables()?[table as usize], key)
+    }
+
+    fn spans(&self, table: Table, wanted: &[Span]) -> Result<Vec<SpanRows>> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        spans(&self.tables()?[table as usize], wanted)
+    }
+}
+
 impl Engine for Redb {
     fn ready(&mut self) -> Result<bool> {
-        let was_closed = self.database.is_none();
+        if self.shared.has_failed.swap(false, Ordering::Relaxed) {
+            self.reader.take();
+            self.shared.replace(None);
+        }
+        let was_closed = self.shared.with(|_| Ok(())).is_err();
         if was_closed {
             forget_unwritten(&self.path()).map_err(|error| EngineError::of_io(&error))?;
             self.open_database()?;
@@ -225,13 +323,13 @@ impl Engine for Redb {
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _durable: bool) -> Result<()> {
         self.reader.take();
-        match self.write(rows) {
+        match self.shared.with(|database| self.write(database, rows)) {
             Ok(used_bytes) => {
                 self.used_bytes = used_bytes;
                 Ok(())
             }
             Err(error) => {
-                self.database = None;
+                self.shared.replace(None);
                 Err(error)
             }
         }
@@ -245,20 +343,17 @@ impl Engine for Redb {
         true
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let value = self.reader()?[table as usize].get(key)?;
-        Ok(value.map(|value| value.value().to_vec()))
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Box::new(self.shared.clone()))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
-        scan(&self.reader()?[table as usize], from, each)
+        scan(&self.tables()?[table as usize], from, each)
     }
 
     fn walk(&self, table: Table) -> Result<Option<Walk>> {
-        let table = self
-            .database()?
-            .begin_read()?
-            .open_table(definition(table))?;
+        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
+        let table = transaction.open_table(definition(table))?;
         Ok(Some(Box::new(move |each| scan(&table, &[], each))))
     }
 
@@ -282,8 +377,9 @@ impl Engine for Redb {
 
     fn compact(&mut self) -> Result<()> {
         self.reader.take();
-        if let Some(database) = &mut self.database {
+        if let Some(mut database) = self.shared.replace(None) {
             let compacted = database.compact();
+            self.shared.replace(Some(database));
             compacted.map_err(|error| EngineError::Broken(error.to_string()))?;
         }
         Ok(())

@@ -17,24 +17,28 @@
 
 mod connection;
 mod pages;
+mod reader;
 mod scripts;
 mod survey;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use redis::cmd;
 
 use connection::MasterConnection;
 use pages::{Entry, Page, PageCache};
-use scripts::{BEGIN_EPOCH, COMMIT, PAGE, RANGES, ROOM, TOUCH};
+use reader::{Confirmed, RedisReader};
+use scripts::{BEGIN_EPOCH, COMMIT, PAGE, RANGES, ROOM, SPANS, TOUCH};
 use survey::Durability;
 pub(super) use survey::OtherStore;
 
 use super::budget::Budget;
-use super::engine::{Each, Engine, EngineError, Result, Row, Table, within};
+use super::engine::{
+    Each, Engine, EngineError, ROW_BYTES, Reader, Result, Row, Rows, Span, SpanRows, Table, within,
+};
 use super::reserve::RESERVE_BYTES;
 use crate::redis_client::{Cause, Connector, Error};
 use crate::settings::RedisSettings;
@@ -122,6 +126,9 @@ pub(crate) struct Redis {
     serves: bool,
     /// This is the orphaned store of another node.
     is_adopter: bool,
+    /// The settings and the node's name, for readers' connections.
+    origin: (RedisSettings, String),
+    confirmed: Confirmed,
 }
 
 impl From<Error> for EngineError {
@@ -219,6 +226,8 @@ impl Redis {
             replicas: settings.replicas,
             serves: false,
             is_adopter: false,
+            origin: (settings.clone(), node.to_owned()),
+            confirmed: Confirmed::default(),
         })
     }
 
@@ -261,7 +270,15 @@ impl Redis {
         self.epoch = self
             .connection
             .run(&BEGIN_EPOCH, &self.keys[..1], self.is_adopter)?;
+        self.tell_readers();
         Ok(())
+    }
+
+    fn tell_readers(&self) {
+        *self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = (self.epoch, self.answered);
     }
 
     /// Drops what was read for a commit, and the cached pages of tables that change.
@@ -469,6 +486,53 @@ impl Redis {
     }
 }
 
+impl Rows for Redis {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let fetched = self.fetched.borrow();
+        if !fetched.is_empty()
+            && let Some(value) = fetched.get(&(table, key.to_vec()))
+        {
+            return Ok(value.clone());
+        }
+        if let Some(page) = self.cached_page(table, key) {
+            return Ok(page.value(key));
+        }
+        // bodies and retained messages are large and read in random order, so a whole page would be wasted
+        if self.pages.borrow().is_some() && !matches!(table, Table::Bodies | Table::Retained) {
+            return Ok(self.page(table, key, PAGE_ROWS)?.value(key));
+        }
+        self.ask(|connection| cmd("HGET").arg(self.hash(table)).arg(key).query(connection))
+    }
+
+    fn get_all(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.ask(|connection| {
+            cmd("HMGET")
+                .arg(self.hash(table))
+                .arg(keys)
+                .query(connection)
+        })
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
+        if spans.is_empty() {
+            return Ok(Vec::new());
+        }
+        let spans = spans.iter().map(|span| {
+            // an empty span still ends with the first row from its beginning on
+            let keys = [span.from, span.upto.max(span.from), span.end].map(Vec::from);
+            (Vec::from(keys), span.bytes_max.max(1), span.has_values)
+        });
+        let arguments = (ROW_BYTES, spans.collect::<Vec<_>>());
+        let found: Vec<Vec<Vec<u8>>> =
+            self.connection
+                .run(&SPANS, self.keys_of(table), arguments)?;
+        Ok(found.into_iter().map(entries).collect())
+    }
+}
+
 impl Engine for Redis {
     fn ready(&mut self) -> Result<bool> {
         if !self.connection.is_connected() {
@@ -541,6 +605,7 @@ impl Engine for Redis {
         self.await_replicas()?;
         self.commits = number;
         self.answered = number;
+        self.tell_readers();
         self.recent.push(number, parts, self.budget.replay_bytes());
         self.used_bytes.set(bytes);
         Ok(())
@@ -563,7 +628,7 @@ impl Engine for Redis {
     }
 
     fn fetch(&self, keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
-        let keys: Vec<_> = keys.collect();
+        let keys: BTreeSet<_> = keys.collect();
         let mut fetched = self.fetched.borrow_mut();
         fetched.clear();
         if keys.is_empty() {
@@ -601,21 +666,11 @@ impl Engine for Redis {
         Ok(())
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let fetched = self.fetched.borrow();
-        if !fetched.is_empty()
-            && let Some(value) = fetched.get(&(table, key.to_vec()))
-        {
-            return Ok(value.clone());
-        }
-        if let Some(page) = self.cached_page(table, key) {
-            return Ok(page.value(key));
-        }
-        // bodies and retained messages are large and read in random order, so a whole page would be wasted
-        if self.pages.borrow().is_some() && !matches!(table, Table::Bodies | Table::Retained) {
-            return Ok(self.page(table, key, PAGE_ROWS)?.value(key));
-        }
-        self.ask(|connection| cmd("HGET").arg(self.hash(table)).arg(key).query(connection))
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Box::new(RedisReader {
+            redis: Self::new(&self.origin.0, &self.origin.1)?,
+            confirmed: self.confirmed.clone(),
+        }))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {

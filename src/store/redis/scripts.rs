@@ -117,3 +117,32 @@ return ranges
 ",
     )
 });
+
+/// `KEYS`: a table's hash and sorted set. `ARGV`: what a row counts beside its value, then five arguments for each span: its
+/// three keys, its byte limit, and 1 if it has values. Returns the keys and values of each span.
+pub(super) static SPANS: LazyLock<Lua> = LazyLock::new(|| {
+    Lua::new(
+        r"
+local spans = {}
+for at = 2, #ARGV, 5 do
+  local found, left = {}, tonumber(ARGV[at + 3])
+  local function add(from, to, count)
+    local keys = redis.call('ZRANGEBYLEX', KEYS[2], from, to, 'LIMIT', 0, count)
+    for _, key in ipairs(keys) do
+      if left <= 0 then break end
+      local value = ARGV[at + 4] == '1' and redis.call('HGET', KEYS[1], key) or ''
+      found[#found + 1] = key
+      found[#found + 1] = value
+      left = left - #value - ARGV[1]
+    end
+    return #keys
+  end
+  local from = '[' .. ARGV[at]
+  while left > 0 and add(from, '(' .. ARGV[at + 1], 64) == 64 do from = '(' .. found[#found - 1] end
+  if left > 0 then add('[' .. ARGV[at + 1], '[' .. ARGV[at + 2], 1) end
+  spans[#spans + 1] = found
+end
+return spans
+",
+    )
+});

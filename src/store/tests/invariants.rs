@@ -3,11 +3,11 @@
 
 use super::*;
 
-/// The operations for a session with one queued message, whose id is 1.
+/// The operations for a session with one queued message, whose body has the id 1.
 fn one_message() -> Vec<Op> {
     vec![
         session("client", u32::MAX),
-        enqueued("client", 1, message("topic", None), None),
+        enqueued("client", 1, large_message("topic"), None),
     ]
 }
 
@@ -24,29 +24,29 @@ fn assert_matches(mut store: Reopened) {
 
 #[test]
 #[cfg(debug_assertions)]
-#[should_panic(expected = "is removed with 1 references")]
-fn a_commit_may_not_remove_a_queued_body() {
+#[should_panic(expected = "were not sealed")]
+fn a_commit_may_not_leave_out_the_changes_to_queues() {
     let mut store = store_with_one_message();
-    let mut writes = WriteBatch::default();
-    writes.remove(Table::Bodies, &id(1).to_bytes());
-    store.open().commit(writes).expect("a commit");
+    let (idle, mut writes) = (store.open(), WriteBatch::default());
+    let mut edit = idle.index.edit(idle.engine, &mut writes);
+    edit.apply(&dequeued("client", 1)).expect("it applies");
+    idle.index.committed(writes);
 }
 
 #[test]
-#[should_panic(expected = "has references but no body")]
+#[should_panic(expected = "0 of 1 messages can be read")]
 fn a_missing_body_is_noticed() {
     let mut store = store_with_one_message();
     store.damage((Table::Bodies, &id(1).to_bytes(), None));
-    assert_matches(store);
+    assert_sound(store.open().engine);
 }
 
 #[test]
-#[should_panic(expected = "but the index counts 1")]
-fn an_uncounted_queue_row_is_noticed() {
+#[should_panic(expected = "messages: 2")]
+fn an_uncounted_queue_is_noticed() {
     let mut store = store_with_one_message();
-    let (_, row) = rows(store.open().engine, Table::Queue).remove(0);
-    let key = rows::client_key("client", &2_u64.to_be_bytes());
-    store.damage((Table::Queue, &key, Some(&row)));
+    let (_, record) = rows(store.open().engine, Table::Queues).remove(0);
+    store.damage((Table::Queues, b"other", Some(&record)));
     assert_matches(store);
 }
 
@@ -65,11 +65,11 @@ fn an_unindexed_intent_to_retain_is_noticed() {
 
 /// The writer applies a batch again if its sync failed, although the rows may be on disk.
 #[test]
-fn a_repeated_batch_leaves_a_body_only_until_the_next_restore() {
+fn a_repeated_batch_leaves_no_body_behind() {
     let mut store = store_with_one_message();
     store.keep(one_message().split_off(1));
+    assert_eq!(store.open().index.queues.messages, 1);
     store.keep(vec![dequeued("client", 1)]);
-    assert_eq!(store.count(Table::Bodies), 1);
-    assert_eq!(messages_of(&store.restored(), "client"), []);
     assert_eq!(store.count(Table::Bodies), 0);
+    assert_eq!(messages_of(&store.restored(), "client"), []);
 }

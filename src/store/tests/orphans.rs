@@ -74,7 +74,7 @@ fn publishes(serials: &[(u64, u64)]) -> routes::Batch {
 fn the_double_has_the_rows_that_redis_has() {
     for seed in 1..=4 {
         let [real, double] = both().map(|(mut store, _)| {
-            suite::run(&mut store, seed, 40);
+            renumbered::run_suite(&mut store, seed, 40);
             Table::ALL.map(|table| rows(store.open().engine, table))
         });
         assert_eq!(real, double, "seed {seed}");

@@ -31,6 +31,12 @@
 {{- with $config.Error }}{{ fail (printf "config is not YAML after templating: %s" .) }}{{ end }}
 {{- $added := dict }}
 
+{{- /* Only storage-way selects Redis here. Values that name Redis without it have always run on redb. */}}
+{{- $redis := $config.redis | default dict }}
+{{- if and (not (hasKey $config "storage-way")) (or (get ($redis.options | default dict) "addr") (get ($redis.sentinel | default dict) "addrs")) }}
+  {{- $_ := set $added "storage-way" 1 }}
+{{- end }}
+
 {{- if not .Values.allowAnonymous }}
   {{- range dig "mqtt" "listeners" list $config }}
     {{- if has (toString .auth | lower) (list "0" "anonymous") }}

@@ -173,7 +173,7 @@ impl Session {
             && self.resend == self.fresh
             && usize::from(self.unacked) + self.fresh < usize::from(self.receive_maximum)
             && self.outbound.len() < usize::from(limits.inflight_max)
-            && self.queue.front().is_some_and(|queued| {
+            && self.queue.head.front().is_some_and(|queued| {
                 queued.qos == QoS::ExactlyOnce || self.fresh > 0 && !queued.is_shared()
             })
     }

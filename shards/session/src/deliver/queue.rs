@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A session's queue: QoS 1 and 2 messages that have no packet id yet, and what a full queue does.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_codec::{MessageRef, QoS};
 
+use super::paging::Paged;
 use super::{Delivered, Extra, Grant, Unsent, remaining_secs};
 use crate::drops::{DropReason, Drops};
 use crate::held::{ENTRY_BYTES, Held};
 use crate::journal::Delivery;
+use crate::lazy::Empty;
 use crate::outgoing::{Outgoing, Receipt};
 use crate::session::{Filled, Fullness};
 use crate::transfer::TransferredMessage;
@@ -18,6 +21,60 @@ use crate::{Limits, Now, QueueFull, Session};
 const QUEUE_ROOM_MIN: usize = 64;
 /// How many expired messages one new message may push out of a full queue.
 const EXPIRED_MAX: usize = 64;
+
+/// A session's queue. Only a paged session's can have more than a head.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    /// The oldest messages.
+    pub(crate) head: VecDeque<Queued>,
+    pub(super) paged: Option<Box<Paged>>,
+    /// See [`StoredRange::lent_upto`](crate::StoredRange::lent_upto).
+    pub(crate) lent_upto: u64,
+    /// The stored range's last page has come, and has taken the queue beyond its limits.
+    pub(super) is_over_limit: bool,
+}
+
+impl Empty for Queue {
+    const EMPTY: &'static Self = &Self {
+        head: VecDeque::new(),
+        paged: None,
+        lent_upto: 0,
+        is_over_limit: false,
+    };
+}
+
+impl Queue {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.head.is_empty() && self.paged.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.head.len() + self.paged.as_ref().map_or(0, |paged| paged.len())
+    }
+
+    /// The messages that are in memory, oldest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Queued> {
+        let tail = self.paged.iter().flat_map(|paged| paged.tail());
+        self.head.iter().chain(tail)
+    }
+
+    #[inline]
+    pub(crate) fn push_back(&mut self, queued: Queued) {
+        match &mut self.paged {
+            // the store cannot bring back a message without a sequence number
+            Some(paged) if queued.seq > 0 => paged.push_back(queued),
+            _ => self.head.push_back(queued),
+        }
+    }
+
+    /// Whether there is a stored range, and nothing keeps the session from asking for a page of it.
+    pub(super) fn may_ask(&self, in_flight: usize) -> bool {
+        let paged = self.paged.as_ref();
+        paged.is_some_and(|paged| paged.may_ask(in_flight))
+    }
+}
 
 /// A message that waits in a session's queue.
 #[derive(Debug)]
@@ -129,7 +186,7 @@ impl Session {
             return Delivered::Dropped(DropReason::SessionEnded);
         }
         let size = queued_bytes(&outgoing.message, grant.ids);
-        if limits.memory_full || self.queue_is_full(size, limits) {
+        if self.lacks_memory(limits) || self.queue_is_full(size, limits) {
             // expired messages would otherwise fill the queue of a disconnected client
             self.drop_expired(EXPIRED_MAX, drops, now);
         }
@@ -142,7 +199,7 @@ impl Session {
         let is_taken = outgoing.accepted
             && limits.queue_full == QueueFull::Reject
             && !self.queue_holds(size, limits, 2);
-        if limits.memory_full
+        if self.lacks_memory(limits)
             && !is_taken
             && let Some(refused) = self.make_room(size, limits, drops)
         {
@@ -153,8 +210,9 @@ impl Session {
             match limits.queue_full {
                 // do not drop old messages for a message that exceeds the whole queue
                 QueueFull::DropOldest if !never_fits => {
-                    self.drop_oldest();
-                    drops.count(DropReason::QueueFullOldest);
+                    if !self.make_way(drops) {
+                        break;
+                    }
                 }
                 QueueFull::DropOldest | QueueFull::DropNew => {
                     drops.count(DropReason::QueueFullNew);
@@ -200,7 +258,7 @@ impl Session {
     /// Drops up to `max` expired messages from the front of the queue `[MQTT5-3.3.2-5]`. Returns how many were dropped.
     pub fn drop_expired(&mut self, max: usize, drops: &mut Drops, now: Now) -> usize {
         for dropped in 0..max {
-            let first = self.queue.front();
+            let first = self.queue.head.front();
             let expires_at_ms = first.and_then(|queued| queued.message().expires_at_ms);
             if expires_at_ms.is_none_or(|at_ms| remaining_secs(at_ms, now).is_some()) {
                 return dropped;
@@ -211,7 +269,24 @@ impl Session {
         max
     }
 
-    /// Drops the oldest message of the queue. Returns false if the queue is empty.
+    /// Whether the queue must not grow, because memory is full and the queue would grow there.
+    const fn lacks_memory(&self, limits: &Limits) -> bool {
+        limits.memory_full && !self.is_paged
+    }
+
+    /// Drops the oldest message of a full queue. If only the store has that message, returns false and leaves the queue
+    /// beyond its limits until the message is read.
+    pub(super) fn make_way(&mut self, drops: &mut Drops) -> bool {
+        let has_dropped = self.drop_oldest();
+        if has_dropped {
+            drops.count(DropReason::QueueFullOldest);
+        } else if let Some(paged) = &mut self.queue.paged {
+            paged.set_over_limit();
+        }
+        has_dropped
+    }
+
+    /// Drops the oldest message of the queue. Returns false if the head is empty.
     pub(super) fn drop_oldest(&mut self) -> bool {
         let Some(queued) = self.pop_queue() else {
             return false;
@@ -243,7 +318,7 @@ impl Session {
 
     fn full_by(&self, size: usize, limits: &Limits) -> Option<Fullness> {
         let messages_max = limits.queue_messages_max;
-        if limits.memory_full {
+        if self.lacks_memory(limits) {
             Some(Fullness::Memory)
         } else if messages_max > 0 && self.queue.len() >= messages_max {
             Some(Fullness::Messages)
@@ -256,7 +331,7 @@ impl Session {
     /// Whether the queue can take the message, with one subscription identifier, without dropping another message.
     #[must_use]
     pub fn has_room(&self, message: &MessageRef<'_>, limits: &Limits) -> bool {
-        !limits.memory_full && !self.queue_is_full(message.size() + size_of::<u32>(), limits)
+        !self.lacks_memory(limits) && !self.queue_is_full(message.size() + size_of::<u32>(), limits)
     }
 
     fn queue_is_full(&self, size: usize, limits: &Limits) -> bool {
@@ -271,11 +346,12 @@ impl Session {
     }
 
     pub(super) fn pop_queue(&mut self) -> Option<Queued> {
-        let queued = self.queue.pop_front()?;
+        let head = &mut self.queue.head;
+        let queued = head.pop_front()?;
         self.queue_bytes -= queued.size();
-        let (left, room) = (self.queue.len(), self.queue.capacity());
+        let (left, room) = (head.len(), head.capacity());
         if left < room / 8 && room > QUEUE_ROOM_MIN {
-            self.queue.shrink_to((2 * left).max(QUEUE_ROOM_MIN));
+            head.shrink_to((2 * left).max(QUEUE_ROOM_MIN));
         }
         Some(queued)
     }

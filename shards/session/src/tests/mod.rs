@@ -7,6 +7,7 @@ mod fuzzed;
 mod kept;
 mod lifetime;
 mod model;
+mod paging;
 mod publishes;
 mod queue;
 mod resume;

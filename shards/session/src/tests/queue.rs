@@ -353,7 +353,7 @@ fn the_room_of_a_queue_goes_with_its_messages() {
         bench.limits.queue_messages_max = messages;
         bench.deliver(b'2', AtLeastOnce);
         assert_eq!(bench.session.queue_len(), messages);
-        let room = bench.session.queue.capacity();
+        let room = bench.session.queue.head.capacity();
         assert!(room <= (8 * messages).max(64), "{room} for {messages}");
     }
 }

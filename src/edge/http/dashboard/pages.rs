@@ -54,6 +54,8 @@ pub(super) fn overview(_: &Context) -> Page {
                 (chart("commit", "Store commit, p99"))
                 (chart("backlog", "Store backlog, operations"))
                 (chart("size", "Store size"))
+                (chart("queued", "Stored queues, messages"))
+                (chart("queued-bytes", "Stored queues, size"))
             }
             (table("parts", "Nodes and shards", &columns))
         }

@@ -79,6 +79,10 @@ fn problems(sources: &Sources) -> Vec<String> {
             "its store is full, so publishes that need the store are refused",
         ),
         (
+            store.is_some_and(|store| store.state() == "unreadable"),
+            "its store cannot be read, so stored queues wait",
+        ),
+        (
             sources
                 .auth
                 .as_ref()

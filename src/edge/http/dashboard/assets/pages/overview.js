@@ -101,6 +101,8 @@ const CHARTS = [
   ['commit', { format: latency, emptyText: 'No commits' }, (times) => byNode(times, ({ store }) => store?.commit_p99_us)],
   ['backlog', { format: short }, (times) => byNode(times, ({ store }) => store?.backlog)],
   ['size', { format: bytes, isBinary: true }, (times) => byNode(times, ({ store }) => store?.bytes)],
+  ['queued', { format: short }, (times) => byNode(times, ({ store }) => store?.queued_messages)],
+  ['queued-bytes', { format: bytes, isBinary: true }, (times) => byNode(times, ({ store }) => store?.queued_bytes)],
 ];
 const charts = CHARTS.map(([name, style, series]) => ({ chart: new Chart(find(`#chart-${name}`), style), series }));
 

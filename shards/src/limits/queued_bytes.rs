@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `queued-bytes`: applies `queue-full` to the node's longest queues first.
+//!
+//! Near the limit, each shard passes over its sessions again and again, and tells the others its longest queue.
+//!
+//! * `drop-oldest` trims the queues that are nearly as long as the longest, while the limit is exceeded.
+//! * The other policies cannot shorten a queue, so they begin early. Over the last sixteenth of the limit, the length from
+//!   which a queue counts as full falls from that of the longest to nothing. The longest thus stop with room left for the
+//!   others.
+
+use corqtt_port::paging::QueueUsage;
+use corqtt_session::QueueFull;
+
+use crate::shard::Shard;
+
+/// A queue is trimmed if it lacks at most 1/`PEER_PART` of the longest, and loses at most that part in one pass.
+const PEER_PART: u64 = 8;
+/// The session slots that one turn examines.
+const STEP_SESSIONS: usize = 2048;
+
+impl Shard {
+    /// Called once per turn.
+    #[inline]
+    pub(crate) fn watch_queued_bytes(&mut self) {
+        let pager = self.persistence.pager();
+        let limit = pager.limits().queued_bytes_max;
+        if let Some(usage) = pager.usage() {
+            if usage.is_near(limit) {
+                self.enforce_queued_bytes(usage.queued_bytes(), limit, usage.longest_bytes());
+            } else if self.limits.queue_scan().is_active() {
+                usage.set_longest_bytes(self.me.0.into(), None);
+                self.limits.queue_scan_mut().stop();
+                self.limits.set_queue_level(None);
+            }
+        }
+    }
+
+    #[cold]
+    fn enforce_queued_bytes(&mut self, queued: u64, limit: u64, longest: Option<u64>) {
+        if self.limits.queue_scan_mut().should_warn(self.now.mono_ms) {
+            log::warn!(queued_bytes = queued, limit = limit; "the stored queues are near queued-bytes: queue-full applies to the longest; raise the limit, or end abandoned sessions");
+        }
+        if self.limits.session().queue_full == QueueFull::DropOldest {
+            let excess = longest.map_or(0, |_| queued.saturating_sub(limit));
+            return self.scan_queues(excess, queued, longest.unwrap_or(u64::MAX));
+        }
+        self.scan_queues(0, queued, u64::MAX);
+        let (room, margin) = (limit.saturating_sub(queued), QueueUsage::margin(limit));
+        let level =
+            |longest: u64| u128::from(longest) * u128::from(room) / u128::from(margin.max(1));
+        let level = longest.map(level).or_else(|| (room == 0).then_some(0));
+        // 0 would mean no limit
+        self.limits
+            .set_queue_level(level.map(|level| (level as usize).max(1)));
+    }
+
+    /// Continues the pass over the sessions. A pass trims this shard's part of `excess` bytes from the queues that are nearly
+    /// the `longest`, once `queued` shows the effect of the previous pass.
+    fn scan_queues(&mut self, excess: u64, queued: u64, longest: u64) {
+        let share = excess.div_ceil(self.config.shards.into());
+        let scan = self.limits.queue_scan_mut();
+        if !scan.resume(self.now.mono_ms, share, queued) {
+            return;
+        }
+        for _ in 0..STEP_SESSIONS {
+            let scan = self.limits.queue_scan_mut();
+            let Some(session) = scan.next(self.sessions.slot_count()) else {
+                let longest = scan.finish(self.now.mono_ms);
+                if let Some(usage) = self.persistence.pager().usage() {
+                    usage.set_longest_bytes(self.me.0.into(), Some(longest));
+                }
+                return;
+            };
+            let state = &mut self.sessions[session].session;
+            if !state.is_paged() || self.hand_overs.is_moving(session) {
+                continue;
+            }
+            let bytes = state.queue_bytes() as u64;
+            scan.observe(bytes);
+            if bytes > 0 && bytes >= longest - longest / PEER_PART {
+                let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));
+                if trimmed > 0 {
+                    let before = self.metrics.dropped();
+                    state.drop_oldest_bytes(trimmed as usize, self.metrics.drops_mut());
+                    self.count_client_drops(session, before);
+                    self.record_changes(session);
+                    self.ask_for_page(session);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Restores sessions with what they need of their queues: the messages in flight, and short queues while there is memory for
+//! them. The rest stays in the store.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use corqtt_codec::Message;
+use corqtt_port::paging::{PagingLimits, QueueName, StoredRange, Successor};
+use corqtt_port::store::Op;
+use corqtt_session::Change;
+
+use super::engine::{Result, Table, read_all};
+use super::index::WriteBatch;
+use super::queues::{Loaded, Part, QueueRecord, Selection, StoredMessage, load, name_key, name_of};
+use super::reads::report_damage;
+use super::restore::{IdleStore, OpSink, RestoreCounts};
+use super::rows::{self, SessionRow, decode};
+
+/// The sessions whose queues are read together.
+const GROUP_SESSIONS: usize = 256;
+
+/// A queue, or the part of it, that a restore leaves in the store.
+pub(crate) type LeftQueue = (QueueName, StoredRange, Option<Successor>);
+
+/// A restore's progress through the queues.
+pub(crate) struct QueueRestore<'a> {
+    place: &'a str,
+    now_ms: u64,
+    short_bytes: u64,
+    /// The memory that short queues may still take.
+    room_bytes: u64,
+    /// Expired and damaged messages, by client id and sequence number.
+    removed: Vec<(Arc<str>, u64)>,
+    pub(crate) left: Vec<LeftQueue>,
+}
+
+impl<'a> QueueRestore<'a> {
+    pub(crate) fn new(place: &'a str, limits: &PagingLimits, now_ms: u64) -> Self {
+        Self {
+            place,
+            now_ms,
+            short_bytes: limits.short_queue_bytes() as u64,
+            room_bytes: limits.offline_bytes() as u64,
+            removed: Vec::new(),
+            left: Vec::new(),
+        }
+    }
+
+    fn select<'r>(&mut self, record: &'r QueueRecord) -> Vec<Selection<'r>> {
+        let bytes = record.range().memory_bytes();
+        if bytes > self.short_bytes.min(self.room_bytes) {
+            return Selection::in_flight(record);
+        }
+        self.room_bytes -= bytes;
+        vec![Selection::of(record, Part::All)]
+    }
+
+    /// Passes a session's loaded messages to `each`, and notes what is left.
+    fn restore(
+        &mut self,
+        client_id: &Arc<str>,
+        record: &QueueRecord,
+        parts: impl Iterator<Item = (Part, Loaded)>,
+        counts: &mut RestoreCounts,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
+        let name = QueueName::Session(client_id.clone());
+        let (mut range, mut highest) = (record.range(), 0);
+        for (part, loaded) in parts {
+            if part == Part::All {
+                range.messages = 0;
+            }
+            if !loaded.damaged.is_empty() {
+                counts.lost += loaded.damaged.len() as u64;
+                report_damage(self.place, &name, loaded.damaged.len() as u64);
+            }
+            let damaged = loaded.damaged.into_iter();
+            self.removed
+                .extend(damaged.map(|seq| (client_id.clone(), seq)));
+            for stored in loaded.messages {
+                range.subtract(stored.size, stored.delivery.group.is_some());
+                let expires_at_ms = stored.message.as_ref().and_then(|of| of.expires_at_ms);
+                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] a delivery that has begun is finished even if the message has expired
+                if stored.flight.is_none() && expires_at_ms.is_some_and(|at| at <= self.now_ms) {
+                    counts.messages += 1;
+                    self.removed.push((client_id.clone(), stored.seq));
+                    continue;
+                }
+                highest = stored.seq;
+                for change in changes(stored) {
+                    let client_id = client_id.clone();
+                    each(Op::Changed { client_id, change })?;
+                }
+            }
+        }
+        if range.messages > 0 || highest < record.last {
+            self.left.push((name, range, None));
+        }
+        Ok(())
+    }
+}
+
+/// The changes that restore a message.
+fn changes(stored: StoredMessage) -> impl Iterator<Item = Change> {
+    let seq = stored.seq;
+    let released = stored.message.is_none().then_some(Change::Released { seq });
+    let (id, message) = match stored.message {
+        Some(message) => (stored.id, message),
+        None => (Default::default(), Arc::new(Message::placeholder())),
+    };
+    let enqueued = Change::Enqueued {
+        seq,
+        id,
+        message,
+        delivery: stored.delivery,
+        packet_id: stored.flight.map(|flight| flight.packet_id),
+    };
+    std::iter::once(enqueued).chain(released)
+}
+
+impl IdleStore<'_> {
+    /// Passes every session with its rows to `each`, and then removes the messages that it has found expired or damaged.
+    pub(crate) fn stream_sessions(
+        &mut self,
+        queues: &mut QueueRestore<'_>,
+        counts: &mut RestoreCounts,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
+        let mut group = Vec::new();
+        read_all(&*self.engine, Table::Sessions, &[], |key, value| {
+            group.push((rows::text(key)?.into(), value.to_vec()));
+            if group.len() == GROUP_SESSIONS {
+                self.stream_group(&std::mem::take(&mut group), queues, counts, each)?;
+            }
+            anyhow::Ok(())
+        })?;
+        self.stream_group(&group, queues, counts, each)?;
+        let mut writes = WriteBatch::default();
+        for (client_id, seq) in std::mem::take(&mut queues.removed) {
+            writes
+                .queues_mut()
+                .remove(&*self.engine, client_id.as_bytes(), seq)?;
+        }
+        for (name, record) in self.unnamed_queues()? {
+            if let QueueName::Incoming(_) = name {
+                writes
+                    .queues_mut()
+                    .discard(&*self.engine, &name_key(&name))?;
+                continue;
+            }
+            let successor = record
+                .rest
+                .as_ref()
+                .and_then(|rest| rest.successor.as_ref());
+            let successor = successor.map(|(client_id, at)| (client_id.as_str().into(), *at));
+            queues.left.push((name, record.range(), successor));
+        }
+        Ok(self.commit(writes)?)
+    }
+
+    /// The queues that belong to no session.
+    pub(crate) fn unnamed_queues(&self) -> Result<Vec<(QueueName, QueueRecord)>> {
+        let mut all = Vec::new();
+        read_all(&*self.engine, Table::Queues, &[0], |key, value| {
+            all.push((name_of(key)?, decode(value)?));
+            Result::Ok(())
+        })?;
+        Ok(all)
+    }
+
+    fn stream_group(
+        &self,
+        sessions: &[(Arc<str>, Vec<u8>)],
+        queues: &mut QueueRestore<'_>,
+        counts: &mut RestoreCounts,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
+        let keys: Vec<&[u8]> = sessions.iter().map(|(id, _)| id.as_bytes()).collect();
+        let records = self.engine.get_all(Table::Queues, &keys)?.into_iter();
+        let records = records.map(|row| row.map(|row| decode(&row)).transpose());
+        let records: Vec<Option<QueueRecord>> = records.collect::<rows::Read<_>>()?;
+        let select = |record| queues.select(record);
+        let selected: Vec<_> = records.iter().flatten().map(select).collect();
+        let mut loaded = load(&*self.engine, &selected.concat())?.into_iter();
+        let mut selected = selected.into_iter();
+        for ((client_id, row), record) in sessions.iter().zip(&records) {
+            let mut restore = || {
+                let row: SessionRow<'_> = decode(row)?;
+                each(Op::Session {
+                    client_id: client_id.clone(),
+                    terms: row.terms()?,
+                    fresh: false,
+                })?;
+                if let Some(at_ms) = row.left_at_ms {
+                    let client_id = client_id.clone();
+                    each(Op::Left { client_id, at_ms })?;
+                }
+                self.stream_settings(client_id, each)?;
+                if let Some(record) = record {
+                    let parts = selected.next().into_iter().flatten().map(|of| of.part);
+                    queues.restore(client_id, record, parts.zip(&mut loaded), counts, each)?;
+                }
+                self.stream_received(client_id, each)
+            };
+            restore().with_context(|| format!("of client {client_id:?}"))?;
+        }
+        Ok(())
+    }
+}
