@@ -638,6 +638,47 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]],
     },
     Command {
+        name: "backlog",
+        about: "fills and drains offline sessions; stdin has the steps (subscribe, fill, drain: HOST:PORT; resume: HOST:PORT \
+                SECONDS), and each prints JSON",
+        positional: "",
+        flags: &[&[
+            flag(
+                "sessions",
+                "N",
+                "1",
+                "persistent sessions, with a topic each",
+            ),
+            flag("broadcast", "", "", "all sessions subscribe to one topic"),
+            flag(
+                "messages",
+                "N",
+                "",
+                "QoS 1 messages to publish, rounded up to the same number for each topic and publisher",
+            ),
+            flag("payload", "BYTES", "1000", "size of a message"),
+            flag("publishers", "N", "32", "MQTT 5.0 clients that publish"),
+            flag(
+                "window",
+                "N",
+                "1024",
+                "unacknowledged messages of a publisher, within the broker's Receive Maximum",
+            ),
+            flag(
+                "connections",
+                "N",
+                "250",
+                "sessions that subscribe or drain at a time",
+            ),
+            flag(
+                "stall",
+                "SECONDS",
+                "120",
+                "a step fails after so long without progress",
+            ),
+        ]],
+    },
+    Command {
         name: "kafka",
         about: "a bare rskafka producer, the floor of the Kafka bridge: rate and CPU time as JSON",
         positional: "HOST:PORT TOPIC",

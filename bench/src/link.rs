@@ -23,7 +23,7 @@ use crate::credentials::Credentials;
 use crate::transport::{Dial, Layers};
 use crate::wire::{self, ConnectOptions, Protocol, kind};
 
-/// The code of a CONNACK that refuses the client.
+/// The code of a CONNACK or DISCONNECT that refuses the client.
 #[derive(Debug)]
 pub(crate) struct Refused(pub(crate) u8);
 
@@ -252,6 +252,26 @@ impl Link {
         self.rest.clear();
         self.leftover = false;
         Ok(Some((rest_bytes + filled, count == intake)))
+    }
+
+    /// Reads once, and calls `handle` with the output, the first byte and the body of each whole packet. Returns false if
+    /// nothing had arrived. Call it until then: a close that arrives with the last packet gets no event of its own.
+    pub(crate) fn read_packets(
+        &mut self,
+        scratch: &mut [u8],
+        mut handle: impl FnMut(&mut Vec<u8>, u8, &[u8]) -> Result<()>,
+    ) -> Result<bool> {
+        let Some((filled, _)) = self.read(scratch)? else {
+            return Ok(false);
+        };
+        let mut at = 0;
+        while let Some(packet) = wire::split(&scratch[at..filled])? {
+            let body = &scratch[at + packet.body..at + packet.end];
+            at += packet.end;
+            handle(&mut self.out, packet.first, body)?;
+        }
+        self.keep(&scratch[at..filled]);
+        Ok(true)
     }
 
     /// Keeps the unfinished packet at the end of a read for the next one.

@@ -14,6 +14,7 @@
 //! overload: hiccup, burst, broadcast, each measured at unrelated clients
 //! disk-stall: how soon PUBACK recovers from a stall of the disk
 //! storm: a fleet connects to a cluster
+//! backlog: fills and drains the queues of offline sessions
 //! fsync: the disk's sync rate, without a broker
 //! quic-stream: the cost of a QUIC stream, without a broker
 //! kafka: the cost of a Kafka producer, without a broker
@@ -25,6 +26,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod backlog;
 mod certificates;
 mod clock;
 mod compare;
@@ -107,6 +109,7 @@ fn run() -> Result<bool> {
             Ok(print_figures(&overload::run(&args)?))
         }
         "storm" => storm::run(&args),
+        "backlog" => backlog::run(&args),
         "fsync" => run_fsync(&args),
         "quic-stream" => run_quic_stream(&args),
         "kafka" => run_kafka(&args),

@@ -458,6 +458,28 @@ impl Template {
     }
 }
 
+/// The bytes of a 5.0 PUBLISH with QoS 1 that precede its packet id, for messages whose whole payload differs.
+#[derive(Clone, Debug)]
+pub(crate) struct PublishHead(Vec<u8>);
+
+impl PublishHead {
+    pub(crate) fn new(topic: &str, payload_bytes: usize) -> Self {
+        let mut bytes = vec![kind::PUBLISH << 4 | 0x02];
+        // the topic's length, the packet id and the properties' length take five bytes
+        put_varint(&mut bytes, topic.len() + 5 + payload_bytes);
+        put_text(&mut bytes, topic);
+        Self(bytes)
+    }
+
+    /// The caller appends the payload.
+    #[inline]
+    pub(crate) fn put(&self, out: &mut Vec<u8>, packet_id: u16) {
+        let [high, low] = packet_id.to_be_bytes();
+        out.extend_from_slice(&self.0);
+        out.extend_from_slice(&[high, low, 0]);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -561,6 +583,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_head_and_its_payload_are_the_specified_bytes() {
+        let mut out = Vec::new();
+        PublishHead::new("t", 2).put(&mut out, 7);
+        out.extend_from_slice(b"hi");
+        assert_eq!(out, b"\x32\x08\x00\x01t\x00\x07\x00hi");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
 
 use super::read_packets;
@@ -14,7 +14,7 @@ use crate::clock::{self, SECOND_NS};
 use crate::link::{Link, Poller};
 use crate::opening::SCRATCH_BYTES;
 use crate::transport::Dial;
-use crate::wire::{self, ConnectOptions, Protocol, STAMP_BYTES, Template, kind};
+use crate::wire::{self, ConnectOptions, Protocol, STAMP_BYTES, Stamp, Template, kind};
 
 const PROTOCOL: Protocol = Protocol::V311;
 /// The interval between a publisher's messages. It is an open loop: latency counts from the time that a message was due.
@@ -28,14 +28,23 @@ struct Client {
     message: Option<Template>,
     /// When each message without a PUBACK was due.
     unacknowledged: VecDeque<u64>,
+    /// A subscriber's next sequence number.
+    received: u64,
 }
 
-pub(super) struct Bystanders {
+/// In ns, from the time that a message was due.
+pub(crate) struct Latencies {
+    pub(crate) puback: Histogram<u64>,
+    /// A message that has not arrived by the last PUBACK counts with its age at that time.
+    pub(crate) delivery: Histogram<u64>,
+}
+
+pub(crate) struct Bystanders {
     clients: Vec<Client>,
 }
 
 impl Bystanders {
-    pub(super) fn connect(nodes: &[Dial]) -> Result<Self> {
+    pub(crate) fn connect(nodes: &[Dial]) -> Result<Self> {
         let run = clock::now_ns() as u32;
         let mut clients = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
@@ -56,20 +65,26 @@ impl Bystanders {
                 link,
                 message,
                 unacknowledged: VecDeque::new(),
+                received: 0,
             }));
         }
         Ok(Self { clients })
     }
 
-    /// Publishes until `is_over`, and waits for the last PUBACKs. Returns the PUBACK latencies (ns).
-    pub(super) fn publish(mut self, is_over: &AtomicBool) -> Result<Histogram<u64>> {
-        let mut latencies = Histogram::new_with_bounds(1, 10 * PATIENCE_NS, 3)?;
+    /// Publishes until `is_over`, and waits for the last PUBACKs.
+    pub(crate) fn publish(mut self, is_over: &AtomicBool) -> Result<Latencies> {
+        let puback = Histogram::new_with_bounds(1, 10 * PATIENCE_NS, 3)?;
+        let mut latencies = Latencies {
+            delivery: puback.clone(),
+            puback,
+        };
         let mut scratch = vec![0; SCRATCH_BYTES];
         let mut poller = Poller::new()?;
         for (token, client) in self.clients.iter().enumerate() {
             poller.add(&client.link, token)?;
         }
-        let (mut sent, mut due_ns) = (0, clock::now_ns());
+        let began_ns = clock::now_ns();
+        let (mut sent, mut due_ns) = (0, began_ns);
         loop {
             let (now_ns, goes_on) = (clock::now_ns(), !is_over.load(Ordering::Relaxed));
             if goes_on && due_ns <= now_ns {
@@ -93,6 +108,12 @@ impl Bystanders {
             }
         }
         for client in self.clients {
+            if client.message.is_none() {
+                for number in client.received..sent {
+                    let age_ns = clock::now_ns() - (began_ns + number * PERIOD_NS);
+                    latencies.delivery.saturating_record(age_ns);
+                }
+            }
             client.link.close();
         }
         Ok(latencies)
@@ -110,15 +131,21 @@ impl Client {
         Ok(())
     }
 
-    fn receive(&mut self, scratch: &mut [u8], latencies: &mut Histogram<u64>) -> Result<()> {
+    fn receive(&mut self, scratch: &mut [u8], latencies: &mut Latencies) -> Result<()> {
         read_packets(&mut self.link, scratch, |out, first, body| {
             if first >> 4 == kind::PUBLISH {
-                let packet_id = wire::delivery(first, body, PROTOCOL)?.packet_id;
-                wire::ack(out, kind::PUBACK, packet_id);
+                let delivery = wire::delivery(first, body, PROTOCOL)?;
+                wire::ack(out, kind::PUBACK, delivery.packet_id);
+                let stamp =
+                    Stamp::read(delivery.payload).context("a message came without a stamp")?;
+                self.received = self.received.max(stamp.sequence + 1);
+                latencies
+                    .delivery
+                    .saturating_record(clock::now_ns() - stamp.intended_ns);
             } else if first >> 4 == kind::PUBACK
                 && let Some(due_ns) = self.unacknowledged.pop_front()
             {
-                latencies.saturating_record(clock::now_ns() - due_ns);
+                latencies.puback.saturating_record(clock::now_ns() - due_ns);
             } else {
                 bail!("the broker sent a packet with first byte {first:#04x}");
             }

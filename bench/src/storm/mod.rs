@@ -20,8 +20,7 @@ use crate::link::Link;
 use crate::scenario;
 use crate::target::Endpoint;
 use crate::transport::{Dial, Dialer};
-use crate::wire;
-use bystanders::Bystanders;
+pub(crate) use bystanders::Bystanders;
 use fleet::{Fleet, Plan};
 
 /// Runs one wave and prints its figures as a line of JSON. False if some device never got in.
@@ -51,7 +50,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     });
     let outcome = outcome?;
     let pubacks = pubacks.map_err(|_| anyhow!("the thread of the connected clients panicked"))?;
-    let pubacks = pubacks.context("a client that was connected before the storm failed")?;
+    let pubacks = pubacks
+        .context("a client that was connected before the storm failed")?
+        .puback;
     let figures = json!({
         "clients": plan.clients,
         "subscribed": outcome.subscribed,
@@ -71,8 +72,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(outcome.subscribed == plan.clients)
 }
 
-fn dial(node: &str) -> Result<Dial> {
-    let no_address = || format!("--node={node} is no host:port");
+pub(crate) fn dial(node: &str) -> Result<Dial> {
+    let no_address = || format!("the node {node} is no host:port");
     let addr = node.to_socket_addrs().with_context(no_address)?.next();
     Dialer::tcp().to(&Endpoint::tcp(addr.with_context(no_address)?, None))
 }
@@ -83,15 +84,6 @@ fn read_packets(
     scratch: &mut [u8],
     mut handle: impl FnMut(&mut Vec<u8>, u8, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    // read until the socket is empty: a close may have arrived with the last packet, and gets no event of its own
-    while let Some((filled, _)) = link.read(scratch)? {
-        let mut at = 0;
-        while let Some(packet) = wire::split(&scratch[at..filled])? {
-            let body = &scratch[at + packet.body..at + packet.end];
-            at += packet.end;
-            handle(&mut link.out, packet.first, body)?;
-        }
-        link.keep(&scratch[at..filled]);
-    }
+    while link.read_packets(scratch, &mut handle)? {}
     Ok(())
 }
