@@ -34,8 +34,9 @@ const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 const POISONINGS_MAX: u32 = 5;
 /// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
-/// One thread flushes while the other compacts.
-const WORKERS: usize = 2;
+/// One thread flushes while another compacts. The first passes requests for compactions on, and would spin without a third
+/// to take them.
+const WORKERS: usize = 3;
 /// After a table's major compaction, the next one waits this many times as long as it took.
 const RECLAIM_PAUSES: u32 = 3;
 /// The pause after a major compaction was skipped because the disk had no space for the table's copy.

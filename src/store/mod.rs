@@ -102,8 +102,8 @@ const RESTORED_OPS: usize = 1024;
 /// Chunks that may wait for one shard before the restore blocks.
 const RESTORED_CHUNKS: usize = 4;
 
-/// The threads that read pages: several keep a disk busy whose data is not cached.
-const READERS: usize = 4;
+/// The most threads that read pages, with one per CPU. Several keep a disk busy whose data is not cached.
+const READERS_MAX: usize = 4;
 
 /// The settings that say where a store is.
 #[derive(Clone, Copy, Debug)]
@@ -645,7 +645,13 @@ impl Opened {
             pagers.usage(),
             Arc::new(Mutex::new(requests)),
         );
-        for _ in 0..if self.engine.is_remote() { 1 } else { READERS } {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let readers = if self.engine.is_remote() {
+            1
+        } else {
+            cpus.min(READERS_MAX)
+        };
+        for _ in 0..readers {
             let reader = PageReader::new(
                 self.engine.reader()?,
                 pagers.senders(),

@@ -36,8 +36,8 @@ const STALL_ONE_IN: u64 = 100;
 /// Holds all chunks of a restore, because a simulated shard reads none before the restore has ended.
 const CHUNKS_MAX: usize = 1024;
 
-/// A page has about two messages, so that every seed pages.
-const PAGE_BYTES: usize = 512;
+/// A page has about eight messages, so that every seed pages.
+const PAGE_BYTES: usize = 2048;
 
 fn limits() -> PagingLimits {
     let mut limits = PagingLimits::default();

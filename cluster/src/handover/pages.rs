@@ -26,7 +26,7 @@ use crate::threads::lock;
 
 /// How many moves read and store a page at a time: those that a client waits for, and as many others.
 const PAGES_AT_ONCE: usize = 4;
-/// Before the cut, the pages catch up with the publishers at most this many times.
+/// Before the cut, the pages catch up with the publishers at most this many times, and only while they gain on them.
 const PASSES_MAX: usize = 8;
 /// The largest stored range that is sent in one piece, to a node that takes no pages.
 const WHOLE_BYTES_MAX: u64 = 256 << 20;
@@ -273,11 +273,13 @@ impl HandOvers {
             let page = decode_page(&page, self.holder.calendar.now_ms());
             page.map_err(|_| HandOverError::Unreadable)
         };
+        let mut previous = usize::MAX;
         for _ in 0..PASSES_MAX {
             let pages = self.copy_pages(client_id, began, received, read).await?;
-            if cut.is_some() || pages == 1 {
+            if cut.is_some() || pages == 1 || pages >= previous {
                 break;
             }
+            previous = pages;
         }
         Ok(())
     }

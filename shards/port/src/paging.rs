@@ -64,8 +64,8 @@ pub enum QueueOp {
         rest: StoredRange,
         successor: Option<Successor>,
     },
-    /// Turns [`QueueName::Incoming`] into the queue of a session that this batch has begun. The session's messages so far, those
-    /// in flight, must have sequence numbers below the queue's.
+    /// Turns [`QueueName::Incoming`] into the queue of a session that this batch has begun. The session's messages so far
+    /// join the queue's, in the order of their sequence numbers.
     Attach {
         queue: MessageId,
         client_id: Arc<str>,

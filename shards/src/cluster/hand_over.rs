@@ -288,13 +288,9 @@ impl Shard {
             .transferred_messages()
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
-        let (in_flight, queued): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|of| of.packet_id.is_some());
-        self.restore_copied(session, in_flight);
-        self.attach_incoming(session, began);
-        self.restore_copied(session, queued);
+        self.restore_copied(session, began, messages);
         for message_copy in own {
-            self.restore_transferred(session, message_copy);
+            self.append_transferred(session, message_copy);
         }
         self.page_all_out(session);
         for packet_id in received {
@@ -323,19 +319,48 @@ impl Shard {
         Reply::Done
     }
 
-    fn restore_copied(&mut self, session: SessionSlot, messages: Vec<TransferredMessage>) {
-        for mut message_copy in messages {
-            message_copy.message = message_copy
-                .message
-                .map(|message| self.restored_message(message));
-            self.restore_transferred(session, message_copy);
+    /// Adds the old holder's messages under their own sequence numbers, to which [`Fate::Copied`] refers on both nodes.
+    fn restore_copied(
+        &mut self,
+        session: SessionSlot,
+        began: u64,
+        messages: Vec<TransferredMessage>,
+    ) {
+        let counted = |mut of: TransferredMessage| {
+            of.message = of.message.map(|message| self.restored_message(message));
+            of
+        };
+        let (mut messages, unnumbered): (Vec<_>, Vec<_>) =
+            messages.into_iter().map(counted).partition(|of| of.seq > 0);
+        // the store and paging need ascending numbers, which only the messages of shared groups may lack
+        let mut ascending: Vec<_> = messages.iter().collect();
+        ascending.sort_by_key(|of| of.seq);
+        for message_copy in ascending {
+            self.store_transferred(session, message_copy);
+        }
+        self.attach_incoming(session, began);
+        messages.sort_by_key(|of| of.packet_id.is_none().then_some(of.seq));
+        for message_copy in messages {
+            self.sessions[session]
+                .session
+                .restore_transferred(message_copy);
+        }
+        for message_copy in unnumbered {
+            self.append_transferred(session, message_copy);
         }
     }
 
-    /// Adds a message under a new sequence number, because the store needs ascending ones.
-    fn restore_transferred(&mut self, session: SessionSlot, mut message_copy: TransferredMessage) {
-        self.budget.spend(1);
+    /// Adds a message under the next sequence number.
+    fn append_transferred(&mut self, session: SessionSlot, mut message_copy: TransferredMessage) {
         message_copy.seq = self.sessions[session].session.last_seq() + 1;
+        self.store_transferred(session, &message_copy);
+        self.sessions[session]
+            .session
+            .restore_transferred(message_copy);
+    }
+
+    fn store_transferred(&mut self, session: SessionSlot, message_copy: &TransferredMessage) {
+        self.budget.spend(1);
         if let Some(id) = self.persistence.next_message_id(self.me) {
             let TransferredMessage {
                 seq,
@@ -358,9 +383,6 @@ impl Shard {
                 self.store_change(session, Change::Released { seq });
             }
         }
-        self.sessions[session]
-            .session
-            .restore_transferred(message_copy);
     }
 
     fn store_change(&mut self, session: SessionSlot, change: Change) {

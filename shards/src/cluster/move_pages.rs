@@ -19,8 +19,6 @@ use crate::slot::SessionSlot;
 
 /// The new holder takes the next page before the last is durable while its batches hold less than this.
 const STAGED_BYTES_MAX: usize = 8 << 20;
-/// The lowest sequence numbers are left for the messages in flight, which arrive last but are the oldest.
-const IN_FLIGHT_NUMBERS: u64 = u16::MAX as u64;
 
 impl Shard {
     pub(crate) fn move_step(
@@ -152,7 +150,7 @@ impl Shard {
             let (Some(id), Some(message), delivery) = (id, each.message, each.delivery) else {
                 continue;
             };
-            let seq = range.last.max(IN_FLIGHT_NUMBERS) + 1;
+            let seq = each.seq;
             let bytes = message.size() + delivery.ids.as_deref().map_or(0, size_of_val);
             let expires = message.expires_at_ms.is_some();
             range.add(seq, bytes, delivery.group.is_some(), expires);
@@ -176,7 +174,7 @@ impl Shard {
         }
     }
 
-    /// Makes the staged pages, if any, the stored range of a session that has only its messages in flight so far.
+    /// Makes the staged pages, if any, the stored range of a session whose other messages are in the open batch, and not in its queue yet.
     pub(super) fn attach_incoming(&mut self, session: SessionSlot, began: u64) {
         let client_id = self.sessions[session].client_id();
         if let Some((queue, range)) = self.hand_overs.take_incoming(client_id.clone(), began) {

@@ -20,7 +20,7 @@ use corqtt_session::{WantedPage, message_bytes};
 use crate::persist::open_batch::Awaited;
 use crate::slot::SessionSlot;
 
-/// The memory of a first page, and of every page while memory is short. A page has at least one message.
+/// The least memory of a page, which is all that it gets while memory is short. A page has at least one message.
 const PAGE_BYTES_MIN: usize = 4 << 10;
 /// A shard has at least this much memory for pages, however many shards there are.
 const SHARD_BYTES_MIN: usize = 1 << 20;

@@ -13,6 +13,8 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// While memory for pages is short, a client gets its next page only with at most this many messages in flight.
 const FEW_IN_FLIGHT: usize = 3;
+/// The memory of a returning client's first page, if there is enough.
+const FIRST_PAGE_BYTES: usize = 64 << 10;
 /// Units of work for beginning a read, or for handling its answer without the messages.
 const READ_WORK: i64 = 8;
 
@@ -172,7 +174,13 @@ impl Shard {
         {
             return state.postpone_page();
         }
-        let bytes_max = pager.page_bytes(wanted.previous_bytes);
+        // a page that is read only to drop its oldest messages starts as small as possible
+        let least = if state.is_connected() {
+            FIRST_PAGE_BYTES / 2
+        } else {
+            0
+        };
+        let bytes_max = pager.page_bytes(wanted.previous_bytes.max(least));
         let queue = QueueName::Session(slot.client_id());
         let reader = Reader::Session {
             session,

@@ -35,7 +35,7 @@ pub(super) struct Changed {
     pub(super) record: QueueRecord,
     /// The committed record's `last`; 0 if the queue is new.
     pub(super) stored_last: u64,
-    /// By ascending sequence number, and below or above all committed ones. `None`: removed again.
+    /// By ascending sequence number. Only an attached queue gets any below its committed ones. `None`: removed again.
     pub(super) appended: Vec<(u64, Option<Item>)>,
     pub(super) removed: Vec<u64>,
     /// The record's messages in flight, if they have changed.
@@ -126,10 +126,10 @@ impl QueueChanges {
 
     pub(crate) fn remove(&mut self, engine: &dyn Engine, key: &[u8], seq: u64) -> Result<()> {
         let queue = self.queue(engine, key)?;
-        if seq <= queue.stored_last {
-            queue.removed.push(seq);
-        } else if let Ok(at) = queue.appended.binary_search_by_key(&seq, |of| of.0) {
-            queue.appended[at].1 = None;
+        match queue.appended.binary_search_by_key(&seq, |of| of.0) {
+            Ok(at) => queue.appended[at].1 = None,
+            Err(_) if seq <= queue.stored_last => queue.removed.push(seq),
+            Err(_) => {}
         }
         if queue.flights.is_some() || !queue.record.flights.is_empty() {
             let flights = queue.flights();
@@ -236,12 +236,13 @@ impl QueueChanges {
             }
             QueueOp::Attach { queue, client_id } => {
                 let own = self.queue(engine, client_id.as_bytes())?;
-                let (in_flight, flights) = (std::mem::take(&mut own.appended), own.flights.take());
+                let (others, flights) = (std::mem::take(&mut own.appended), own.flights.take());
                 let to = QueueName::Session(client_id.clone());
                 let queue = self.rename(engine, &QueueName::Incoming(*queue), &to)?;
-                let last = in_flight.last().map_or(0, |(seq, _)| *seq);
+                let last = others.last().map_or(0, |(seq, _)| *seq);
                 queue.record.last = queue.record.last.max(last);
-                queue.appended.splice(0..0, in_flight);
+                queue.appended.extend(others);
+                queue.appended.sort_by_key(|(seq, _)| *seq);
                 queue.flights = flights;
                 Ok(())
             }

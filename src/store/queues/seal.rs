@@ -84,7 +84,7 @@ impl QueueChanges {
         for mut slot in self.slots {
             let queue = &mut slot.queue;
             queue.record.intents.retain(|of| has_intent(of.0.into()));
-            sealing.append_entries(queue, &copies, has_intent);
+            sealing.append_entries(queue, &copies, has_intent)?;
             let (messages, bytes) = slot.stored.unwrap_or_default();
             sealing.totals.messages -= messages;
             sealing.totals.entry_bytes -= bytes;
@@ -135,13 +135,13 @@ impl Sealing<'_> {
         queue: &mut Changed,
         copies: &ByMessage<u32>,
         has_intent: &dyn Fn(MessageId) -> bool,
-    ) {
+    ) -> Result<()> {
         let record = &mut queue.record;
         let appended = queue.appended.iter();
         let mut items = appended
             .filter_map(|(seq, item)| Some((*seq, item.as_ref()?)))
             .peekable();
-        let mut chunk = Vec::new();
+        let (mut chunk, mut inserted) = (Vec::new(), Vec::new());
         while let Some((seq, item)) = items.next() {
             if record.id == 0 {
                 self.totals.last_id += 1;
@@ -189,7 +189,7 @@ impl Sealing<'_> {
                 item: &self.item,
             };
             let before = chunk.len();
-            if before == 0 {
+            if before == 0 && seq > queue.stored_last {
                 // the following entries are mostly of the same size
                 let count = items.size_hint().1.unwrap_or(0) + 1;
                 let bytes = self.item.len() + 32;
@@ -201,14 +201,48 @@ impl Sealing<'_> {
             record.entry_bytes += (chunk.len() - before) as u64;
             record.shared += u64::from(is_shared);
             record.has_bodies |= has_body;
-            // no chunk reaches across the committed ones
-            let is_next = |(next, _): &(u64, _)| !(seq..*next).contains(&queue.stored_last);
-            if chunk.len() >= self.chunk_bytes || !items.peek().is_some_and(is_next) {
+            if seq <= queue.stored_last {
+                inserted.push((seq, std::mem::take(&mut chunk)));
+            } else if chunk.len() >= self.chunk_bytes || items.peek().is_none() {
                 self.new_chunks += 1;
                 let chunk = std::mem::take(&mut chunk);
                 (self.write)(Table::Chunks, &chunk_key(record.id, seq), Some(chunk));
             }
         }
+        self.insert_entries(record.id, inserted)
+    }
+
+    /// Puts encoded entries, by ascending sequence number, into the committed chunks of a queue that has had no removals.
+    fn insert_entries(&mut self, queue_id: u64, inserted: Vec<(u64, Vec<u8>)>) -> Result<()> {
+        let mut left = inserted.as_slice();
+        while let [(seq, _), ..] = left {
+            let wanted = [span(queue_id, *seq, *seq, usize::MAX)];
+            let found = self.engine.spans(Table::Chunks, &wanted)?.concat().pop();
+            let (key, chunk) =
+                found.unwrap_or_else(|| (chunk_key(queue_id, *seq).into(), Vec::new()));
+            let (_, last) = split_chunk_key(&key)?;
+            let new;
+            (new, left) = left.split_at(left.partition_point(|(seq, _)| *seq <= last));
+            let old = entries(&chunk).unwrap_or_default().into_iter();
+            let mut all: Vec<_> = old.map(|(entry, encoded)| (entry.seq, encoded)).collect();
+            all.extend(new.iter().map(|(seq, encoded)| (*seq, &encoded[..])));
+            all.sort_by_key(|(seq, _)| *seq);
+            // a whole in-flight window may come before the first chunk, so the chunk is split again
+            let mut chunk = Vec::new();
+            for (at, (seq, encoded)) in all.iter().enumerate() {
+                chunk.extend_from_slice(encoded);
+                if at + 1 == all.len() {
+                    (self.write)(Table::Chunks, &key, Some(std::mem::take(&mut chunk)));
+                } else if chunk.len() >= self.chunk_bytes {
+                    (self.write)(
+                        Table::Chunks,
+                        &chunk_key(queue_id, *seq),
+                        Some(std::mem::take(&mut chunk)),
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     fn remove_entries(&mut self, changes: &mut QueueChanges) -> Result<()> {
