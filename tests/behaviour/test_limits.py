@@ -471,7 +471,8 @@ def test_half_sent_packets_are_limited_by_memory(spawn):
 
 def test_memory_that_is_full_refuses_clients(spawn, wire):
     """Queues count as full, new clients get 0x97, and who comes for what is queued is let in."""
-    own = spawn(conf=limits(memory_max=1048576, queue_full="reject"))
+    # a stored queue would go to disk instead
+    own = spawn(conf=limits(memory_max=1048576, queue_full="reject"), arguments=["--storage-way=memory"])
     sleeper, publisher = wire(V5, own), wire(V5, own)
     sleeper.connect("sleeper", **persistent(V5))
     sleeper.subscribe("t", 1)
