@@ -54,10 +54,15 @@ pub(crate) enum Flushed {
     Broken(Why),
 }
 
+/// A shard reads or writes this many connections within a few turns.
+const BACKLOG_MAX: usize = 64;
+
 /// The lists of connections that are ready to be read. Each has its own share of a turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Queue {
     Ordinary,
+    /// Before CONNECT. A connected client does not wait behind thousands that arrive at once.
+    Opening,
     /// In the middle of a TLS handshake.
     Handshakes,
     /// In the middle of a large packet. Even thousands of these take only their share.
@@ -89,7 +94,8 @@ pub(crate) struct Connections {
     /// (since when in monotonic ms, slot) of the connections whose client reads none of at least [`STALLED_BYTES_MIN`].
     stalled: BTreeSet<(u64, ConnectionSlot)>,
     /// Slots with something to read or decode, by [`Queue`].
-    ready: [VecDeque<ConnectionSlot>; 3],
+    ready: [VecDeque<ConnectionSlot>; 4],
+    is_opening_first: bool,
     /// Connections that are queued for closing, and why.
     closing: VecDeque<(ConnectionKey, Close)>,
     /// The buffer of [`Connections::take_dirty`].
@@ -572,13 +578,14 @@ impl Connections {
         let connection = &mut self.slots[slot.index()];
         if !connection.ready {
             connection.ready = true;
-            let [ordinary, handshakes, bulk] = &mut self.ready;
+            let [ordinary, opening, handshakes, bulk] = &mut self.ready;
             // a handshake that the broker has answered goes first, so that a timeout does not waste that costly step
             let is_answered = connection.take_answered();
             match connection.carry {
                 Carry::Large { .. } => bulk.push_back(slot),
                 _ if is_answered => handshakes.push_front(slot),
                 _ if connection.is_handshaking() => handshakes.push_back(slot),
+                _ if connection.stage == Stage::Opening => opening.push_back(slot),
                 _ => ordinary.push_back(slot),
             }
         }
@@ -593,6 +600,24 @@ impl Connections {
 
     pub(crate) fn has_ready(&self) -> bool {
         self.ready.iter().any(|queue| !queue.is_empty())
+    }
+
+    /// The order in which this turn serves connected clients and new connections.
+    pub(crate) fn take_order(&mut self) -> [Queue; 2] {
+        match std::mem::take(&mut self.is_opening_first) {
+            true => [Queue::Opening, Queue::Ordinary],
+            false => [Queue::Ordinary, Queue::Opening],
+        }
+    }
+
+    /// Makes `queue` the last of the next [`Self::take_order`].
+    pub(crate) const fn put_last(&mut self, queue: Queue) {
+        self.is_opening_first = matches!(queue, Queue::Ordinary);
+    }
+
+    /// Whether many connected clients wait to be read or written. Work that adds to them then slows down.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.dirty.len() + self.ready_count(Queue::Ordinary) > BACKLOG_MAX
     }
 
     pub(crate) fn ready_count(&self, queue: Queue) -> usize {
@@ -787,8 +812,19 @@ mod tests {
         connections.handle_event(connections.key(slot), EventFlags::IN);
         connections.handle_event(connections.key(slot), EventFlags::RDHUP);
         connections.assert_invariants();
-        assert_eq!(connections.pop_ready(Queue::Ordinary), Some(slot));
+        assert_eq!(connections.pop_ready(Queue::Opening), Some(slot));
         assert!(!connections.has_ready());
+    }
+
+    #[test]
+    fn a_connected_client_does_not_wait_behind_new_connections() {
+        let mut connections = Connections::new();
+        let (new, connected) = (add(&mut connections), add(&mut connections));
+        connections[connected].stage = Stage::Live;
+        connections.make_ready(new);
+        connections.make_ready(connected);
+        assert_eq!(connections.pop_ready(Queue::Ordinary), Some(connected));
+        assert_eq!(connections.pop_ready(Queue::Opening), Some(new));
     }
 
     #[test]

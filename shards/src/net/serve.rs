@@ -6,20 +6,47 @@ use corqtt_port::kernel::boottime_ns;
 use crate::net::connections::Queue;
 use crate::net::layers::HANDSHAKES_PART;
 use crate::shard::Shard;
-use crate::shard::budget::{BULK_NS, BULK_WORK};
+use crate::shard::budget::{BULK_NS, BULK_WORK, SERVED_WORK};
+
+/// The time that connected clients, and then new connections, get even in a turn that is late.
+const SERVED_NS: u64 = 200_000;
+/// The new connections that a turn reads while connected clients wait: still a few thousand a second.
+const BACKLOGGED_CONNECTS: usize = 4;
 
 impl Shard {
+    /// Serves connected clients, and then new connections. If the former fill the streams or the fan-outs, the latter come
+    /// first when there is room again, or nobody could connect under such a load.
     pub(crate) fn serve_ready(&mut self) {
-        // a connection that becomes ready again during this loop waits for the next turn
-        for _ in 0..self.connections.ready_count(Queue::Ordinary) {
+        if self.is_routing_full() {
+            return;
+        }
+        for queue in self.connections.take_order() {
+            self.with_work(SERVED_WORK, |shard| shard.serve_queue(queue));
+            if self.is_routing_full() {
+                return self.connections.put_last(queue);
+            }
+        }
+    }
+
+    fn serve_queue(&mut self, queue: Queue) {
+        // a connection that becomes ready again during the loop waits for the next turn
+        let mut count = self.connections.ready_count(queue);
+        if matches!(queue, Queue::Opening) && self.connections.is_backlogged() {
+            count = count.min(BACKLOGGED_CONNECTS);
+        }
+        let mut ends_ns = self.budget.half_ends_ns();
+        if count > 1 {
+            ends_ns = ends_ns.max(boottime_ns() + SERVED_NS);
+        }
+        for _ in 0..count {
             if self.stops_serving() {
                 break;
             }
-            let Some(slot) = self.connections.pop_ready(Queue::Ordinary) else {
+            let Some(slot) = self.connections.pop_ready(queue) else {
                 break;
             };
             self.serve(slot);
-            if self.budget.is_late() {
+            if boottime_ns() >= ends_ns {
                 break;
             }
         }
@@ -65,6 +92,10 @@ impl Shard {
     }
 
     pub(crate) fn stops_serving(&self) -> bool {
-        self.budget.is_spent() || self.outbound.is_local_stream_full() || self.fan_outs.is_full()
+        self.budget.is_spent() || self.is_routing_full()
+    }
+
+    fn is_routing_full(&self) -> bool {
+        self.outbound.is_local_stream_full() || self.fan_outs.is_full()
     }
 }

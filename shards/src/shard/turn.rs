@@ -9,12 +9,9 @@ use corqtt_port::kernel::boottime_ns;
 use corqtt_session::Now;
 
 use crate::shard::Shard;
-use crate::shard::budget::WORK_MAX;
+use crate::shard::budget::{SERVED_WORK, WORK_MAX};
 use crate::shard::poller::Ready;
 
-/// The units of work that even a busy turn grants to each of four steps: resuming held publishers, reading connections,
-/// sending retained messages, and paging queues in. TLS handshakes and large packets have their own shares.
-const SERVED_WORK: i64 = 500;
 /// The units of work that even a busy turn grants to packets, such as CONNECT, that arrive as a TLS handshake ends.
 const HANDSHAKES_WORK: i64 = 500;
 
@@ -126,7 +123,7 @@ impl Shard {
         if self.limits.paths().is_active() {
             self.with_work(SERVED_WORK, Self::release_publishers);
         }
-        self.with_work(SERVED_WORK, Self::serve_ready);
+        self.serve_ready();
         self.with_work(HANDSHAKES_WORK, Self::serve_handshakes);
         self.serve_bulk();
         self.with_work(SERVED_WORK, Self::continue_paging);
@@ -163,7 +160,7 @@ impl Shard {
     }
 
     /// Runs `part` with at least `least` units of work, whatever the earlier parts of the turn have spent.
-    fn with_work(&mut self, least: i64, part: impl FnOnce(&mut Self)) {
+    pub(crate) fn with_work(&mut self, least: i64, part: impl FnOnce(&mut Self)) {
         let given = (least - self.budget.left()).max(0);
         self.budget.lend(given);
         part(self);
