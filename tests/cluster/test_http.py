@@ -79,3 +79,21 @@ def test_metrics_tell_of_links_and_of_tables_that_are_equal(cluster, worlds):
         deadline = Deadline(f"equal {table}")
         while len({node.metric("corqtt_table_digest", table=table) for node in cluster.nodes}) > 1:
             deadline.pause()
+
+
+def test_a_leader_whose_followers_are_dead_does_not_claim_to_lead(own_cluster):
+    cluster = own_cluster()
+    cluster.await_votes()
+    deadline = Deadline("a leader")
+    while not (leaders := [node for node in cluster.nodes if node.metric("corqtt_raft_leader")]):
+        deadline.pause()
+    leader = leaders[0]
+    followers = [place for place, node in enumerate(cluster.nodes) if node is not leader]
+    for place in followers:
+        cluster.nodes[place].kill()
+    awaited(leader, "/cluster/ms", lambda answer: all(each["raft"] != "leader" for each in answer[1]), "no leader")
+    assert (leader.metric("corqtt_raft_has_leader"), leader.metric("corqtt_raft_leader")) == (0, 0)
+    cluster.bring_back(followers[0])
+    deadline = Deadline("a leader again")
+    while not leader.metric("corqtt_raft_has_leader"):
+        deadline.pause()

@@ -38,7 +38,7 @@ pub struct CoreStatus {
     pub node: NodeId,
     /// The cluster id, once this node knows it.
     pub cluster: Option<NonZeroU64>,
-    /// The leader, as far as this node knows.
+    /// The leader, as far as this node knows. `None` also while this node has no lease and reaches no majority.
     pub leader: Option<NodeId>,
     pub members: Vec<MemberStatus>,
     /// The index of the last entry that this node has applied.
@@ -100,7 +100,19 @@ impl CoreStatus {
 }
 
 impl Shared {
+    /// The leader, unless nothing suggests that it has a majority. openraft's leader never steps down by itself, and its
+    /// remaining followers and learners go on naming it.
+    fn working_leader(&self) -> Option<NodeId> {
+        let leader = self.raft.leader()?;
+        let has_lease = lock(&self.lease).until_ns() > Some(boottime_ns());
+        // a node that is still joining has no lease
+        let (voters, _) = self.raft.members();
+        let is_reached = |node: &&NodeId| **node == self.me || self.peers.link(**node).is_some();
+        (has_lease || 2 * voters.iter().filter(is_reached).count() > voters.len()).then_some(leader)
+    }
+
     pub(super) fn status(&self) -> CoreStatus {
+        let leader = self.working_leader();
         let (voters, _) = self.raft.members();
         let (cluster, applied, rows) = self.raft.look(|tables| {
             let rows: Vec<NodeRow> = tables.nodes().collect();
@@ -126,7 +138,7 @@ impl Shared {
         CoreStatus {
             node: self.me,
             cluster,
-            leader: self.raft.leader(),
+            leader,
             members: members.collect(),
             applied,
             lease_until_ns: lock(&self.lease).until_ns(),
@@ -134,7 +146,7 @@ impl Shared {
     }
 
     pub(super) fn not_ready_reason(&self) -> Option<&'static str> {
-        if self.raft.leader().is_some() {
+        if self.working_leader().is_some() {
             return None;
         }
         let is_lost = self.is_new() && !self.sees_cluster();
@@ -152,6 +164,9 @@ impl Shared {
             (metrics, tables.nodes().collect::<Vec<NodeRow>>())
         });
         metrics.raft = self.raft.metrics();
+        let leader = self.working_leader();
+        metrics.raft.knows_leader = leader.is_some();
+        metrics.raft.leads = leader == Some(self.me);
         let until_ns = lock(&self.lease).until_ns().unwrap_or(0);
         metrics.lease = Duration::from_nanos(until_ns.saturating_sub(boottime_ns()));
         for row in rows {

@@ -341,8 +341,8 @@ impl RaftNode {
         })
     }
 
-    /// Starts an election if this node leads but has lost its quorum, because openraft's leader does not step down by itself
-    /// (Ongaro 2014, section 6.2). Call this every few tens of milliseconds.
+    /// Calls [`Consensus::stand`] if this node leads but has lost its quorum (Ongaro 2014, section 6.2). openraft ignores that
+    /// on a leader, and goes on leading. Call this every few tens of milliseconds.
     pub async fn check_quorum(&self, now: Instant) {
         let status = self.consensus.standing();
         let voters = status.voters.iter().flatten().collect::<BTreeSet<_>>();

@@ -363,7 +363,7 @@ fn of_cluster(page: &mut Page, cluster: &CoreMetrics) {
     let rows = [
         ("corqtt_raft_term", "elections since the cluster was founded, won or not", raft.term),
         ("corqtt_raft_leader", "1 while this node leads", raft.leads.into()),
-        ("corqtt_raft_has_leader", "1 while this node knows who leads", raft.knows_leader.into()),
+        ("corqtt_raft_has_leader", "1 while this node knows who leads, and has a lease or reaches most voters", raft.knows_leader.into()),
         ("corqtt_raft_last_index", "the last entry of the log", raft.last),
         ("corqtt_raft_applied_index", "the last entry that is in the tables", raft.applied),
         ("corqtt_raft_snapshot_index", "the last entry that the snapshot has", raft.snapshot),
