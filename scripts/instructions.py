@@ -4,7 +4,7 @@
 
     scripts/instructions.py --load 'p2p --qos=0' old=path/to/corqtt 'new=target/release/corqtt --some-flag'
 
-Each broker runs with one shard and the memory store under each load of corqtt-bench (CORQTT_BENCH). The count begins
+Each broker runs with one shard and a new store under each load of corqtt-bench (CORQTT_BENCH). The count begins
 when the broker is ready. Ratios refer to the first broker. Needs valgrind and strace.
 """
 
@@ -49,12 +49,13 @@ def await_ready(broker: subprocess.Popen, http: int) -> None:
     sys.exit(f"the broker did not start: {shlex.join(broker.args)}")
 
 
-def measure(command: str, load: str, bench: str, seconds: float) -> float:
+def measure(command: str, load: str, bench: str, seconds: float, store: str) -> float:
     """Instructions of all threads of the broker per message that it sent."""
     tcp, http = free_port(), free_port()
-    flags = ["--shards=1", "--runtime=epoll", "--storage-way=memory", "--level=error", "--ws=off"]
+    flags = ["--shards=1", "--runtime=epoll", f"--storage-way={store}", "--level=error", "--ws=off"]
     flags += [f"--tcp=127.0.0.1:{tcp}", f"--http=127.0.0.1:{http}"]
     with tempfile.TemporaryDirectory() as directory:
+        flags.append(f"--storage-path={directory}/store")
         counts = Path(directory, "callgrind.out")
         with subprocess.Popen([*counting(counts), *shlex.split(command), *flags]) as broker:
             try:
@@ -77,6 +78,7 @@ def main() -> None:
     parser.add_argument("brokers", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", help=f"a command of corqtt-bench, repeatable; default: {LOADS}")
     parser.add_argument("--seconds", type=float, default=3, help="of each load")
+    parser.add_argument("--storage-way", choices=("memory", "fjall", "redb"), default="memory")
     arguments = parser.parse_args()
     bench = os.environ.get("CORQTT_BENCH") or f"{os.environ.get('CARGO_TARGET_DIR', 'target')}/release/corqtt-bench"
     for load in arguments.load or LOADS:
@@ -84,7 +86,7 @@ def main() -> None:
         first = None
         for broker in arguments.brokers:
             name, _, command = broker.partition("=")
-            instructions = measure(command, load, bench, arguments.seconds)
+            instructions = measure(command, load, bench, arguments.seconds, arguments.storage_way)
             first = first or instructions
             print(f"  {name:12} {instructions:8.1f} instructions per message  {instructions / first:.3f}", flush=True)
 
