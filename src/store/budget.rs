@@ -31,7 +31,7 @@ impl Budget {
         (self.bytes / 2).clamp(MIB, 64 * MIB) as usize
     }
 
-    /// The limit for fjall's active memtables together. Sealed ones take as much again, and fjall undercounts small rows.
+    /// The limit for fjall's active memtables together. Sealed ones take a few times as much, and fjall undercounts small rows.
     pub(crate) fn memtable_bytes(self) -> u64 {
         (self.bytes / 6).clamp(MIB, 128 * MIB)
     }

@@ -142,7 +142,7 @@ pub(super) fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
 /// cannot be decoded, broken references, and message bodies that no queue refers to.
 pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let mut problems = 0;
-    let mut bodies: HashMap<MessageId, u32> = HashMap::new();
+    let mut bodies: HashMap<MessageId, u64> = HashMap::new();
     // by queue id: the lowest sequence number that is not removed
     let mut firsts = BTreeMap::new();
     read_all(engine, Table::Discarded, &[], |key, value| {
@@ -227,21 +227,15 @@ pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<
         })?;
         writeln!(out, "{}: {count}", table.name())?;
     }
-    for (id, entries) in bodies {
-        problems += 1;
-        let about = about(Table::Bodies, &id.to_bytes());
-        writeln!(
-            out,
-            "bodies {about}: is missing, and {entries} entries of queues have it"
-        )?;
-    }
-    for (id, entries) in references {
-        problems += 1;
-        let about = about(Table::References, &id.to_bytes());
-        writeln!(
-            out,
-            "references {about}: is missing, and {entries} entries of queues have it"
-        )?;
+    for (table, missing) in [(Table::Bodies, bodies), (Table::References, references)] {
+        for (id, entries) in missing {
+            problems += 1;
+            let (name, about) = (table.name(), about(table, &id.to_bytes()));
+            writeln!(
+                out,
+                "{name} {about}: is missing, and {entries} entries of queues have it"
+            )?;
+        }
     }
     match problems {
         0 => writeln!(out, "everything can be read")?,

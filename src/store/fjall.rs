@@ -25,6 +25,9 @@ use super::reserve::{RESERVE_BYTES, Reserve};
 
 pub(crate) const DIRECTORY: &str = "fjall";
 
+/// A commit waits for flushes while the memtables take more than this many times their limit. One large commit takes nearly
+/// three, and its flush has to overlap with the next.
+const BUFFERED_MEMTABLES: u64 = 4;
 /// How long a commit waits for memtables to be flushed. On a full disk the flush may never finish.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 /// fjall flushes journals beyond this size into table files. A start has to read all journals.
@@ -47,8 +50,9 @@ const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
 const BLOB_BYTES_MIN: u32 = 256;
 /// A blob file is rewritten once this part of it is deleted.
 const STALE_PART: f32 = 0.75;
-/// The size of the files with the keys of tables that grow with the queues. A compaction's memory follows it.
-const BULK_FILE_BYTES: u64 = 8 << 20;
+/// The size of the files with the keys of tables that grow with the queues. A flush has few keys, but of all queues, so
+/// every few flushes the whole first level is rewritten. That level has four such files.
+const BULK_FILE_BYTES: u64 = 1 << 20;
 /// Space is reclaimed unasked once the deleted rows of the bulk tables are estimated at this size, and at half of the tables.
 const GARBAGE_BYTES_MIN: u64 = 64 << 20;
 /// A major compaction holds up the ordinary ones, and through them the commits. One of a table with more keys than this
@@ -162,18 +166,22 @@ impl Open {
         Ok(())
     }
 
-    /// Keeps all memtables together near `bytes_max`. fjall limits each keyspace alone, to a size that is fixed at its creation.
-    fn limit_memtables(&self, bytes_max: u64) -> fjall::Result<()> {
-        if self.database.write_buffer_size() <= bytes_max {
-            return Ok(());
-        }
+    /// Waits while the flushes are behind, so that sealed memtables do not pile up.
+    fn await_flushes(&self, bytes_max: u64) {
         let is_flushing = |keyspace: &Keyspace| keyspace.sealed_memtable_count() > 0;
         let deadline = Instant::now() + FLUSH_PATIENCE;
-        while self.database.write_buffer_size() > 2 * bytes_max
+        while self.database.write_buffer_size() > BUFFERED_MEMTABLES * bytes_max
             && self.keyspaces.iter().any(is_flushing)
             && Instant::now() < deadline
         {
             std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Keeps all memtables together near `bytes_max`. fjall limits each keyspace alone, to a size that is fixed at its creation.
+    fn limit_memtables(&self, bytes_max: u64) -> fjall::Result<()> {
+        if self.database.write_buffer_size() <= bytes_max {
+            return Ok(());
         }
         let active = |keyspace: &&Keyspace| keyspace.tree.active_memtable().size();
         let total: u64 = self
@@ -276,6 +284,18 @@ impl Fjall {
 
     fn opened(&self) -> Result<&Open> {
         self.open.as_ref().ok_or_else(closed)
+    }
+
+    /// Called after a commit, so that the disk is busy while the next commit's rows are built. A flush cannot begin during a
+    /// commit, which holds the journal.
+    fn start_flushes(&mut self) -> Result<()> {
+        let journals = self.opened()?.database.journal_count();
+        let started = match std::mem::replace(&mut self.journals, journals) < journals {
+            true => self.opened()?.release_journals(),
+            false => Ok(()),
+        };
+        let limited = self.opened()?.limit_memtables(self.budget.memtable_bytes());
+        started.and(limited).map_err(|error| self.failed(error))
     }
 
     /// Starts a major compaction, which copies a table without its deleted rows. The disk must hold both copies meanwhile.
@@ -412,13 +432,7 @@ impl Engine for Fjall {
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
-        let limited = self.opened()?.limit_memtables(self.budget.memtable_bytes());
-        limited.map_err(|error| self.failed(error))?;
-        let journals = self.opened()?.database.journal_count();
-        if std::mem::replace(&mut self.journals, journals) < journals {
-            let released = self.opened()?.release_journals();
-            released.map_err(|error| self.failed(error))?;
-        }
+        self.opened()?.await_flushes(self.budget.memtable_bytes());
         let mut garbage = self.garbage;
         let Open {
             keyspaces,
@@ -451,12 +465,14 @@ impl Engine for Fjall {
             return Ok(());
         }
         batch.commit().map_err(|error| self.failed(error))?;
-        self.poisonings = 0;
         if garbage.written_bytes >= self.budget.memtable_bytes() {
             (garbage.written_bytes, garbage.busy_at) = (0, Instant::now());
         }
         self.garbage = garbage;
         self.reclaiming.is_behind |= changes;
+        // as after a failed sync, an error here leaves the rows on disk
+        self.start_flushes()?;
+        self.poisonings = 0;
         Ok(())
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::boottime_ns;
 
-/// The store counts as unreadable for this long after a failed read, unless a read succeeds. A shard repeats a failed read
-/// every second, for as long as it needs the page.
+/// The store counts as unreadable for this long after a failed read, although other queues may be read meanwhile. A shard
+/// repeats a failed read every second, for as long as it needs the page.
 const UNREADABLE_NS: u64 = 3_000_000_000;
 
 /// The store's metrics since start, without the restore's commits. Only the store's threads write them.
@@ -75,11 +75,6 @@ impl StoreMetrics {
         } else {
             "ok"
         }
-    }
-
-    pub(super) fn page_read(&self) {
-        self.pages_read.fetch_add(1, Ordering::Relaxed);
-        self.unreadable_until_ns.store(0, Ordering::Relaxed);
     }
 
     /// Returns whether the store has counted as readable until now.

@@ -16,6 +16,7 @@ mod budget;
 mod calendar;
 mod check;
 mod clear;
+mod dropper;
 mod engine;
 mod fjall;
 mod index;
@@ -43,6 +44,7 @@ mod rows;
 pub(crate) mod simulated;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod tombstones;
 mod writer;
 
@@ -50,18 +52,12 @@ use std::fs::{File, Permissions};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use corqtt_port::calendar::Calendar;
-use corqtt_port::mailbox::{self, Sender};
-use corqtt_port::paging::{PagingLimits, ToPager};
-use corqtt_port::store::{Op, Store};
-use corqtt_shards::Restored;
+use corqtt_port::paging::PagingLimits;
+use corqtt_port::store::Op;
 
 use budget::Budget;
 use calendar::{ALIVE, BOOT_ID, ORIGIN};
@@ -71,15 +67,12 @@ use engine::{Engine, EngineError, Table};
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
 pub(crate) use metrics::StoreMetrics;
-use paging::Pagers;
-use reads::PageReader;
 use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use restore::{IdleStore, OpSink, RestoreCounts};
 use restore_queues::{LeftQueue, QueueRestore};
-pub(crate) use writer::AnswerSender;
-use writer::{Parts, ToWriter, Writer};
+pub(crate) use threads::{StoreThread, channels};
 
-use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
+use crate::metrics::PERSISTENT_COUNTERS;
 use crate::redis_client::Cause;
 use crate::settings::{
     Limit, RedisSettings, Settings, StorageSettings, StorageSync, StorageWay, StoredQueueLimits,
@@ -96,14 +89,6 @@ const SEED: &[u8] = b"seed";
 
 /// The format number of a store into which a dump has been loaded only in part.
 const UNFINISHED: u64 = 0;
-
-/// The most operations in one chunk that a restore sends to a shard.
-const RESTORED_OPS: usize = 1024;
-/// Chunks that may wait for one shard before the restore blocks.
-const RESTORED_CHUNKS: usize = 4;
-
-/// The most threads that read pages, with one per CPU. Several keep a disk busy whose data is not cached.
-const READERS_MAX: usize = 4;
 
 /// The settings that say where a store is.
 #[derive(Clone, Copy, Debug)]
@@ -431,11 +416,12 @@ pub(crate) fn open<'a>(
     let previous = lock
         .as_ref()
         .map_or_else(PreviousRun::default, |lock| lock.previous);
+    let memory_max = location.memory_max();
     let options = EngineOptions {
         synced: previous.synced,
         checks: false,
         serves: true,
-        budget: location.budget(),
+        budget: Budget::of(memory_max),
     };
     let mut engine = location.engine(true, options)?;
     check_format(&*engine, &location)?;
@@ -444,12 +430,12 @@ pub(crate) fn open<'a>(
     engine
         .take_over()
         .with_context(|| format!("the store in {place} cannot be written"))?;
-    let opened = begin(
-        engine,
-        &place,
-        previous,
-        paging::limits(location.memory_max()),
-    )?;
+    let mut limits = paging::limits(memory_max);
+    if engine.is_remote() {
+        // a commit that Redis loses can be sent again only if it fits into the replay buffer
+        limits.unwritten_bytes_max = options.budget.replay_bytes() / 2;
+    }
+    let opened = begin(engine, &place, previous, limits)?;
     if let Some(lock) = &lock {
         let synced = settings.sync == StorageSync::Always;
         lock.begin(synced)
@@ -461,7 +447,7 @@ pub(crate) fn open<'a>(
         reserve,
         sync: settings.sync,
         bytes_max,
-        memory_max: location.memory_max(),
+        memory_max,
         ..opened
     }))
 }
@@ -623,260 +609,4 @@ impl Opened {
         self.counts = counts;
         Ok(())
     }
-
-    /// Starts the store thread, which first restores each shard's state through `restored` and then commits batches.
-    /// `owner` maps a client id or topic to its shard; `answer_senders` has one entry per shard.
-    ///
-    /// # Errors
-    /// When the thread cannot be spawned.
-    pub(crate) fn start(
-        mut self,
-        restored: Vec<ToShard>,
-        owner: impl Fn(&str) -> usize + Send + Sync + 'static,
-        answer_senders: Vec<AnswerSender>,
-    ) -> anyhow::Result<StoreThread> {
-        let (to, from) = mailbox::blocking();
-        let metrics = Arc::new(StoreMetrics::default());
-        let shown = metrics.clone();
-        let defers_commits = self.sync != StorageSync::Always && self.engine.always_syncs();
-        let (pagers, requests) = Pagers::new(restored.len(), self.limits, defers_commits)?;
-        let (senders, usage, requests) = (
-            pagers.senders(),
-            pagers.usage(),
-            Arc::new(Mutex::new(requests)),
-        );
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let readers = if self.engine.is_remote() {
-            1
-        } else {
-            cpus.min(READERS_MAX)
-        };
-        for _ in 0..readers {
-            let reader = PageReader::new(
-                self.engine.reader()?,
-                pagers.senders(),
-                metrics.clone(),
-                self.place.clone(),
-            );
-            let (requests, to) = (requests.clone(), to.clone());
-            std::thread::Builder::new()
-                .name("store-read".to_owned())
-                .spawn(move || reader.run(&requests, || to.push(ToWriter::ReadFailed)))
-                .context("cannot start a thread that reads the store")?;
-        }
-        let stored_counters = self.counters;
-        let counters = Arc::new(PersistentCounters::new(stored_counters));
-        let counted = counters.clone();
-        let (ends, ended) = mpsc::channel();
-        let run = move || {
-            let _ends = ends;
-            if let Err(error) = self.restore_to_shards(restored, &senders, owner) {
-                let place = self.place;
-                log::error!(store = place; "the store cannot be restored: {error:#}; corqtt store check says what is wrong with it");
-                panic!("the store in {place} cannot be restored: {error:#}");
-            }
-            for (to, value) in [
-                (&metrics.expired_sessions, self.counts.sessions),
-                (&metrics.expired_messages, self.counts.messages),
-                (&metrics.expired_retained, self.counts.retained),
-                (&metrics.damaged_rows, self.counts.lost),
-                (&metrics.queued_bytes_max, self.limits.queued_bytes_max),
-            ] {
-                to.store(value, Ordering::Relaxed);
-            }
-            let Self {
-                engine,
-                index,
-                lock,
-                reserve,
-                place,
-                sync,
-                bytes_max,
-                calendar,
-                start,
-                ..
-            } = self;
-            let parts = Parts {
-                engine,
-                index,
-                from,
-                answer_senders,
-                sync,
-                bytes_max,
-                calendar,
-                reserve,
-                metrics,
-                counters,
-                stored_counters,
-                place,
-                lock,
-                usage,
-                start,
-            };
-            Writer::new(parts).run();
-        };
-        let thread = std::thread::Builder::new()
-            .name("store".to_owned())
-            .spawn(run)
-            .context("cannot start the store thread")?;
-        Ok(StoreThread {
-            to,
-            thread,
-            ended,
-            metrics: shown,
-            counters: counted,
-            pagers,
-        })
-    }
-
-    fn restore_to_shards(
-        &mut self,
-        restored: Vec<ToShard>,
-        pagers: &[Sender<ToPager>],
-        owner: impl Fn(&str) -> usize + Sync,
-    ) -> anyhow::Result<()> {
-        let mut sessions = Chunks::new(&restored, &owner);
-        let mut retained = Chunks::new(&restored, &owner);
-        self.restore(
-            self.calendar.now_ms(),
-            &mut |op| {
-                sessions.push(op);
-                Ok(())
-            },
-            &mut |op| {
-                retained.push(op);
-                Ok(())
-            },
-        )?;
-        paging::announce(pagers, std::mem::take(&mut self.left), &owner);
-        sessions.finish();
-        retained.finish();
-        // return the restore's freed buffers to the kernel, or they would count towards `memory-max`
-        crate::os::memory::trim();
-        Ok(())
-    }
-}
-
-/// Sorts restored operations by shard and sends them in chunks.
-struct Chunks<'a, F> {
-    to: &'a [ToShard],
-    owner: &'a F,
-    chunks: Vec<Vec<Op>>,
-}
-
-impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
-    fn new(to: &'a [ToShard], owner: &'a F) -> Self {
-        let chunks = to.iter().map(|_| Vec::new()).collect();
-        Self { to, owner, chunks }
-    }
-
-    fn push(&mut self, op: Op) {
-        let shard = match &op {
-            // with as many shards as before, an outbox entry returns to the shard that made it, where its publisher's
-            // later messages queue behind it
-            Op::Posted(entry) => usize::from(entry.id.shard),
-            op => (self.owner)(owner_key(op)),
-        } % self.chunks.len();
-        let chunk = &mut self.chunks[shard];
-        chunk.push(op);
-        if chunk.len() >= RESTORED_OPS {
-            // the send fails only if the shard has ended
-            drop(self.to[shard].send(std::mem::take(chunk)));
-        }
-    }
-
-    fn finish(self) {
-        for (shard, chunk) in self.to.iter().zip(self.chunks) {
-            drop(shard.send(chunk));
-        }
-    }
-}
-
-/// The client id or topic whose hash picks the shard for a restored operation; empty for intent records, outbox
-/// entries and watermarks.
-fn owner_key(op: &Op) -> &str {
-    match op {
-        Op::Session { client_id, .. }
-        | Op::Left { client_id, .. }
-        | Op::SessionEnded { client_id }
-        | Op::Will { client_id, .. }
-        | Op::Subscribed { client_id, .. }
-        | Op::Unsubscribed { client_id, .. }
-        | Op::Changed { client_id, .. }
-        | Op::TenureOver { client_id, .. }
-        | Op::Ban { client_id, .. } => client_id,
-        Op::Tenure(record) => &record.client_id,
-        Op::Retained { message, .. } => &message.topic,
-        Op::Owed { .. }
-        | Op::Settled { .. }
-        | Op::Posted(_)
-        | Op::Unposted { .. }
-        | Op::Unmarked(_)
-        | Op::Marked { .. } => "",
-    }
-}
-
-/// The handle of the running store thread.
-#[derive(Debug)]
-pub(crate) struct StoreThread {
-    to: Sender<ToWriter>,
-    thread: JoinHandle<()>,
-    /// Carries nothing, and disconnects when the thread ends.
-    ended: mpsc::Receiver<()>,
-    metrics: Arc<StoreMetrics>,
-    counters: Arc<PersistentCounters>,
-    pagers: Pagers,
-}
-
-impl StoreThread {
-    /// The interface through which `shard` sends its batches.
-    #[must_use]
-    pub(crate) fn store(&self, shard: u8) -> Box<dyn Store> {
-        self.pagers.store(shard, self.to.clone())
-    }
-
-    /// The shards' mailboxes for pages.
-    #[must_use]
-    pub(crate) fn pagers(&self) -> Vec<Sender<ToPager>> {
-        self.pagers.senders()
-    }
-
-    #[must_use]
-    pub(crate) fn metrics(&self) -> Arc<StoreMetrics> {
-        self.metrics.clone()
-    }
-
-    /// The node's counters that survive restarts. They begin with their stored values, and each commit stores their changes.
-    #[must_use]
-    pub(crate) fn counters(&self) -> Arc<PersistentCounters> {
-        self.counters.clone()
-    }
-
-    /// Commits the remaining batches and waits until they are on disk. They are lost if the store is unreachable or has
-    /// no room for them. All shards must have ended.
-    pub(crate) fn stop(self) {
-        self.to.push(ToWriter::Stop);
-        // a panic in the store thread has already ended the process
-        drop(self.thread.join());
-    }
-
-    /// Like [`Self::stop`], but shards may still run, and the wait ends after `longest`. Batches that shards send later
-    /// may be neither committed nor answered.
-    pub(crate) fn stop_within(self, longest: Duration) {
-        self.to.push(ToWriter::Stop);
-        if self.ended.recv_timeout(longest) == Err(mpsc::RecvTimeoutError::Timeout) {
-            log::error!("the store thread did not stop in time: its unwritten changes are lost");
-        }
-    }
-}
-
-/// Sends a shard its chunks of restored operations.
-type ToShard = SyncSender<Vec<Op>>;
-
-/// One channel per shard for its restored operations.
-#[must_use]
-pub(crate) fn channels(shards: u8) -> (Vec<ToShard>, Vec<Restored>) {
-    (0..shards)
-        .map(|_| mpsc::sync_channel(RESTORED_CHUNKS))
-        .unzip()
 }

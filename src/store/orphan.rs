@@ -504,7 +504,7 @@ impl OrphanedStore for AdoptedStore {
     }
 
     fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>> {
-        let removals = self.queues.take_parcels(peer);
+        let removals = self.queues.take_removals(peer);
         if !delivered.is_empty() && !removals.is_empty() {
             self.commit_with(None, &removals)?;
         } else if !delivered.is_empty() {
@@ -528,11 +528,11 @@ impl OrphanedStore for AdoptedStore {
         if !entries.is_empty() {
             return entries.into_iter().collect();
         }
-        while let Some(entries) = self.queues.parcels(&*self.store.engine, peer)? {
+        while let Some(entries) = self.queues.outbox_page(&*self.store.engine, peer)? {
             if !entries.is_empty() {
                 return Ok(entries);
             }
-            let damaged = self.queues.take_parcels(peer);
+            let damaged = self.queues.take_removals(peer);
             self.commit_with(None, &damaged)?;
         }
         Ok(Vec::new())

@@ -19,7 +19,7 @@ pub(super) struct OrphanedQueues {
     node: String,
     page_bytes: usize,
     /// By peer: the removals of the outbox page that was read last.
-    parcels: BTreeMap<u64, Vec<QueueOp>>,
+    removals: BTreeMap<u64, Vec<QueueOp>>,
 }
 
 impl OrphanedQueues {
@@ -27,7 +27,7 @@ impl OrphanedQueues {
         Self {
             node: node.to_owned(),
             page_bytes,
-            parcels: BTreeMap::new(),
+            removals: BTreeMap::new(),
         }
     }
 
@@ -101,14 +101,14 @@ impl OrphanedQueues {
         messages.collect()
     }
 
-    /// The operations that remove the last page of [`Self::parcels`] for this peer; none if there was none.
-    pub(super) fn take_parcels(&mut self, peer: u64) -> Vec<QueueOp> {
-        self.parcels.remove(&peer).unwrap_or_default()
+    /// The operations that remove the last page of [`Self::outbox_page`] for this peer; none if there was none.
+    pub(super) fn take_removals(&mut self, peer: u64) -> Vec<QueueOp> {
+        self.removals.remove(&peer).unwrap_or_default()
     }
 
     /// The first page of the stored outboxes for a peer; `None` if there are none. The page is empty if all its rows are
     /// damaged.
-    pub(super) fn parcels(
+    pub(super) fn outbox_page(
         &mut self,
         engine: &dyn Engine,
         peer: u64,
@@ -142,7 +142,7 @@ impl OrphanedQueues {
             // the record counts messages that the store has lost
             removals.push(QueueOp::Discard(queue));
         }
-        self.parcels.insert(peer, removals);
+        self.removals.insert(peer, removals);
         Ok(Some(page.entries.into_iter().map(|of| of.1).collect()))
     }
 }

@@ -22,6 +22,7 @@ pub(super) fn limits(memory_max: u64) -> PagingLimits {
     if memory_max > 0 {
         let bytes = (memory_max / MEMORY_PART).clamp(MEMORY_BYTES.0, MEMORY_BYTES.1);
         limits.memory_bytes = bytes as usize;
+        limits.unwritten_bytes_max = limits.unwritten_bytes_max.min(limits.memory_bytes / 2);
     }
     // tests make pages so small that a few messages cross them
     #[cfg(feature = "doubles")]

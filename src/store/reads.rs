@@ -8,25 +8,27 @@ use std::time::{Duration, Instant};
 use corqtt_port::mailbox::Sender;
 use corqtt_port::paging::{Page, QueueName, Read, ToPager};
 
-use super::engine::{Reader, Result, Rows, Table};
+use super::engine::{EngineError, Reader, Result, Rows, Table};
 use super::metrics::StoreMetrics;
 use super::queues::{Part, QueueRecord, Selection, load, name_key};
 use super::rows::decode;
 
-/// After a failed read, further ones fail at once for this long, instead of each waiting for a time-out.
+/// Waiting reads are served together, up to this much memory of pages. They share their round trips and their bodies.
+const BATCH_BYTES: usize = 256 << 10;
+/// After a read has found the server unreachable, further ones fail at once for this long, instead of each waiting for a time-out.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A shard's number and its read.
 pub(crate) type Request = (u8, Read);
 
-/// Serves reads, one at a time.
+/// Serves the shards' reads.
 pub(crate) struct PageReader {
     reader: Box<dyn Reader>,
     pagers: Vec<Sender<ToPager>>,
     metrics: Arc<StoreMetrics>,
     /// The store's directory or Redis address, for logs.
     place: String,
-    failed_at: Option<Instant>,
+    unreachable_at: Option<Instant>,
 }
 
 impl PageReader {
@@ -41,54 +43,80 @@ impl PageReader {
             pagers,
             metrics,
             place,
-            failed_at: None,
+            unreachable_at: None,
         }
     }
 
     /// Serves `requests`, which it shares with other threads, until all senders are gone. `on_failure` is called after a
-    /// failed read.
+    /// failed read, at most once per `RETRY_PAUSE`.
     pub(crate) fn run(mut self, requests: &Mutex<mpsc::Receiver<Request>>, on_failure: impl Fn()) {
+        let mut reported_at: Option<Instant> = None;
         loop {
             let requests = requests.lock().unwrap_or_else(PoisonError::into_inner);
-            let Ok(request) = requests.recv() else { return };
+            let Ok(first) = requests.recv() else { return };
+            let mut bytes = first.1.bytes_max;
+            let mut batch = vec![first];
+            while bytes < BATCH_BYTES
+                && let Ok(request) = requests.try_recv()
+            {
+                bytes = bytes.saturating_add(request.1.bytes_max);
+                batch.push(request);
+            }
             drop(requests);
-            let failed_at = self.failed_at;
-            self.serve(request);
-            if self.failed_at > failed_at {
+            if !self.serve(&batch) && reported_at.is_none_or(|at| at.elapsed() >= RETRY_PAUSE) {
+                reported_at = Some(Instant::now());
                 on_failure();
             }
         }
     }
 
-    pub(crate) fn serve(&mut self, (shard, read): Request) {
-        let pauses = self.failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE);
-        let page = (!pauses).then(|| self.read(&read)).flatten();
-        if let Some(pager) = self.pagers.get(usize::from(shard)) {
-            let ticket = read.ticket;
-            pager.push(ToPager::Page { ticket, page });
+    /// Answers each request. Returns whether all have got their pages.
+    pub(crate) fn serve(&mut self, batch: &[Request]) -> bool {
+        if self
+            .unreachable_at
+            .is_none_or(|at| at.elapsed() >= RETRY_PAUSE)
+        {
+            let reads: Vec<&Read> = batch.iter().map(|(_, read)| read).collect();
+            let ready = self.reader.ready();
+            let error = match ready.and_then(|()| pages(&*self.reader, &reads)) {
+                Ok(pages) => {
+                    for (request, page) in batch.iter().zip(pages) {
+                        self.count(&request.1.queue, &page);
+                        self.answer(request, Some(page));
+                    }
+                    return true;
+                }
+                Err(error) => error,
+            };
+            if matches!(error, EngineError::Unreachable(_)) {
+                self.unreachable_at = Some(Instant::now());
+            } else if batch.len() > 1 {
+                // a queue that cannot be read must not hold up the others
+                return batch.chunks(1).filter(|one| !self.serve(one)).count() == 0;
+            }
+            if self.metrics.read_failed() {
+                log::error!(store = self.place, queue:? = reads[0].queue, error:% = error; "a queue cannot be read from the store: its messages wait, and the read is repeated; check the store's disk or server");
+            }
+        }
+        for request in batch {
+            self.answer(request, None);
+        }
+        false
+    }
+
+    fn count(&self, queue: &QueueName, page: &Page) {
+        self.metrics.pages_read.fetch_add(1, Ordering::Relaxed);
+        if !page.damaged.is_empty() {
+            let rows = page.damaged.len() as u64;
+            self.metrics.damaged_rows.fetch_add(rows, Ordering::Relaxed);
+            report_damage(&self.place, queue, rows);
         }
     }
 
-    fn read(&mut self, read: &Read) -> Option<Page> {
-        let ready = self.reader.ready();
-        match ready.and_then(|()| page(&*self.reader, read)) {
-            Ok(page) => {
-                self.failed_at = None;
-                self.metrics.page_read();
-                if !page.damaged.is_empty() {
-                    let rows = page.damaged.len() as u64;
-                    self.metrics.damaged_rows.fetch_add(rows, Ordering::Relaxed);
-                    report_damage(&self.place, &read.queue, rows);
-                }
-                Some(page)
-            }
-            Err(error) => {
-                self.failed_at = Some(Instant::now());
-                if self.metrics.read_failed() {
-                    log::error!(store = self.place, error:% = error; "a queue cannot be read from the store: its messages wait, and the read is repeated; check the store's disk or server");
-                }
-                None
-            }
+    fn answer(&self, (shard, read): &Request, page: Option<Page>) {
+        if let Some(pager) = self.pagers.get(usize::from(*shard)) {
+            let ticket = read.ticket;
+            pager.push(ToPager::Page { ticket, page });
         }
     }
 }
@@ -110,29 +138,47 @@ pub(crate) fn record(rows: &dyn Rows, queue: &QueueName) -> Result<Option<QueueR
 
 /// A queue that does not exist has an empty page.
 pub(crate) fn page(rows: &dyn Rows, read: &Read) -> Result<Page> {
-    let mut page = Page::default();
-    page.upto = read.upto;
-    let Some(stored) = record(rows, &read.queue)? else {
-        return Ok(page);
-    };
-    let selection = Selection {
-        record: &stored,
-        part: match read.queue {
-            QueueName::Outbox { peer, .. } => Part::Outbox(peer),
-            _ => Part::Waiting,
-        },
-        from: read.from,
-        upto: read.upto,
-        bytes_max: read.bytes_max,
-    };
-    let loaded = load(rows, &[selection])?.pop().unwrap_or_default();
-    let messages = loaded.messages.into_iter();
-    let messages = messages.filter_map(|each| Some((each.seq, each.message?, each.delivery)));
-    (page.upto, page.messages, page.entries) = (loaded.upto, messages.collect(), loaded.entries);
-    // a queue that was discarded during the read has lost its bodies, and is not damaged
-    if !loaded.damaged.is_empty() && record(rows, &read.queue)?.is_some_and(|of| of.id == stored.id)
-    {
-        page.damaged = loaded.damaged;
+    Ok(pages(rows, &[read])?.pop().unwrap_or_default())
+}
+
+fn pages(rows: &dyn Rows, reads: &[&Read]) -> Result<Vec<Page>> {
+    let keys: Vec<_> = reads.iter().map(|read| name_key(&read.queue)).collect();
+    let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
+    let mut records: Vec<Option<QueueRecord>> = Vec::new();
+    for row in rows.get_all(Table::Queues, &keys)? {
+        records.push(row.map(|row| decode(&row)).transpose()?);
     }
-    Ok(page)
+    let selections = reads.iter().zip(&records).filter_map(|(read, record)| {
+        Some(Selection {
+            record: record.as_ref()?,
+            part: match read.queue {
+                QueueName::Outbox { peer, .. } => Part::Outbox(peer),
+                _ => Part::Waiting,
+            },
+            from: read.from,
+            upto: read.upto,
+            bytes_max: read.bytes_max,
+        })
+    });
+    let mut found = load(rows, &selections.collect::<Vec<_>>())?.into_iter();
+    let to_page = |(read, stored): (&&Read, &Option<QueueRecord>)| {
+        let mut page = Page::default();
+        page.upto = read.upto;
+        let Some(stored) = stored else {
+            return Ok(page);
+        };
+        let loaded = found.next().unwrap_or_default();
+        let messages = loaded.messages.into_iter();
+        let messages = messages.filter_map(|each| Some((each.seq, each.message?, each.delivery)));
+        (page.upto, page.messages, page.entries) =
+            (loaded.upto, messages.collect(), loaded.entries);
+        // a queue that was discarded during the read has lost its bodies, and is not damaged
+        if !loaded.damaged.is_empty()
+            && record(rows, &read.queue)?.is_some_and(|of| of.id == stored.id)
+        {
+            page.damaged = loaded.damaged;
+        }
+        Ok(page)
+    };
+    reads.iter().zip(&records).map(to_page).collect()
 }

@@ -55,14 +55,16 @@ pub(crate) fn encode(row: &impl Serialize) -> Vec<u8> {
 
 /// Encodes a row that contains a message of `message_bytes`, normally with one allocation.
 pub(crate) fn encode_sized(row: &impl Serialize, message_bytes: usize) -> Vec<u8> {
-    // postcard fails only for sequences of unknown length, and no row has any
-    postcard::to_extend(row, Vec::with_capacity(ROW_BYTES_USUAL + message_bytes))
-        .expect("rows are plain structs")
+    let mut bytes = Vec::with_capacity(ROW_BYTES_USUAL + message_bytes);
+    encode_into(row, &mut bytes);
+    bytes
 }
 
 /// Appends a row's encoding to `bytes`.
 pub(crate) fn encode_into(row: &impl Serialize, bytes: &mut Vec<u8>) {
-    *bytes = postcard::to_extend(row, std::mem::take(bytes)).expect("rows are plain structs");
+    // Not `to_extend`, which copies payloads without `memcpy`. postcard fails only for sequences of unknown length, and no
+    // row has any.
+    postcard::to_io(row, bytes).expect("rows are plain structs");
 }
 
 /// Decodes a row; trailing bytes are an error.

@@ -7,13 +7,14 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::AtomicU64;
-use std::sync::{Condvar, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use corqtt_codec::{Message, MessageId, PacketId, QoS, SubscribeOptions, Version};
 use corqtt_port::doubles::Dice;
-use corqtt_port::mailbox;
+use corqtt_port::mailbox::{self, Sender};
 use corqtt_port::paging::{QueueName, QueueUsage, Read};
 use corqtt_port::store::{Answer, Batch, IntentRecord, Op, Ops, Terms, Token};
 use corqtt_port::suite::StoreUnderTest;
@@ -22,8 +23,10 @@ use corqtt_topics::ShardId;
 
 use super::engine::{Each, Reader, Rows, Span, SpanRows};
 use super::restore::stream_retained;
+use super::writer::{AnswerSender, Parts, ToWriter, Writer};
 use super::*;
 use crate::logging::FatalError;
+use crate::metrics::PersistentCounters;
 use crate::settings::Secret;
 use crate::settings::command_line::StoreCommand;
 
@@ -1453,6 +1456,7 @@ impl RunningWriter {
             place: "double".to_owned(),
             lock: None,
             usage: Arc::new(QueueUsage::new(4)),
+            pagers: Vec::new(),
             start: 0,
         };
         let thread = std::thread::spawn(|| Writer::new(parts).run());

@@ -24,12 +24,13 @@ use std::time::{Duration, Instant};
 
 use corqtt_port::calendar::Calendar;
 use corqtt_port::kernel::wall_ms;
-use corqtt_port::mailbox::Receiver;
-use corqtt_port::paging::{QueueOp, QueueUsage};
+use corqtt_port::mailbox::{Receiver, Sender};
+use corqtt_port::paging::{QueueOp, QueueUsage, ToPager};
 use corqtt_port::store::{Answer, Batch};
 use corqtt_topics::ShardId;
 
 use super::calendar::{ALIVE, ALIVE_WALL};
+use super::dropper::Dropper;
 use super::engine::{Engine, EngineError, Result, Table};
 use super::index::{StoreIndex, WriteBatch, keys_read_by, only_free_space, prefixes_scanned_by};
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
@@ -96,6 +97,11 @@ pub(crate) enum ToWriter {
 /// Delivers an answer to one shard.
 pub(crate) type AnswerSender = Box<dyn Fn(Answer) + Send>;
 
+/// Whether batches are answered first and committed later. That is how an engine that syncs every commit syncs less often.
+pub(super) fn defers_commits(sync: StorageSync, engine: &dyn Engine) -> bool {
+    sync != StorageSync::Always && engine.always_syncs()
+}
+
 /// The number of operations in `batches`.
 fn operations(batches: &[Waiting]) -> usize {
     batches.iter().map(|waiting| waiting.batch.ops.len()).sum()
@@ -154,6 +160,7 @@ pub(crate) struct Writer {
     place: String,
     /// The batches for the next commit. Each shard's batches are in order of arrival.
     waiting: Vec<Waiting>,
+    dropper: Dropper,
     /// Since when an answered batch or a commit has been waiting for a sync.
     unsynced_since: Option<Instant>,
     committed_at: Instant,
@@ -179,6 +186,7 @@ pub(crate) struct Writer {
     lock: Option<Lock>,
     heartbeat_at: Instant,
     usage: Arc<QueueUsage>,
+    pagers: Vec<Sender<ToPager>>,
     /// See [`Opened::start`](super::Opened::start).
     start: u32,
     /// Reads that wait until every answered batch is committed.
@@ -203,6 +211,7 @@ pub(crate) struct Parts {
     /// The lock file; `None` for Redis.
     pub(crate) lock: Option<Lock>,
     pub(crate) usage: Arc<QueueUsage>,
+    pub(crate) pagers: Vec<Sender<ToPager>>,
     pub(crate) start: u32,
 }
 
@@ -223,6 +232,7 @@ impl Writer {
             stored_counters: parts.stored_counters,
             place: parts.place,
             waiting: Vec::new(),
+            dropper: Dropper::default(),
             unsynced_since: None,
             committed_at: Instant::now(),
             begun: Instant::now(),
@@ -236,6 +246,7 @@ impl Writer {
             lock: parts.lock,
             heartbeat_at: Instant::now(),
             usage: parts.usage,
+            pagers: parts.pagers,
             start: parts.start,
             reads: Vec::new(),
         }
@@ -308,9 +319,8 @@ impl Writer {
         let was_near = self.usage.is_near(limit);
         self.usage.set_queued_bytes(totals.bytes());
         if self.usage.is_near(limit) && !was_near {
-            // wakes every shard, because an idle one may have the longest queue
-            for send in &self.answer_senders {
-                send(Answer::Full(self.reported_full));
+            for pager in &self.pagers {
+                pager.push(ToPager::NearLimit);
             }
         }
         for (metric, value) in [
@@ -364,12 +374,6 @@ impl Writer {
         until.saturating_duration_since(now)
     }
 
-    /// Whether batches are answered first and committed later. That is how an engine that syncs every commit syncs less
-    /// often.
-    fn defers_commits(&self) -> bool {
-        self.sync != StorageSync::Always && self.engine.always_syncs()
-    }
-
     /// When the answered batches have to be synced; `None` if no sync is pending.
     fn sync_at(&self) -> Option<Instant> {
         let interval = match self.sync {
@@ -397,7 +401,7 @@ impl Writer {
             None => {
                 let is_silent = self.committed_at + ALIVE_INTERVAL <= now;
                 let mut commits = !self.waiting.is_empty();
-                if self.defers_commits() && commits {
+                if defers_commits(self.sync, &*self.engine) && commits {
                     self.unsynced_since.get_or_insert(now);
                     self.answer_deferred();
                     commits = is_silent
@@ -623,6 +627,8 @@ impl Writer {
         for waiting in &mut batches {
             Self::answer(&self.answer_senders, waiting);
         }
+        let operations = operations(&batches);
+        self.dropper.free(batches, operations);
         Ok(())
     }
 
@@ -665,7 +671,7 @@ impl Writer {
         self.stored_counters = counters;
         self.committed_at = now;
         self.is_size_current = false;
-        if self.defers_commits() {
+        if defers_commits(self.sync, &*self.engine) {
             self.unsynced_since = None;
         } else if !durable {
             self.unsynced_since.get_or_insert(now);

@@ -55,12 +55,18 @@ pub(crate) struct Disk {
     writer: Arc<Mutex<(u64, u64)>>,
     /// The epoch of this handle.
     epoch: u64,
+    pages_read: Arc<Mutex<usize>>,
 }
 
 /// The disks of all nodes, for scenarios in which a node can adopt another's store.
 pub(crate) struct Disks(pub(crate) Vec<Disk>);
 
 impl Disks {
+    /// How many pages the shards of all processes have read.
+    pub(crate) fn pages_read(&self) -> usize {
+        self.0.iter().map(|disk| *lock(&disk.pages_read)).sum()
+    }
+
     fn of(&self, node: &str) -> Disk {
         let number: usize = node[1..]
             .parse()
@@ -249,6 +255,7 @@ impl SimulatedWriter {
             place: opened.place,
             lock: None,
             usage: pagers.usage(),
+            pagers: pagers.senders(),
             start: opened.start,
         });
         let (to, from) = mailbox::blocking();
@@ -281,10 +288,11 @@ impl SimulatedWriter {
     /// Begins a commit if none is in progress, and finishes it when it is due.
     pub(crate) fn turn(&mut self, now_ms: u64) {
         // as with Redis, a fenced process reads nothing
-        while !self.disk.is_fenced()
-            && let Ok(request) = self.requests.try_recv()
-        {
-            self.reader.serve(request);
+        if !self.disk.is_fenced() {
+            let batch: Vec<Request> = self.requests.try_iter().collect();
+            if self.reader.serve(&batch) {
+                *lock(&self.disk.pages_read) += batch.len();
+            }
         }
         if self.begun.is_empty() {
             self.from.drain(&mut self.begun);

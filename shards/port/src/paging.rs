@@ -178,6 +178,8 @@ pub enum ToPager {
         range: StoredRange,
         successor: Option<Successor>,
     },
+    /// From the store: the queues have come near `queued-bytes`. Wakes an idle shard, which may have the longest.
+    NearLimit,
     /// From the cluster thread. `began` is the Raft log index of the hand-over's first entry.
     Move {
         client_id: Arc<str>,
@@ -201,6 +203,9 @@ pub struct PagingLimits {
     pub memory_bytes: usize,
     /// The memory of one page, and of the head of a connected client's queue.
     pub page_bytes_max: usize,
+    /// Publishers are held while the paged-out messages in the open batches take this much memory. A commit costs two rows per
+    /// queue, so a larger one is cheaper per message, but delays everybody.
+    pub unwritten_bytes_max: usize,
 }
 
 impl Default for PagingLimits {
@@ -211,6 +216,7 @@ impl Default for PagingLimits {
             queued_bytes_max: 0,
             memory_bytes: 128 << 20,
             page_bytes_max: 1 << 20,
+            unwritten_bytes_max: 32 << 20,
         }
     }
 }

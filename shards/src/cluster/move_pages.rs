@@ -13,7 +13,6 @@ use corqtt_port::paging::{
 use corqtt_session::QueueFull;
 
 use crate::persist::pager::{MoveRead, Reader, ReplyTo};
-use crate::persist::paging::usual_bytes;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -92,7 +91,7 @@ impl Shard {
         let queue = QueueName::Session(read.client_id.clone());
         let bytes_max = self.persistence.pager().page_bytes(usize::MAX);
         let request = Read::new(queue, range.first.max(read.after + 1), upto, bytes_max);
-        let usual = usual_bytes(&range);
+        let usual = range.mean_bytes();
         self.persistence
             .read(Reader::Move(read), request, usual, !is_committed);
     }

@@ -217,7 +217,7 @@ impl Outboxes {
         let bytes_max = persistence.pager().page_bytes(outbox.wanted_bytes());
         let queue = QueueName::Outbox { peer, shard };
         let read = Read::new(queue, range.first, upto, bytes_max);
-        let usual_bytes = (range.bytes / range.messages.max(1)) as usize;
+        let usual_bytes = range.mean_bytes();
         persistence.read(Reader::Outbox(peer), read, usual_bytes, committed.is_none());
     }
 

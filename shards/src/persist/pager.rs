@@ -26,8 +26,6 @@ const PAGE_BYTES_MIN: usize = 4 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 20;
 /// The reads at the store may bring 1/`READING_PART` of the memory for pages.
 const READING_PART: usize = 4;
-/// Publishers are held while the paged-out messages in the open batches take 1/`UNWRITTEN_PART` of the memory for pages.
-const UNWRITTEN_PART: usize = 4;
 
 /// Who needs a page.
 #[derive(Debug)]
@@ -229,7 +227,7 @@ impl Pager {
     #[inline]
     pub(crate) fn unwritten(&self) -> (u64, u64) {
         let bytes = self.usage().map_or(0, QueueUsage::unwritten_bytes);
-        let limit = (self.limits.memory_bytes / UNWRITTEN_PART).max(1);
+        let limit = self.limits.unwritten_bytes_max.max(1);
         (bytes, limit as u64)
     }
 

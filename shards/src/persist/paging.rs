@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
-use corqtt_port::paging::{PAGED_ENTRY_BYTES, Page, QueueName, Read, StoredRange, ToPager};
+use corqtt_port::paging::{PAGED_ENTRY_BYTES, Page, QueueName, Read, ToPager};
 use corqtt_session::{Delivery, Held, WantedPage};
 
 use crate::persist::pager::{Reader, ReplyTo};
@@ -17,11 +17,6 @@ const FEW_IN_FLIGHT: usize = 3;
 const FIRST_PAGE_BYTES: usize = 64 << 10;
 /// Units of work for beginning a read, or for handling its answer without the messages.
 const READ_WORK: i64 = 8;
-
-/// The average size of a range's messages.
-pub(crate) fn usual_bytes(range: &StoredRange) -> usize {
-    (range.bytes / range.messages.max(1)) as usize
-}
 
 impl Shard {
     /// Makes the store record a session from now on.
@@ -70,7 +65,7 @@ impl Shard {
         {
             self.budget.spend(READ_WORK);
             self.handle_pager_message(message);
-            if self.budget.is_late() {
+            if self.budget.is_late() || self.connections.is_backlogged() {
                 break;
             }
         }
@@ -121,6 +116,8 @@ impl Shard {
                 ticket,
                 reply_to,
             } => self.move_step(client_id, began, step, ReplyTo(ticket, reply_to)),
+            // each turn looks at the limit
+            ToPager::NearLimit => {}
             other => debug_assert!(false, "no handler for {other:?}"),
         }
     }
@@ -198,7 +195,7 @@ impl Shard {
         }
         let read = Read::new(queue, wanted.from, wanted.upto, bytes_max);
         self.persistence
-            .read(reader, read, usual_bytes(&range), waits);
+            .read(reader, read, range.mean_bytes(), waits);
     }
 
     fn page_in(&mut self, session: SessionSlot, wanted: WantedPage, page: Page) {

@@ -10,7 +10,6 @@ use corqtt_session::{Delivery, DropReason, Held, Leftover, WantedPage};
 
 use crate::persist::ended_queues::EndedQueue;
 use crate::persist::pager::Reader;
-use crate::persist::paging::usual_bytes;
 use crate::shard::Shard;
 use crate::shard::job::FormerOwner;
 use crate::slot::SessionSlot;
@@ -130,7 +129,7 @@ impl Shard {
         let bytes_max = page_bytes.min(ENDED_PAGE_BYTES);
         let read = Read::new(QueueName::Ended(id), range.first, range.last, bytes_max);
         self.persistence
-            .read(Reader::Ended(id), read, usual_bytes(&range), true);
+            .read(Reader::Ended(id), read, range.mean_bytes(), true);
     }
 
     pub(super) fn pass_on_page(&mut self, id: MessageId, page: Page) {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of stored queues: against a model, at a restore, and when a batch is retried.
 
-use corqtt_port::paging::{QueueOp, StoredRange};
+use corqtt_port::paging::{QueueOp, StoredRange, ToPager};
 
 use super::*;
 
@@ -350,6 +350,41 @@ fn a_restore_leaves_a_long_queue_in_the_store() {
         let left = waiting(&*opened.engine, queue, range.last, 20_000);
         assert!(left.iter().map(|(seq, ..)| *seq).eq(2..=20), "{way}");
     }
+}
+
+#[test]
+fn an_unreadable_queue_shows_in_the_health_and_holds_up_no_other() {
+    let mut store = Reopened::new(StorageWay::Fjall);
+    store.keep(vec![
+        session(CLIENTS[2], u32::MAX),
+        enqueued(CLIENTS[2], 1, message("topic", None), None),
+    ]);
+    let engine = store.open().engine;
+    let damaged = (Table::Queues, CLIENTS[0].as_bytes(), Some(&[0xff][..]));
+    engine
+        .commit(&mut [damaged].into_iter(), true)
+        .expect("it fits");
+    let (pager, answers) = mailbox::blocking();
+    let metrics = Arc::new(StoreMetrics::default());
+    let reader = engine.reader().expect("a reader");
+    let mut reader = reads::PageReader::new(reader, vec![pager], metrics.clone(), String::new());
+
+    // the second client has no queue
+    let batch = [0, 1, 2].map(|queue| (0, Read::new(name(queue), 1, 1, 1)));
+    assert!(!reader.serve(&batch));
+    assert!(reader.serve(&batch[1..]));
+
+    let mut pages = Vec::new();
+    answers.drain(&mut pages);
+    let lengths = pages.into_iter().map(|answer| match answer {
+        ToPager::Page { page, .. } => page.map(|page| page.messages.len()),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(
+        lengths.collect::<Vec<_>>(),
+        [None, Some(0), Some(1), Some(0), Some(1)]
+    );
+    assert_eq!(metrics.state(), "unreadable");
 }
 
 /// A second `Detach` would replace the ended queue with the attached one, and a second `Attach` would empty the session's.

@@ -107,6 +107,7 @@ impl Kind {
 pub(super) struct Durability {
     world: World,
     kind: Kind,
+    disks: Arc<Disks>,
     publishes_every_ms: u64,
     leaves_every_ms: u64,
     faults: Faults,
@@ -144,6 +145,7 @@ impl Durability {
             leaves_every_ms: pick(&mut world, &LEAVES_EVERY_MS),
             world,
             kind,
+            disks,
             faults: Faults::default(),
             hop_kills: Vec::new(),
             record: Record {
@@ -187,7 +189,12 @@ impl Durability {
             .filter(|node| !node.is_open() && !node.is_lost);
         let closed = closed.map(|node| format!("nodes: n{} lets nobody in", node.number));
         let broken = closed.chain(invariants::broken(&self.record, &self.clients));
-        Ok((self.summary(), broken.chain(overloaded).collect()))
+        let unpaged =
+            (self.disks.pages_read() == 0).then(|| "coverage: no page was read".to_owned());
+        Ok((
+            self.summary(),
+            broken.chain(overloaded).chain(unpaged).collect(),
+        ))
     }
 
     /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation, if any.
@@ -213,7 +220,7 @@ impl Durability {
             acknowledged: acknowledged.filter(|ms| *ms < record.healed_ms).count(),
         };
         format!(
-            "{:?}, holder-timeout {} ms, {coverage}, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, trace {:016x}",
+            "{:?}, holder-timeout {} ms, {coverage}, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, {} pages, trace {:016x}",
             self.kind,
             record.holder_timeout_ms,
             record.healed_ms,
@@ -222,6 +229,7 @@ impl Durability {
             record.fresh.len(),
             record.messages.len(),
             arrivals.sum::<usize>(),
+            self.disks.pages_read(),
             trace(record)
         )
     }

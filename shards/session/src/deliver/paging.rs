@@ -70,6 +70,12 @@ impl StoredRange {
         self.bytes + self.messages * PAGED_ENTRY_BYTES as u64
     }
 
+    /// The average size of the messages.
+    #[must_use]
+    pub fn mean_bytes(&self) -> usize {
+        (self.bytes / self.messages.max(1)) as usize
+    }
+
     fn add_queued(&mut self, queued: &Queued) {
         let expires = queued.message().expires_at_ms.is_some();
         self.add(queued.seq, queued.size(), queued.is_shared(), expires);
