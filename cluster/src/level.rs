@@ -36,6 +36,8 @@ impl ProtocolLevel {
     pub const DIGEST_HASHES: Self = Self(3);
     /// A long queue moves to another node in pages, before its session.
     pub const PAGED_MOVES: Self = Self(4);
+    /// An idle node commits to a shared store every second, instead of every ten.
+    pub(crate) const FREQUENT_PULSE: Self = Self(4);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::PAGED_MOVES;
 

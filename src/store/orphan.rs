@@ -30,7 +30,7 @@ use super::queues::{Item as QueueItem, Part};
 use super::redis::Redis;
 use super::restore::{IdleStore, RestoreCounts};
 use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
-use super::writer::ALIVE_INTERVAL;
+use super::writer::ADOPTABLE_ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, paging, reads, stored_number};
 use crate::settings::{RedisSettings, Settings, StorageWay};
 
@@ -45,7 +45,7 @@ pub(super) struct RedisStores(pub(super) RedisSettings);
 
 impl OrphanedStores for RedisStores {
     fn pulse_period(&self) -> Duration {
-        ALIVE_INTERVAL + Duration::from_secs(1)
+        3 * ADOPTABLE_ALIVE_INTERVAL
     }
 
     fn pulse(&self, node: &str) -> io::Result<(u64, u64)> {

@@ -1457,6 +1457,7 @@ impl RunningWriter {
             lock: None,
             usage: Arc::new(QueueUsage::new(4)),
             pagers: Vec::new(),
+            is_of_cluster: false,
             start: 0,
         };
         let thread = std::thread::spawn(|| Writer::new(parts).run());

@@ -99,6 +99,7 @@ impl Opened {
                 bytes_max,
                 calendar,
                 start,
+                is_of_cluster,
                 ..
             } = self;
             let parts = Parts {
@@ -118,6 +119,7 @@ impl Opened {
                 usage,
                 pagers: senders,
                 start,
+                is_of_cluster,
             };
             Writer::new(parts).run();
         };

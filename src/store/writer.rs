@@ -47,7 +47,9 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 /// The pause between attempts to commit only deletions, once even those have failed. Each attempt reopens the engine.
 const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 /// How often an idle store commits a heartbeat, if it has sessions or retained messages.
-pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The same for a store that another node can adopt, whatever it holds. Its commits tell a cut-off node from a dead one.
+pub(super) const ADOPTABLE_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the size of a changing store is measured. Writes that may reach `store-bytes` cause an earlier check.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// While a store counts as full by `store-bytes`, it is asked to reclaim space once per this many size checks.
@@ -187,6 +189,7 @@ pub(crate) struct Writer {
     heartbeat_at: Instant,
     usage: Arc<QueueUsage>,
     pagers: Vec<Sender<ToPager>>,
+    is_adoptable: bool,
     /// See [`Opened::start`](super::Opened::start).
     start: u32,
     /// Reads that wait until every answered batch is committed.
@@ -213,11 +216,13 @@ pub(crate) struct Parts {
     pub(crate) usage: Arc<QueueUsage>,
     pub(crate) pagers: Vec<Sender<ToPager>>,
     pub(crate) start: u32,
+    pub(crate) is_of_cluster: bool,
 }
 
 impl Writer {
     pub(crate) fn new(parts: Parts) -> Self {
         Self {
+            is_adoptable: parts.is_of_cluster && parts.engine.is_remote(),
             engine: parts.engine,
             index: parts.index,
             from: parts.from,
@@ -349,6 +354,14 @@ impl Writer {
         }
     }
 
+    const fn alive_interval(&self) -> Duration {
+        if self.is_adoptable {
+            ADOPTABLE_ALIVE_INTERVAL
+        } else {
+            ALIVE_INTERVAL
+        }
+    }
+
     /// The time until the next retry, sync, heartbeat commit or size check.
     fn wait_time(&self) -> Duration {
         let now = Instant::now();
@@ -361,7 +374,7 @@ impl Writer {
         if self.has_discarded() {
             return Duration::ZERO;
         }
-        let mut until = self.committed_at + ALIVE_INTERVAL;
+        let mut until = self.committed_at + self.alive_interval();
         if let Some(at) = self.sync_at() {
             until = until.min(at);
         }
@@ -399,7 +412,7 @@ impl Writer {
             Some(full) if full.fits && !self.waiting.is_empty() => self.commit_while_full()?,
             Some(_) => {}
             None => {
-                let is_silent = self.committed_at + ALIVE_INTERVAL <= now;
+                let is_silent = self.committed_at + self.alive_interval() <= now;
                 let mut commits = !self.waiting.is_empty();
                 if defers_commits(self.sync, &*self.engine) && commits {
                     self.unsynced_since.get_or_insert(now);
@@ -712,8 +725,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits a heartbeat, unless the store has no session and no retained message, so that nothing can expire.
+    /// Commits a heartbeat, if the store can be adopted, or has a session or retained message that may expire.
     fn commit_heartbeat(&mut self) -> Result<()> {
+        if self.is_adoptable {
+            return self.commit_meta();
+        }
         self.begun = Instant::now();
         let mut can_expire = false;
         let scanned = [Table::Sessions, Table::Retained]
@@ -787,7 +803,7 @@ impl Writer {
             // heartbeats go on while the disk is full, or a crash would expire connected sessions early
             if !self.is_stuck()
                 && self.outage.is_none()
-                && self.committed_at + ALIVE_INTERVAL <= now
+                && self.committed_at + self.alive_interval() <= now
             {
                 self.commit_heartbeat()?;
             }

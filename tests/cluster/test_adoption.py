@@ -2,6 +2,7 @@
 """Nodes that share a redis: a live one adopts the sessions of a dead one."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -11,6 +12,7 @@ from cluster.keeping import READY_SECONDS, REDIS_PLACE, Plan, redis_for, run
 from cluster.sessions import (
     HASTY,
     admitted,
+    attempt,
     await_adoption,
     await_held,
     is_logged,
@@ -41,6 +43,31 @@ def test_nothing_acknowledged_is_lost_with_a_node_that_never_returns(tmp_path):
     print(details)
     assert figures["verdict"] == "ok", figures
     assert figures["acked"] > 0
+
+
+def test_a_connect_waits_until_its_session_is_adopted(redis, own_cluster):
+    limits = {"limits": {"connect-timeout": "60s"}}
+    cluster, topic = own_cluster(store="redis", redis=redis, cluster={"dead-node-timeout": "6s"}, mqtt=limits), unique("t/")
+    *others, holder = cluster.nodes
+    names = [sleeper(holder, topic) for _ in others]
+    assert admitted(holder, V5, unique("c"))[0].publish(topic, b"queued", qos=2).reason == 0
+    holder.kill()
+    # one of the two nodes is the adopter, and the other takes the session from it
+    with ThreadPoolExecutor() as pool:
+        for client, connack in pool.map(lambda node, name: attempt(node, V5, name), others, names):
+            assert (connack.reason, connack.resumed) == (0, True)
+            assert client.expect_message().payload == b"queued"
+
+
+def test_an_empty_idle_node_shows_in_redis_that_it_runs(request, tmp_path, redis):
+    cluster = Cluster(1, directory=tmp_path, store="redis", redis=redis)
+    request.addfinalizer(cluster.kill)
+    cluster.await_ready()
+    writer = redis.command("KEYS", "*:writer").split()[-1].decode()
+    commits, deadline = set(), Deadline("two more commits")
+    while len(commits) < 3:
+        commits.add(redis.command("HGET", writer, "commit"))
+        deadline.pause()
 
 
 @pytest.mark.full

@@ -257,6 +257,7 @@ impl SimulatedWriter {
             usage: pagers.usage(),
             pagers: pagers.senders(),
             start: opened.start,
+            is_of_cluster: opened.is_of_cluster,
         });
         let (to, from) = mailbox::blocking();
         let simulated = Self {

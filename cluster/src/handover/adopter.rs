@@ -33,6 +33,7 @@ use super::pages::Received;
 use super::take::groups_of;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
+use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 
@@ -43,6 +44,10 @@ const ROUND_SESSIONS: usize = 1024;
 const ROUND_LONG_SESSIONS: usize = 16;
 /// Collected outbox pages are queued for their sessions after this many, because that is one commit.
 const UNSETTLED_PAGES_MAX: usize = 16;
+
+/// A node that has committed since its link ended must be silent for this many pulse periods, which outlasts a hung
+/// connection to its store. So must a node of an older release.
+const LONG_WATCH_PERIODS: u32 = 4;
 
 /// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
 pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
@@ -138,8 +143,25 @@ impl HandOvers {
         }
     }
 
-    /// Opens the store of `dead` once that node is dead and has stopped committing. Returns `None` if `dead` still commits
-    /// and so is only partitioned, or is no longer this node's to adopt, for example because it is back.
+    /// Waits until `dead` is declared dead, and returns that entry's index. `None` if it is no longer this node's to adopt.
+    async fn await_death(&self, dead: NodeId) -> Option<u64> {
+        while self.is_adopter_of(dead) {
+            // a node that stops cleanly is dead at once but usually restarts soon, so its link must also have been down for
+            // `dead-node-timeout`
+            let (died_at, timeouts) = self
+                .proposer
+                .look(|tables| (tables.died_at(dead), tables.timeouts()));
+            let is_gone = timeouts.is_some_and(|of| self.unlinked_for(dead) >= of.dead_node);
+            if died_at.is_some() && is_gone && self.holder.lease.is_current() {
+                return died_at;
+            }
+            sleep(TIDY_PERIOD / 4).await;
+        }
+        None
+    }
+
+    /// Opens the store of `dead` once that node is dead and has stopped committing; one that commits is only partitioned.
+    /// Returns `None` if it is no longer this node's to adopt, for example because it is back.
     async fn open_orphaned_store(
         self: Arc<Self>,
         stores: Arc<dyn OrphanedStores>,
@@ -150,26 +172,24 @@ impl HandOvers {
             let (stores, name) = (stores.clone(), name.clone());
             run_blocking(move || stores.pulse(&name))
         };
-        let before = pulse().await?;
-        sleep(stores.pulse_period()).await;
-        let died_at = loop {
-            if !self.is_adopter_of(dead) {
-                return Ok(None);
-            }
-            // a node that stops cleanly is dead at once but usually restarts soon, so its link must also have been down for
-            // `dead-node-timeout`
-            let (died_at, timeouts) = self
-                .proposer
-                .look(|tables| (tables.died_at(dead), tables.timeouts()));
-            let is_gone = timeouts.is_some_and(|of| self.unlinked_for(dead) >= of.dead_node);
-            match died_at {
-                Some(died_at) if is_gone && self.holder.lease.is_current() => break died_at,
-                _ => sleep(TIDY_PERIOD / 4).await,
-            }
+        let long = LONG_WATCH_PERIODS * stores.pulse_period();
+        let may_be_old = self.proposer.protocol_level() < ProtocolLevel::FREQUENT_PULSE;
+        let mut period = if may_be_old {
+            long
+        } else {
+            stores.pulse_period()
         };
-        if pulse().await? != before {
-            return Ok(None);
-        }
+        let died_at = loop {
+            let before = pulse().await?;
+            sleep(period).await;
+            let Some(died_at) = self.await_death(dead).await else {
+                return Ok(None);
+            };
+            if pulse().await? == before {
+                break died_at;
+            }
+            period = long;
+        };
         let of = name.clone();
         let store = run_blocking(move || stores.open(&of)).await?;
         Ok(Some(Adopter {

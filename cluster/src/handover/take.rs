@@ -20,16 +20,26 @@ use crate::threads::lock;
 /// A task that waited for another hand-over of the session pauses this long, so that the other hand-over's client can
 /// connect first. Otherwise a session could move back and forth for ever.
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
+/// How often a claim looks whether its session has been adopted. All clients of a node may be waiting.
+const ADOPTION_POLL: Duration = Duration::from_millis(200);
 
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
     /// hand-over ends. Returns whether the claim should be made again. A hand-over that exceeds `limit` continues, for the
-    /// client's next attempt.
+    /// client's next attempt. If the holder is away and can be adopted, this waits for its adoption or its return.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         self.pages.note_waiting(client_id);
         let bringing = async {
             self.void_long_move(client_id).await;
-            self.take(client_id).await
+            let taken = self.take(client_id).await;
+            if taken != Err(HandOverError::Unreachable) || !self.awaits_adoption(client_id) {
+                return taken;
+            }
+            while self.awaits_adoption(client_id) {
+                sleep(ADOPTION_POLL).await;
+            }
+            // the client may have given up and connected elsewhere, so only a repeated claim moves the session
+            Ok(())
         };
         let has_ended = matches!(
             timeout(limit, bringing).await,
@@ -39,6 +49,20 @@ impl HandOvers {
             self.pages.forget_waiting(client_id);
         }
         has_ended
+    }
+
+    /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.
+    fn awaits_adoption(&self, client_id: &str) -> bool {
+        let holder = |tables: &Machine| {
+            let holder = tables.client(client_id)?.holder()?;
+            (holder != self.proposer.me() && !tables.is_down(holder)).then_some(holder)
+        };
+        self.holder.estates.is_some()
+            && self.holder.lease.is_current()
+            && self
+                .proposer
+                .look(holder)
+                .is_some_and(|node| !self.is_linked(node))
     }
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {

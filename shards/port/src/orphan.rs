@@ -16,7 +16,7 @@ use crate::routes::Batch;
 
 /// Access to the stores of all nodes, by node name.
 pub trait OrphanedStores: Send + Sync {
-    /// A running node commits to its store at least once per period, if the store has a session or a retained message.
+    /// A running node commits to its store at least once per period.
     fn pulse_period(&self) -> Duration;
 
     /// Two numbers that identify the last commit to `node`'s store. The pair changes with each commit.
