@@ -55,10 +55,12 @@ const STALE_PART: f32 = 0.75;
 const BULK_FILE_BYTES: u64 = 1 << 20;
 /// Space is reclaimed unasked once the deleted rows of the bulk tables are estimated at this size, and at half of the tables.
 const GARBAGE_BYTES_MIN: u64 = 64 << 20;
-/// A major compaction holds up the ordinary ones, and through them the commits. One of a table with more keys than this
-/// therefore waits until no memtable of it has been flushed for `QUIET`.
+/// A major compaction holds up the ordinary ones, and after 30 flushes the commits. It therefore waits until less than a
+/// memtable has been written for `QUIET`, once for each `QUICK_COMPACTION_KEYS` of its table.
 const QUICK_COMPACTION_KEYS: usize = 1 << 20;
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET: Duration = Duration::from_millis(250);
+/// What a row, also a removed one, takes in a memtable beside its key and value.
+const MEMTABLE_ROW_BYTES: usize = 64;
 
 /// The tables for other threads; empty while the database is closed.
 #[derive(Clone, Default)]
@@ -454,7 +456,8 @@ impl Engine for Fjall {
             // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
             changes |= table != Table::Meta;
             garbage.removed_rows += u64::from(value.is_none() && BULK_TABLES.contains(&table));
-            garbage.written_bytes += (key.len() + value.map_or(0, <[u8]>::len)) as u64;
+            garbage.written_bytes +=
+                (MEMTABLE_ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len)) as u64;
             let keyspace = &keyspaces[table as usize];
             match value {
                 Some(value) => batch.insert(keyspace, key, value),
@@ -563,11 +566,9 @@ impl Engine for Fjall {
         if !keyspaces.iter().all(is_flushed) {
             return Ok(());
         }
-        let is_large =
-            |table: &Table| keyspaces[*table as usize].approximate_len() > QUICK_COMPACTION_KEYS;
-        if self.reclaiming.left.last().is_some_and(is_large)
-            && self.garbage.busy_at.elapsed() < QUIET
-        {
+        let next = self.reclaiming.left.last();
+        let keys = next.map_or(0, |table| keyspaces[*table as usize].approximate_len());
+        if self.garbage.busy_at.elapsed() < QUIET * (keys / QUICK_COMPACTION_KEYS) as u32 {
             return Ok(());
         }
         if let Some(table) = self.reclaiming.left.pop() {

@@ -26,7 +26,6 @@ use super::restore::stream_retained;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer};
 use super::*;
 use crate::logging::FatalError;
-use crate::metrics::PersistentCounters;
 use crate::settings::Secret;
 use crate::settings::command_line::StoreCommand;
 

@@ -26,6 +26,8 @@ const PAGE_BYTES_MIN: usize = 4 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 20;
 /// The reads at the store may bring 1/`READING_PART` of the memory for pages.
 const READING_PART: usize = 4;
+/// What the delivery of a paged-in message adds to a batch, and later to the rows of its commit.
+const REMOVAL_BYTES: usize = 1 << 10;
 
 /// Who needs a page.
 #[derive(Debug)]
@@ -94,6 +96,8 @@ pub(crate) struct Pager {
     committing_bytes: usize,
     /// The message that was counted last. The copies of a broadcast share their memory.
     counted: Option<MessageId>,
+    /// The messages that were paged in during the running commit.
+    paged_in: usize,
 }
 
 impl Pager {
@@ -116,6 +120,7 @@ impl Pager {
             reported_bytes: 0,
             committing_bytes: 0,
             counted: None,
+            paged_in: 0,
         }
     }
 
@@ -250,6 +255,17 @@ impl Pager {
 
     pub(super) const fn end_commit(&mut self) {
         self.committing_bytes = 0;
+        self.resume_reads();
+    }
+
+    /// Counts messages that were paged in while a batch is at the store. Too many of them pause all reads, or subscribers that
+    /// are faster than the store would make each commit larger than the last.
+    pub(super) const fn count_paged_in(&mut self, messages: usize) {
+        self.paged_in += messages;
+    }
+
+    pub(super) const fn resume_reads(&mut self) {
+        self.paged_in = 0;
     }
 }
 
@@ -268,6 +284,9 @@ impl Pager {
     }
 
     fn may_read(&self, is_memory_full: bool) -> bool {
+        if self.paged_in > self.memory_bytes / REMOVAL_BYTES {
+            return false;
+        }
         self.reading_bytes == 0
             || !is_memory_full && self.reading_bytes < self.memory_bytes / READING_PART
     }
@@ -323,5 +342,24 @@ impl Pager {
         let (reader, bytes) = self.reading.remove(&ticket)?;
         self.reading_bytes -= bytes;
         Some(reader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_wait_for_a_commit_that_they_have_outrun() {
+        let mut pager = Pager::new(None, 1);
+        pager.want(Reader::Outbox(1));
+        pager.want(Reader::Outbox(2));
+        pager.count_paged_in(pager.memory_bytes / REMOVAL_BYTES);
+        assert!(pager.pop_wanted(false).is_some());
+        pager.count_paged_in(1);
+        assert!(pager.pop_wanted(false).is_none());
+        assert!(!pager.has_work(Token(0), false));
+        pager.end_commit();
+        assert!(matches!(pager.pop_wanted(false), Some(Reader::Outbox(2))));
     }
 }

@@ -70,6 +70,10 @@ impl Shard {
             }
         }
         let is_memory_full = self.limits.is_memory_full();
+        if self.persistence.is_full() && !is_memory_full {
+            // the commit may be stuck until clients have emptied their queues
+            self.persistence.pager_mut().resume_reads();
+        }
         while let Some(reader) = self.persistence.pager_mut().pop_wanted(is_memory_full) {
             self.budget.spend(READ_WORK);
             match reader {
@@ -130,8 +134,11 @@ impl Shard {
             return self.persistence.pager_mut().postpone(reader);
         };
         crate::crash_point("page");
-        self.budget
-            .spend((page.messages.len() + page.entries.len()) as i64);
+        let count = page.messages.len() + page.entries.len();
+        self.budget.spend(count as i64);
+        if self.persistence.store().is_committing() {
+            self.persistence.pager_mut().count_paged_in(count);
+        }
         match reader {
             Reader::Session {
                 session,
