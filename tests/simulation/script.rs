@@ -17,7 +17,9 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
 impl World {
     /// Founds a cluster whose stores outlive their nodes, and lets it settle.
     pub(super) fn found_with_stores(&mut self) -> anyhow::Result<()> {
-        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
+        let disks = Arc::new(Disks(
+            (0..NODES).map(|_| Disk::with_pages_of(2048)).collect(),
+        ));
         for node in &mut self.nodes {
             node.give_disk(&disks, false, HOLDER_TIMEOUT);
         }

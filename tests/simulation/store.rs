@@ -36,15 +36,6 @@ const STALL_ONE_IN: u64 = 100;
 /// Holds all chunks of a restore, because a simulated shard reads none before the restore has ended.
 const CHUNKS_MAX: usize = 1024;
 
-/// A page has about eight messages, so that every seed pages.
-const PAGE_BYTES: usize = 2048;
-
-fn limits() -> PagingLimits {
-    let mut limits = PagingLimits::default();
-    limits.page_bytes_max = PAGE_BYTES;
-    limits
-}
-
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A node's committed rows. Clones share them.
@@ -55,6 +46,7 @@ pub(crate) struct Disk {
     writer: Arc<Mutex<(u64, u64)>>,
     /// The epoch of this handle.
     epoch: u64,
+    limits: PagingLimits,
     pages_read: Arc<Mutex<usize>>,
 }
 
@@ -88,11 +80,18 @@ impl OrphanedStores for Disks {
     fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let mut disk = self.of(node);
         disk.take_over()?;
-        AdoptedStore::open(Box::new(disk), node, limits()).map_err(io::Error::other)
+        let limits = disk.limits;
+        AdoptedStore::open(Box::new(disk), node, limits).map_err(io::Error::other)
     }
 }
 
 impl Disk {
+    pub(crate) fn with_pages_of(bytes: usize) -> Self {
+        let mut disk = Self::default();
+        disk.limits.page_bytes_max = bytes;
+        disk
+    }
+
     /// Takes the disk over and counts a start on it.
     pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
         self.take_over()?;
@@ -100,7 +99,7 @@ impl Disk {
             Box::new(self.clone()),
             "simulated",
             PreviousRun::default(),
-            limits(),
+            self.limits,
         )
     }
 

@@ -19,7 +19,7 @@ const TARGETS: ForwardTargets = ForwardTargets {
 
 /// For Redis and for the simulated disk: a store as its own node uses it, and the other nodes' access to it.
 fn both() -> [(Reopened, Box<dyn OrphanedStores>); 2] {
-    let (server, disk) = (Arc::new(Server::start()), Disk::default());
+    let (server, disk) = (Arc::new(Server::start()), Disk::with_pages_of(2048));
     let disks = Disks(vec![disk.clone()]);
     let double = Reopened::remote(move || {
         let mut disk = disk.clone();

@@ -36,8 +36,10 @@ const ECHO_MS: u64 = 1_000;
 /// Values of `holder-timeout`: longer than any run, or just below or above `dead-node-timeout`.
 const LONG_TIMEOUT_MS: u64 = 600_000;
 const SHORT_TIMEOUTS_MS: [u64; 3] = [2_000, 2_000, 4_000];
-/// The mean intervals at which a client publishes, leaves its connection, and stops reading.
-const PUBLISHES_EVERY_MS: [u64; 3] = [40, 100, 400];
+/// The mean interval at which a client publishes (ms), with the bytes of a page: eight, four or two messages. Light traffic
+/// needs small pages to cross any. Heavy traffic needs larger ones to move its queues within `SETTLE_MS`.
+const TRAFFIC: [(u64, usize); 3] = [(40, 2048), (100, 1024), (400, 512)];
+/// The mean intervals at which a client leaves its connection, and stops reading.
 const LEAVES_EVERY_MS: [u64; 3] = [500, 2_000, 5_000];
 const PAUSES_EVERY_MS: u64 = 1_000;
 /// How long a client stops reading, stays away, and waits between two attempts to connect.
@@ -130,7 +132,16 @@ impl Durability {
         } else {
             LONG_TIMEOUT_MS
         };
-        let disks = Arc::new(Disks(world.nodes.iter().map(|_| Disk::default()).collect()));
+        let client = |number| Client::new(number, world.any_node(), world.chance(2));
+        let clients = (0..ROLES.len()).map(client).collect();
+        let (publishes_every_ms, page_bytes) = pick(&mut world, &TRAFFIC);
+        let disks = Arc::new(Disks(
+            world
+                .nodes
+                .iter()
+                .map(|_| Disk::with_pages_of(page_bytes))
+                .collect(),
+        ));
         for node in &mut world.nodes {
             node.give_disk(
                 &disks,
@@ -138,10 +149,9 @@ impl Durability {
                 Duration::from_millis(holder_timeout_ms),
             );
         }
-        let client = |number| Client::new(number, world.any_node(), world.chance(2));
         Self {
-            clients: (0..ROLES.len()).map(client).collect(),
-            publishes_every_ms: pick(&mut world, &PUBLISHES_EVERY_MS),
+            clients,
+            publishes_every_ms,
             leaves_every_ms: pick(&mut world, &LEAVES_EVERY_MS),
             world,
             kind,
