@@ -185,6 +185,9 @@ impl Durability {
             self.faults.heal(&mut self.world)?;
             self.record.healed_ms = self.world.now_ms;
             if self.rest(0)? {
+                if self.disks.pages_read() == 0 {
+                    self.queue_for_sleepers()?;
+                }
                 self.probe();
                 self.rest(ECHO_MS)?;
             }
@@ -371,6 +374,23 @@ impl Durability {
             }
         }
         Ok(false)
+    }
+
+    /// Fills more than a page for the clients that sleep, in a run in which no queue has grown that long by chance.
+    fn queue_for_sleepers(&mut self) -> anyhow::Result<()> {
+        const PROBES: usize = 12;
+        const TURNS_PER_PROBE: usize = 10;
+        let all = self.clients.iter_mut().zip(&ROLES);
+        for (client, _) in all.filter(|(_, role)| role.sleeps) {
+            client.leave(Departure::Disconnect, &mut self.record, self.world.now_ms);
+        }
+        for _ in 0..PROBES {
+            self.probe();
+            for _ in 0..TURNS_PER_PROBE {
+                self.turn(|_, _| {})?;
+            }
+        }
+        Ok(())
     }
 
     /// Every publisher publishes to every topic, which checks the routes after the healing.
