@@ -38,8 +38,10 @@ impl ProtocolLevel {
     pub const PAGED_MOVES: Self = Self(4);
     /// An idle node commits to a shared store every second, instead of every ten.
     pub(crate) const FREQUENT_PULSE: Self = Self(4);
+    /// Stores can have replicas on other nodes, and adopters ask each other and for the waiting clients.
+    pub const REPLICAS: Self = Self(5);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::PAGED_MOVES;
+    pub const SUPPORTED: Self = Self::REPLICAS;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

@@ -23,6 +23,7 @@ mod machine;
 mod member;
 mod own;
 mod raft;
+mod replication;
 #[cfg(test)]
 #[path = "../tests/common/scaffold.rs"]
 mod testing;
@@ -34,10 +35,11 @@ pub use compat::{
     Marked, PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
 pub use core::{
-    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreMetrics,
-    CoreSettings, CoreStatus, Credentials, GossipMetrics, Gossiping, JoinPolicy, MemberStatus,
-    OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Roster,
-    StatisticsAsked, StopMode, Surroundings, begin, forget_if_removed, is_member_directory,
+    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreExtensions,
+    CoreMetrics, CoreSettings, CoreStatus, Credentials, DEFAULT_REPLICAS, GossipMetrics, Gossiping,
+    JoinPolicy, MemberStatus, OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer,
+    RecordError, Recovery, Roster, StatisticsAsked, StopMode, Surroundings, begin,
+    forget_if_removed, is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
@@ -62,4 +64,9 @@ pub use own::{ConnectDecision, ConnectRequest, OwnClients, OwnRoutes, OwnWills};
 pub use raft::{
     Agreed, Applied, AskError, BatchError, Consensus, Deciding, InvalidQuestion, Peers,
     RaftFailure, RaftMetrics, RaftNode, RaftStatus, RaftTiming, StartError,
+};
+pub use replication::{
+    LocalStores, LogWriter, Proposed, ReplicaEngine, ReplicaLog, ReplicaStatus, Replication,
+    ReplicationSettings, SnapshotPage, SnapshotSource, StoreStatus, WriteError, find_replica,
+    find_returned,
 };

@@ -38,7 +38,7 @@ pub use handshake_slots::{HandshakeSlot, HandshakeSlots};
 pub use identity::{Identity, InvalidIdentity, SECRET_BYTES_MIN, keys_of_secrets};
 pub use incoming::{Incoming, OutOfOrder};
 pub use link::{
-    Accepted, AckSender, AckWriter, Arrival, Arrivals, Begun, FrameReader, Link, LinkMetrics,
-    Opening, Request, Stream,
+    Accepted, AckSender, AckWriter, Arrival, Arrivals, BULK_BYTES_MAX, Begun, FrameReader, Link,
+    LinkMetrics, Opening, Request, Stream,
 };
 pub use outgoing::{InvalidAck, Outgoing, PushError};

@@ -4,6 +4,7 @@
 //! ```text
 //!  a stream's beginning      kind u8 = 1 | floor u64 | durable u64 | header length u16 | header ► received u64
 //!  a request                 kind u8 = 2 | body length u32 | body                              ► answer length u32 | answer
+//!  a bulk request            the same with kind 3
 //! ```
 
 use std::convert::Infallible;
@@ -25,11 +26,16 @@ use crate::outgoing::{Outgoing, PushError};
 
 const KIND_STREAM: u8 = 1;
 const KIND_REQUEST: u8 = 2;
+const KIND_BULK: u8 = 3;
 
 /// The size limit of a stream's header.
 const HEADER_BYTES_MAX: usize = 1 << 10;
 /// The size limit of a request or an answer, which may have to hold as much as a frame.
 const REQUEST_BYTES_MAX: usize = crate::FRAME_BYTES_MAX;
+/// The size limit of a bulk request, which may hold a store's commit with several messages of the largest size.
+pub const BULK_BYTES_MAX: usize = u32::MAX as usize;
+/// A longer body gets its buffer only as its bytes arrive, so that a false length allocates little.
+const PREALLOCATED_BYTES_MAX: usize = 32 << 20;
 /// The QUIC priority of requests. Ordered streams have 0, so that Raft's requests do not wait behind publishes.
 const REQUEST_PRIORITY: i32 = 1;
 /// Answers up to this size, such as Raft's, get priority over larger ones, such as the pages of a session.
@@ -222,7 +228,26 @@ impl Link {
         send.write_all(&[KIND_REQUEST]).await?;
         write_long(&mut send, body).await?;
         send.finish()?;
-        read_long(&mut recv, "an answer").await
+        read_long(&mut recv, "an answer", REQUEST_BYTES_MAX).await
+    }
+
+    /// As [`Self::request`], for a large body in parts that are not copied. It takes turns with the ordered streams, or if it
+    /// `is_background` gets what they leave.
+    ///
+    /// # Errors
+    /// When the link ends first, the peer drops the request without an answer, or either body is too long.
+    pub async fn request_bulk(
+        &self,
+        mut parts: Vec<Bytes>,
+        is_background: bool,
+    ) -> Result<Bytes, LinkError> {
+        let length = checked_length(parts.iter().map(Bytes::len).sum(), BULK_BYTES_MAX)?;
+        parts.insert(0, [&[KIND_BULK][..], &length].concat().into());
+        let (mut send, mut recv) = self.connection.open_bi().await?;
+        send.set_priority(-i32::from(is_background))?;
+        send.write_all_chunks(&mut parts).await?;
+        send.finish()?;
+        read_long(&mut recv, "an answer", REQUEST_BYTES_MAX).await
     }
 
     /// Waits until the link has ended, and returns the cause.
@@ -330,8 +355,13 @@ impl Begun {
                 begun: self,
             }));
         }
-        if kind == [KIND_REQUEST] {
-            let body = read_long(&mut self.recv, "a request").await?;
+        if let [KIND_REQUEST | KIND_BULK] = kind {
+            let limit = if kind == [KIND_BULK] {
+                BULK_BYTES_MAX
+            } else {
+                REQUEST_BYTES_MAX
+            };
+            let body = read_long(&mut self.recv, "a request", limit).await?;
             let send = self.send;
             return Ok(Arrival::Request(Request { body, send }));
         }
@@ -606,29 +636,31 @@ async fn read_number(recv: &mut RecvStream) -> Result<u64, LinkError> {
 
 /// Writes `bytes` after their length. Without the length, a write that is cancelled halfway would look like a complete one.
 async fn write_long(send: &mut SendStream, bytes: &[u8]) -> Result<(), LinkError> {
-    let length = u32::try_from(bytes.len())
-        .ok()
-        .filter(|length| *length as usize <= REQUEST_BYTES_MAX);
-    let length = length.ok_or(LinkError::TooLong {
-        what: "a request or answer",
-        limit: REQUEST_BYTES_MAX,
-    })?;
-    send.write_all(&length.to_le_bytes()).await?;
+    send.write_all(&checked_length(bytes.len(), REQUEST_BYTES_MAX)?)
+        .await?;
     Ok(send.write_all(bytes).await?)
 }
 
-async fn read_long(recv: &mut RecvStream, what: &'static str) -> Result<Bytes, LinkError> {
+fn checked_length(length: usize, limit: usize) -> Result<[u8; 4], LinkError> {
+    let what = "a request or answer";
+    let length = u32::try_from(length).ok().filter(|_| length <= limit);
+    length
+        .map(u32::to_le_bytes)
+        .ok_or(LinkError::TooLong { what, limit })
+}
+
+async fn read_long(
+    recv: &mut RecvStream,
+    what: &'static str,
+    limit: usize,
+) -> Result<Bytes, LinkError> {
     let mut length = [0; 4];
     recv.read_exact(&mut length).await?;
     let length = u32::from_le_bytes(length) as usize;
-    if length > REQUEST_BYTES_MAX {
-        return Err(LinkError::TooLong {
-            what,
-            limit: REQUEST_BYTES_MAX,
-        });
+    if length > limit {
+        return Err(LinkError::TooLong { what, limit });
     }
-    // the buffer grows with the received bytes, so a false length allocates nothing
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(length.min(PREALLOCATED_BYTES_MAX));
     while bytes.len() < length {
         read_some(recv, &mut bytes).await?;
     }

@@ -18,8 +18,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, HandOvers, JoinPolicy, Mailboxes,
-    Member, MemberSettings, Proposer, ProtocolLevel, RaftTiming, Shards, StopMode, Timeouts,
+    Bootstrap, Core, CoreEvent, CoreExtensions, CoreSettings, Credentials, HandOvers, JoinPolicy,
+    Mailboxes, Member, MemberSettings, Proposer, ProtocolLevel, RaftTiming, Replication, Shards,
+    StopMode, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
@@ -179,6 +180,7 @@ impl Cluster {
     pub(crate) fn start(
         settings: &ClusterSettings,
         roster_file: Option<&Path>,
+        replication: Option<Arc<Replication>>,
         node: Node<'_>,
         mailboxes: ClusterMailboxes,
         ready: mpsc::Sender<()>,
@@ -193,13 +195,15 @@ impl Cluster {
         let (cpu, shards) = (node.cpu, node.inboxes.len());
         let core = core_settings(settings, node.name, node.directory, credentials.clone())?;
         let member = member(node, &mailboxes, settings, ready)?;
-        let timing = RaftTiming::new(settings.raft_timeout);
-        let policy = JoinPolicy {
+        let mut extensions = CoreExtensions::default();
+        (extensions.roster, extensions.replication) = (roster, replication);
+        extensions.timing = RaftTiming::new(settings.raft_timeout);
+        extensions.join_policy = JoinPolicy {
             needs_majority: settings.bootstrap_majority,
             replaces_dead: settings.replace_dead,
         };
         let (rows, ear, carrier) = (member.rows(), rejoining(member.ear()), member.carrier());
-        let core = Core::start_with_roster(core, timing, policy, roster, rows, ear, carrier)?;
+        let core = Core::start_with_extensions(core, extensions, rows, ear, carrier)?;
         let proposer = core.proposer();
         if let Some(file) = &roster_file {
             proposer.spawn(file.clone().follow());
@@ -306,6 +310,19 @@ impl Cluster {
         }
         self.proposer()
             .step_down_at_stop(is_empty == Some(true), left());
+    }
+
+    /// If this node leaves for good, waits until other nodes have replaced its copies of their stores.
+    pub(crate) fn hand_replicas_on(&self, within: Duration) {
+        let proposer = self.proposer();
+        if self
+            .give(within, async move { proposer.hand_replicas_on().await })
+            .is_none()
+        {
+            log::warn!(
+                "other nodes have not replaced this node's copies in time, and go on with that; wait for /readyz?copies=complete before you stop another node"
+            );
+        }
     }
 
     /// Runs `giving` on the cluster thread and waits for it. Cancels it and returns `None` after `within`.

@@ -74,7 +74,8 @@ impl Alone {
         let mailboxes = ClusterMailboxes::new().expect("mailboxes");
         let claims = mailboxes.claims.clone();
         let (ready, _) = mpsc::channel();
-        let cluster = Cluster::start(&settings, None, node, mailboxes, ready).expect("it starts");
+        let cluster =
+            Cluster::start(&settings, None, None, node, mailboxes, ready).expect("it starts");
         Self {
             cluster,
             claims,

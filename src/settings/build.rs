@@ -75,6 +75,7 @@ impl Builder<'_> {
         let cluster = self.cluster();
         let roster_file = self.values.path("cluster.roster-file");
         let roster_file = roster_file.filter(|_| cluster.is_some());
+        let replicas = self.replicas(storage.way);
         let shared = self.shared();
         let limits = self.limits();
         let login = self.login(&storage.path);
@@ -151,6 +152,8 @@ impl Builder<'_> {
                 forwarded_from,
                 record_bytes_max,
                 roster_file,
+                replicas,
+                zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,
             }),

@@ -21,6 +21,10 @@ pub struct ExtendedSettings {
     /// The file with the names of the nodes that the cluster is meant to have. `None` if it is not set, or outside
     /// cluster mode.
     pub roster_file: Option<PathBuf>,
+    /// `cluster.replicas`: 1 or 3. `None`: the cluster keeps its value.
+    pub replicas: Option<u8>,
+    /// `cluster.zone`: what this node may fail together with.
+    pub zone: Option<String>,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
     /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
@@ -99,6 +103,8 @@ impl From<Settings> for ExtendedSettings {
             forwarded_from: BTreeMap::new(),
             record_bytes_max: BTreeMap::new(),
             roster_file: None,
+            replicas: None,
+            zone: None,
             access_warnings: Vec::new(),
         }
     }

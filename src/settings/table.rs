@@ -372,8 +372,12 @@ pub(super) const ROWS: &[Row] = &[
         "raft-bootstrap founds a cluster only when more than half of the seeds answer that they have none; list every node \
          in members, this one too").flag("bootstrap-majority"),
     key("cluster.replace-dead", Kind::Bool, Is("false"),
-        "a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that member \
-         had is given up").flag("replace-dead"),
+        "a node with an empty raft-dir removes a dead member of its own name and joins in its place; it waits until that \
+         member's store is adopted from its copies, and gives up a store without any").flag("replace-dead"),
+    key("cluster.replicas", Kind::Number { min: 1, max: 3 }, Derived("the cluster's present value: 3 if it is new, 1 after an upgrade"),
+        "1 or 3: how many nodes have a copy of each node's redb or fjall store; the leader's value applies").flag("replicas"),
+    key("cluster.zone", Kind::Text, Preset::None,
+        "the rack or availability zone of this node; the copies of a store go to different zones").flag("zone"),
     key("cluster.roster-file", Kind::Path, Preset::None,
         "file with the names of the nodes that the cluster is meant to have, one per line, read again while the node runs; a \
          stopping node hands over all its sessions, and is removed once the file no longer names it; a removed node that the \

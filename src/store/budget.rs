@@ -4,16 +4,24 @@
 /// An engine's caches and buffers are sized from `memory-max` divided by this, each within its own bounds.
 const MEMORY_PART: u64 = 8;
 const MIB: u64 = 1 << 20;
+/// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
+const FILES_MAX: usize = 256;
+/// The most that a follower's caches and buffers are sized from.
+const FOLLOWER_BYTES_MAX: u64 = 96 * MIB;
 
 /// The sizes of an engine's caches and buffers. The default is for a process without `memory-max`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     bytes: u64,
+    files: usize,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { bytes: u64::MAX }
+        Self {
+            bytes: u64::MAX,
+            files: FILES_MAX,
+        }
     }
 }
 
@@ -22,8 +30,23 @@ impl Budget {
     pub(crate) fn of(memory_max: u64) -> Self {
         match memory_max / MEMORY_PART {
             0 => Self::default(),
-            bytes => Self { bytes },
+            bytes => Self {
+                bytes,
+                ..Self::default()
+            },
         }
+    }
+
+    /// For a copy of another node's store. A node has about two, and hardly reads them.
+    pub(crate) fn of_follower(memory_max: u64) -> Self {
+        Self {
+            bytes: (Self::of(memory_max).bytes / 2).min(FOLLOWER_BYTES_MAX),
+            files: FILES_MAX / 8,
+        }
+    }
+
+    pub(crate) const fn files(self) -> usize {
+        self.files
     }
 
     /// The cache of pages or blocks. It is small, because most values are read only once, at start.

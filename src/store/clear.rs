@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use super::engine::Table;
-use super::{Location, open, queues, tombstones};
+use super::{Location, open_as, queues, tombstones};
 
 /// The most rows that one commit deletes.
 const ROWS_AT_ONCE: usize = 10_000;
@@ -15,7 +15,7 @@ const ROWS_AT_ONCE: usize = 10_000;
 /// # Errors
 /// When the store cannot be opened, read or written. The store may then be partly deleted, until another call succeeds.
 pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usize> {
-    let Some(mut opened) = open(location, 0)? else {
+    let Some(mut opened) = open_as(location.into(), 0, false)? else {
         return Ok(0);
     };
     let mut sessions = 0;

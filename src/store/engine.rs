@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
-/// One kind of row.
+/// One kind of row. A replica's log stores a table by its position here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Table {
     /// By name: single numbers, such as the format version, start count, hash seed, heartbeat, counters and tombstones.
@@ -115,7 +115,7 @@ pub(crate) enum EngineError {
     /// A resource has run out, such as disk space, file descriptors or the memory of Redis; the call may be retried. Nothing
     /// has changed, unless only the sync failed: then the rows may be on disk.
     Full(String),
-    /// The server cannot be reached, or cannot serve the store now, as during a failover. A commit has an unknown
+    /// The server, or a majority of the store's copies, cannot be reached or cannot serve now. A commit has an unknown
     /// outcome, and must be repeated: with the same rows, unless `ready` reports a change.
     Unreachable(String),
     /// A failure that no retry can mend.
@@ -137,7 +137,10 @@ impl std::error::Error for EngineError {}
 
 impl From<EngineError> for std::io::Error {
     fn from(error: EngineError) -> Self {
-        Self::other(error)
+        match error {
+            EngineError::Full(_) => Self::new(std::io::ErrorKind::StorageFull, error),
+            _ => Self::other(error),
+        }
     }
 }
 
@@ -267,6 +270,24 @@ pub(crate) trait Reader: Rows + Send {
     fn ready(&mut self) -> Result<()> {
         Ok(())
     }
+
+    /// As [`Engine::scan`], for an engine that can be replicated. A message that the engine finds damaged is empty.
+    fn scan_from(&self, _table: Table, _from: &[u8], _each: Each<'_>) -> Result<()> {
+        Err(EngineError::Broken(
+            "this store cannot be replicated".to_owned(),
+        ))
+    }
+}
+
+/// The state of a replicated store's Raft group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupState {
+    /// No majority of the copies has room for more than deletions.
+    pub(crate) lacks_room: bool,
+    /// The node is stopping, and reaches no majority.
+    pub(crate) is_stranded: bool,
+    /// The last commit is written here, and its repeat only waits for a majority.
+    pub(crate) awaits_commit: bool,
 }
 
 /// A key-value engine, used by one thread.
@@ -286,6 +307,19 @@ pub(crate) trait Engine: Rows + Send {
 
     /// Signals that the restore is over: from now on, commits release acknowledgements to clients.
     fn serve(&mut self) {}
+
+    /// Signals that no client or peer is left to get an acknowledgement.
+    fn stop_serving(&mut self) {}
+
+    /// `None` unless the store is replicated.
+    fn group(&self) -> Option<GroupState> {
+        None
+    }
+
+    /// Turns replication on or off if the cluster has asked for that. Without room the request is refused.
+    fn change_group(&mut self, _has_room: bool) -> Result<()> {
+        Ok(())
+    }
 
     /// Fails with `Full` if a test write does not fit. Works without [`Engine::ready`]. Redis skips the test while it
     /// is disconnected, or while its commits may exceed `maxmemory`.

@@ -35,8 +35,6 @@ const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
-const FILES_MAX: usize = 256;
 /// One thread flushes while another compacts. The first passes requests for compactions on, and would spin without a third
 /// to take them.
 const WORKERS: usize = 3;
@@ -77,7 +75,13 @@ impl Shared {
     }
 }
 
-impl Reader for Shared {}
+impl Reader for Shared {
+    fn scan_from(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
+        self.with(table, |keyspace| {
+            scan_tolerantly(|| keyspace.range(from..), true, each)
+        })
+    }
+}
 
 impl Rows for Shared {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -92,7 +96,15 @@ impl Rows for Shared {
 
     fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
         self.with(table, |keyspace| {
-            let rows = |span: &Span| span.collect(|each| scan_span(keyspace, span, each));
+            let rows = |span: &Span| {
+                span.collect(|each| {
+                    scan_tolerantly(
+                        || keyspace.range(span.from..=span.end),
+                        span.has_values,
+                        each,
+                    )
+                })
+            };
             spans.iter().map(rows).collect()
         })
     }
@@ -110,10 +122,10 @@ const fn is_damage(error: &fjall::Error) -> bool {
     )
 }
 
-fn scan_span(keyspace: &Keyspace, span: &Span, each: Each<'_>) -> Result<()> {
-    let rows = || keyspace.range(span.from..=span.end);
+/// Passes a damaged value as an empty one.
+fn scan_tolerantly(rows: impl Fn() -> fjall::Iter, has_values: bool, each: Each<'_>) -> Result<()> {
     for (at, row) in rows().enumerate() {
-        let (key, value) = match row.into_inner_if(|_| span.has_values) {
+        let (key, value) = match row.into_inner_if(|_| has_values) {
             // the key is intact if only its blob is damaged
             Err(error) if is_damage(&error) => (rows().nth(at).ok_or(error)?.key()?, None),
             read => read?,
@@ -357,7 +369,7 @@ fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Open> {
         .max_journaling_size(JOURNALS_BYTES_MAX)
         .journal_compression(CompressionType::None)
         .worker_threads(WORKERS)
-        .max_cached_files(Some(FILES_MAX))
+        .max_cached_files(Some(budget.files()))
         .open()?;
     let open = |table: Table| database.keyspace(table.name(), || options(table));
     let keyspaces = Table::ALL

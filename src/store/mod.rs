@@ -35,6 +35,7 @@ mod reads;
 mod redb;
 mod redis;
 mod renamed;
+mod replicated;
 mod reserve;
 mod restore;
 mod restore_queues;
@@ -52,9 +53,11 @@ use std::fs::{File, Permissions};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use corqtt_cluster::DEFAULT_REPLICAS;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::paging::PagingLimits;
 use corqtt_port::store::Op;
@@ -377,6 +380,8 @@ pub(crate) struct Opened {
     limits: PagingLimits,
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
+    /// `None` unless this is the embedded store of a cluster node.
+    local: Option<Arc<replicated::Local>>,
 }
 
 impl std::fmt::Debug for Opened {
@@ -398,6 +403,16 @@ pub(crate) fn open<'a>(
     bytes_max: u64,
 ) -> anyhow::Result<Option<Opened>> {
     let location = location.into();
+    let is_of_cluster = location.node.is_some_and(|node| node.cluster.is_some());
+    open_as(location, bytes_max, is_of_cluster)
+}
+
+/// As [`open`]. Unless the store `may_replicate`, it is cut off from its copies for good.
+fn open_as(
+    location: Location<'_>,
+    bytes_max: u64,
+    may_replicate: bool,
+) -> anyhow::Result<Option<Opened>> {
     let settings = location.storage;
     if let Some(node) = location.node {
         renamed::warn_of_directories(node, name(settings.way).map(|_| is_store as _));
@@ -418,13 +433,22 @@ pub(crate) fn open<'a>(
         .map_or_else(PreviousRun::default, |lock| lock.previous);
     let memory_max = location.memory_max();
     let options = EngineOptions {
-        synced: previous.synced,
+        synced: previous.synced && !replicated::has_logs(&settings.path),
         checks: false,
         serves: true,
         budget: Budget::of(memory_max),
     };
-    let mut engine = location.engine(true, options)?;
+    replicated::take_back(settings.way, &settings.path, options).with_context(|| {
+        format!("the store in {place} cannot be replaced by the copy from its adopter")
+    })?;
+    let (mut engine, mut local) = (location.engine(true, options)?, None);
     check_format(&*engine, &location)?;
+    if !engine.is_remote() {
+        (engine, local) =
+            replicated::open(engine, &location, may_replicate).with_context(|| {
+                format!("the log of the store in {place} cannot be applied; look at the disk")
+            })?;
+    }
     // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.
     // Later reads see that broker's final state.
     engine
@@ -448,6 +472,7 @@ pub(crate) fn open<'a>(
         sync: settings.sync,
         bytes_max,
         memory_max,
+        local,
         ..opened
     }))
 }
@@ -517,6 +542,7 @@ fn begin(
         memory_max: 0,
         limits,
         left: Vec::new(),
+        local: None,
     })
 }
 
@@ -530,15 +556,28 @@ impl Opened {
         self.is_of_cluster = config.nodes > 0;
     }
 
-    /// Sets the limits of the sessions' queues.
-    pub(crate) fn limit_queues(&mut self, limits: StoredQueueLimits) {
+    /// Sets the limits of the sessions' queues. `replicas` is `cluster.replicas`, if it is set.
+    pub(crate) fn limit_queues(&mut self, limits: StoredQueueLimits, replicas: Option<u8>) {
+        // the cluster's own value is not known yet: only a store that has run without copies is likely to stay so
+        let stores = self.local.as_ref().map_or(1, |local| {
+            replicas.unwrap_or(if local.was_replicated() || self.start == 0 {
+                DEFAULT_REPLICAS
+            } else {
+                1
+            })
+        });
+        // the node holds the commits of all those stores in memory, and their queues on its disk
+        self.limits.unwritten_bytes_max = self
+            .limits
+            .unwritten_bytes_max
+            .min(self.limits.memory_bytes / 2 / usize::from(stores));
         let size = |limit: Option<u64>| limit.map_or(0, |of| usize::try_from(of).unwrap_or(0));
         self.limits.messages_max = size(limits.messages);
         self.limits.bytes_max = size(limits.bytes);
         let derived = match &self.reserve {
-            Some(reserve) => reserve
-                .free_bytes()
-                .map_or(0, |free| (free + self.engine.bytes()) / 2),
+            Some(reserve) => reserve.free_bytes().map_or(0, |free| {
+                (free / u64::from(stores) + self.engine.bytes()) / 2
+            }),
             None => self.memory_max,
         };
         self.limits.queued_bytes_max = match limits.node_bytes {

@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
+use corqtt_cluster::{Recovery, is_member_directory};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{
     CapabilitySet, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid,
@@ -24,11 +25,11 @@ use super::engine::{Engine, Table, read_all};
 use super::index::WriteBatch;
 use super::queues::{self, DiscardedRow, QueueRecord};
 use super::reserve::{RESERVE_BYTES, Reserve};
-use super::rows;
 use super::{
     EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
     stored_number, sync_names,
 };
+use super::{replicated, rows};
 use crate::settings::StorageWay;
 use crate::settings::command_line::StoreCommand;
 
@@ -76,6 +77,20 @@ pub(crate) fn run(
         _ => None,
     };
     become_owner(way, &names, loads)?;
+    if let Some(node) = location
+        .node
+        .filter(|node| loads && is_member_directory(&node.raft_dir))
+    {
+        let is_replicated = Recovery::read(&node.raft_dir).map_or_else(
+            |_| replicated::has_logs(&location.storage.path),
+            |of| of.is_replicated(),
+        );
+        ensure!(
+            !is_replicated,
+            "{} belongs to a member whose store has copies, which would replace what is loaded: start the node to get its store back from them, or load the dump under a new --node-name",
+            node.raft_dir.display()
+        );
+    }
     // declared before the engine, so that it is held until the engine is closed
     let lock = match location.directory() {
         Some(path) if loads || exists(way, path) => Some(lock(way, path)?),
@@ -90,13 +105,22 @@ pub(crate) fn run(
         Reserve::new(path, RESERVE_BYTES).release();
     }
     let options = EngineOptions {
-        synced: lock.as_ref().is_some_and(|lock| lock.previous.synced),
+        synced: lock.as_ref().is_some_and(|lock| lock.previous.synced)
+            && !replicated::has_logs(&location.storage.path),
         checks: matches!(command, StoreCommand::Check | StoreCommand::Dump),
         serves: false,
         budget: location.budget(),
     };
     let mut engine = location.engine(loads, options)?;
     check_format(&*engine, &location)?;
+    if let Some(path) = location.directory() {
+        engine = replicated::apply_tail(engine, path).with_context(|| {
+            format!(
+                "the log of the store in {} cannot be applied",
+                path.display()
+            )
+        })?;
+    }
     let version = engine.version()?;
     let ensure_still = |engine: &dyn Engine| {
         ensure!(
@@ -205,6 +229,9 @@ fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let mut rows = 0;
     for table in Table::ALL {
         read_all(engine, table, &[], |key, value| {
+            if replicated::is_log_position(table, key) {
+                return Ok(());
+            }
             let line = Line {
                 table: table.name().to_owned(),
                 about: about(table, key),

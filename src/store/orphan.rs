@@ -185,6 +185,32 @@ impl AdoptedStore {
         }
     }
 
+    /// Passes on what other sessions are to get of a session's queue, and returns the operations that end it.
+    fn ending(
+        &mut self,
+        client_id: &str,
+        epoch: u64,
+        fate: Fate,
+        targets: &ForwardTargets,
+    ) -> io::Result<Vec<Op>> {
+        let queue = QueueName::Session(client_id.into());
+        let record = reads::record(&*self.store.engine, &queue)?;
+        let mut ops = Vec::new();
+        if fate == Fate::Stranded {
+            ops.extend(self.forwarding_record(client_id, epoch)?);
+            self.pass_queue_on(&queue, (0, 0), Some(client_id), targets)?;
+        } else if record.is_some_and(|record| record.shared > 0) {
+            let copied = match fate {
+                Fate::Copied { shared_upto } => shared_upto,
+                _ => 0,
+            };
+            self.pass_queue_on(&queue, (copied, copied), None, targets)?;
+        }
+        let client_id = client_id.into();
+        ops.push(Op::SessionEnded { client_id });
+        Ok(ops)
+    }
+
     fn next_message_id(&mut self) -> MessageId {
         self.last_number += 1;
         MessageId {
@@ -316,21 +342,18 @@ impl OrphanedStore for AdoptedStore {
         fate: Fate,
         targets: &ForwardTargets,
     ) -> io::Result<()> {
-        let queue = QueueName::Session(client_id.into());
-        let record = reads::record(&*self.store.engine, &queue)?;
+        self.release_all(&[(client_id.to_owned(), epoch, fate)], targets)
+    }
+
+    fn release_all(
+        &mut self,
+        sessions: &[(String, u64, Fate)],
+        targets: &ForwardTargets,
+    ) -> io::Result<()> {
         let mut ops = Vec::new();
-        if fate == Fate::Stranded {
-            ops.extend(self.forwarding_record(client_id, epoch)?);
-            self.pass_queue_on(&queue, (0, 0), Some(client_id), targets)?;
-        } else if record.is_some_and(|record| record.shared > 0) {
-            let copied = match fate {
-                Fate::Copied { shared_upto } => shared_upto,
-                _ => 0,
-            };
-            self.pass_queue_on(&queue, (copied, copied), None, targets)?;
+        for (client_id, epoch, fate) in sessions {
+            ops.extend(self.ending(client_id, *epoch, *fate, targets)?);
         }
-        let client_id = client_id.into();
-        ops.push(Op::SessionEnded { client_id });
         Ok(self.commit(ops)?)
     }
 
@@ -498,8 +521,11 @@ impl OrphanedStore for AdoptedStore {
         } else {
             self.forwarding_record(client_id, cut)?
         };
-        // a commit after the read proves that no other process has written to the store meanwhile
-        self.commit(record)?;
+        // A commit after the read proves that no other process has written to the store meanwhile. A replicated store changes
+        // its user only with a death or a new incarnation, which abort the hand-over.
+        if record.is_some() || self.store.engine.group().is_none() {
+            self.commit(record)?;
+        }
         Ok(copy)
     }
 

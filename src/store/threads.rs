@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context;
+use corqtt_cluster::{LocalStores, Replication, ReplicationSettings};
 use corqtt_port::mailbox::{self, Sender};
 use corqtt_port::paging::ToPager;
 use corqtt_port::store::{Op, Store};
@@ -17,8 +18,10 @@ use super::Opened;
 use super::metrics::StoreMetrics;
 use super::paging::{self, Pagers};
 use super::reads::PageReader;
+use super::replicated::{self, Local};
 use super::writer::{AnswerSender, Parts, ToWriter, Writer, defers_commits};
 use crate::metrics::PersistentCounters;
+use crate::settings::{ExtendedSettings, StorageSync};
 
 /// The most operations in one chunk that a restore sends to a shard.
 const RESTORED_OPS: usize = 1024;
@@ -43,7 +46,13 @@ impl Opened {
         let (to, from) = mailbox::blocking();
         let metrics = Arc::new(StoreMetrics::default());
         let shown = metrics.clone();
-        let defers_commits = defers_commits(self.sync, &*self.engine);
+        let local = self
+            .local
+            .take()
+            .inspect(|local| local.set_store_thread(to.clone()));
+        // a cluster can turn replication on at any time
+        let defers_commits = defers_commits(self.sync, &*self.engine)
+            || local.is_some() && self.sync != StorageSync::Always;
         let (pagers, requests) = Pagers::new(restored.len(), self.limits, defers_commits)?;
         let (senders, usage, requests) = (
             pagers.senders(),
@@ -134,6 +143,7 @@ impl Opened {
             metrics: shown,
             counters: counted,
             pagers,
+            local,
         })
     }
 
@@ -234,6 +244,7 @@ pub(crate) struct StoreThread {
     metrics: Arc<StoreMetrics>,
     counters: Arc<PersistentCounters>,
     pagers: Pagers,
+    local: Option<Arc<Local>>,
 }
 
 impl StoreThread {
@@ -258,6 +269,26 @@ impl StoreThread {
     #[must_use]
     pub(crate) fn counters(&self) -> Arc<PersistentCounters> {
         self.counters.clone()
+    }
+
+    /// What the cluster needs to replicate this store; `None` for Redis.
+    pub(crate) fn replication(&self, node: &ExtendedSettings) -> Option<Arc<Replication>> {
+        let (local, mut settings) = (self.local.clone()?, ReplicationSettings::default());
+        settings.directory = node.storage.path.join(replicated::DIRECTORY);
+        (settings.replicas, settings.zone) = (node.replicas, node.zone.clone());
+        settings.was_replicated = local.was_replicated();
+        Some(Replication::new(settings, local))
+    }
+
+    /// Whether the node is stopping, and commits wait for copies of the store that are out of reach.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let writer = self.local.as_ref().and_then(|local| local.writer());
+        writer.is_some_and(|writer| writer.is_stranded())
+    }
+
+    /// Lets commits do without the store's copies. No client may be connected, and the cluster thread must have ended.
+    pub(crate) fn stop_serving(&self) {
+        self.to.push(ToWriter::StopServing);
     }
 
     /// Commits the remaining batches and waits until they are on disk. They are lost if the store is unreachable or has

@@ -12,7 +12,7 @@
 //! On a full disk, the store frees the space that it had set aside (the reserve) and retries. If the commit still does not
 //! fit, the batches that only delete are committed ahead of the others.
 //!
-//! Unless `storage-sync` is `always`, redb's batches are answered before their commit.
+//! Unless `storage-sync` is `always`, the batches for redb or for a replicated store are answered before their commit.
 //!
 //! While the engine is unreachable, the commit with the unknown outcome is retried and later batches wait. After
 //! [`OUTAGE_PATIENCE`] the shards are told to refuse what needs the store.
@@ -48,7 +48,7 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 /// How often an idle store commits a heartbeat, if it has sessions or retained messages.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The same for a store that another node can adopt, whatever it holds. Its commits tell a cut-off node from a dead one.
+/// The same for a store that another node can adopt. With Redis its commits tell a cut-off node from a dead one.
 pub(super) const ADOPTABLE_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the size of a changing store is measured. Writes that may reach `store-bytes` cause an earlier check.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,6 +92,10 @@ pub(crate) enum ToWriter {
     Read(Request, mpsc::Sender<Request>),
     /// A read has failed, which may have closed the engine.
     ReadFailed,
+    /// The engine has a request from the cluster.
+    Wake,
+    /// See [`Engine::stop_serving`].
+    StopServing,
     /// Commit what is waiting, then end the thread.
     Stop,
 }
@@ -288,6 +292,8 @@ impl Writer {
                 }),
                 ToWriter::Read(request, to) => self.reads.push((request, to)),
                 ToWriter::ReadFailed => has_read_failed = true,
+                ToWriter::Wake => {}
+                ToWriter::StopServing => self.engine.stop_serving(),
                 ToWriter::Stop => stops = true,
             }
         }
@@ -354,8 +360,8 @@ impl Writer {
         }
     }
 
-    const fn alive_interval(&self) -> Duration {
-        if self.is_adoptable {
+    fn alive_interval(&self) -> Duration {
+        if self.is_adoptable || self.engine.group().is_some() {
             ADOPTABLE_ALIVE_INTERVAL
         } else {
             ALIVE_INTERVAL
@@ -405,6 +411,11 @@ impl Writer {
         }
         if let Some(outage) = self.outage.take_if(|outage| is_due(outage.retry_at)) {
             self.reconnect(outage)?;
+        }
+        if self.outage.is_none()
+            && let Err(error) = self.engine.change_group(self.full.is_none())
+        {
+            self.postpone((error, Vec::new(), None))?;
         }
         match &self.full {
             _ if self.outage.is_some() => {}
@@ -559,7 +570,9 @@ impl Writer {
         match outcome {
             Ok(()) => {
                 let away_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-                log::info!(store = self.place, away_ms = away_ms; "the store is reached again");
+                if !self.is_stranded() {
+                    log::info!(store = self.place, away_ms = away_ms; "the store is reached again");
+                }
                 Ok(())
             }
             Err((EngineError::Unreachable(why), batches, writes)) => {
@@ -570,7 +583,11 @@ impl Writer {
                     log::Level::Error
                 };
                 log::log!(level, store = self.place, error = why.as_str(); "the store is still not reached");
-                let pause = (pause * 2).min(OUTAGE_RETRY_MAX);
+                // a replicated store waits within its commit
+                let pause = match self.engine.group() {
+                    Some(_) => pause,
+                    None => (pause * 2).min(OUTAGE_RETRY_MAX),
+                };
                 self.outage = Some(Outage {
                     since,
                     retry_at: Instant::now() + pause,
@@ -710,11 +727,16 @@ impl Writer {
     /// Fails with `Full` if the commit may not fit while the reserve is allocated. Releasing the reserve early is
     /// cheaper than a failed write, after which the engine has to be reopened and may read all its files.
     fn leaves_room(&mut self, writes: &WriteBatch, bytes: u64) -> Result<()> {
-        let Some(reserve) = self.reserve.as_ref().filter(|_| self.full.is_none()) else {
+        let is_written = self.engine.group().is_some_and(|of| of.awaits_commit);
+        let Some(reserve) = self
+            .reserve
+            .as_ref()
+            .filter(|_| self.full.is_none() && !is_written)
+        else {
             return Ok(());
         };
         let pages = (writes.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
-        let needed = 2 * bytes + pages;
+        let needed = (2 + u64::from(self.engine.group().is_some())) * bytes + pages;
         if reserve.disk_lacks(needed)
             && reserve.is_allocated()
             && reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes()))
@@ -757,8 +779,15 @@ impl Writer {
         }
     }
 
+    fn is_stranded(&self) -> bool {
+        self.engine.group().is_some_and(|of| of.is_stranded)
+    }
+
     fn begin_outage(&mut self, why: &str, batches: Vec<Waiting>, writes: Option<Box<WriteBatch>>) {
-        log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and requests that need the store are refused if the outage lasts");
+        // when all nodes stop, the last one has no majority
+        if !self.is_stranded() {
+            log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and requests that need the store are refused if the outage lasts");
+        }
         let now = Instant::now();
         self.outage = Some(Outage {
             // clients have waited since the failed commit began
@@ -971,9 +1000,11 @@ impl Writer {
         self.metrics
             .unreachable
             .store(is_unreachable.into(), Ordering::Relaxed);
-        let is_gone = |outage: &Outage| outage.since.elapsed() >= OUTAGE_PATIENCE;
+        let is_gone =
+            |outage: &Outage| outage.since.elapsed() >= OUTAGE_PATIENCE || self.is_stranded();
         let is_full = self.full.as_ref().is_some_and(|full| !full.has_own_room)
             || self.checks_above.is_some()
+            || self.engine.group().is_some_and(|of| of.lacks_room)
             || self.outage.as_ref().is_some_and(is_gone);
         if self.reported_full != is_full {
             self.reported_full = is_full;

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The running broker: the threads that it owns.
 
+use std::sync::Arc;
+
 use corqtt_port::mailbox::Sender;
-use corqtt_shards::{Driven, ToShard};
+use corqtt_shards::{Clients, Driven, ToShard};
 
 use crate::auth::Authority;
 use crate::bridge::Bridge;
@@ -18,6 +20,7 @@ use crate::tls::ListenerCertificates;
 pub struct Broker {
     pub(super) shards: Vec<Driven>,
     pub(super) inboxes: Vec<Sender<ToShard>>,
+    pub(super) clients: Arc<Clients>,
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
     pub(super) edge: Edge,

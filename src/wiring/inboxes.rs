@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use corqtt_port::mailbox;
-use corqtt_port::mailbox::Sender;
+use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
 
@@ -15,21 +15,45 @@ pub(super) fn ask_all(
     deadline: Option<Instant>,
     ask: impl Fn(Sender<ShardId>) -> ToShard,
 ) -> bool {
-    let (reply, replies) = mailbox::blocking();
-    for inbox in inboxes {
-        inbox.push(ask(reply.clone()));
-    }
-    let mut done = BTreeSet::new();
-    let mut batch = Vec::new();
-    while done.len() < inboxes.len() {
-        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        if left.is_some_and(|left| left.is_zero()) {
-            return false;
+    Asked::new(inboxes, ask).wait(deadline)
+}
+
+/// A request that every shard has been sent.
+pub(super) struct Asked {
+    replies: Receiver<ShardId>,
+    left: BTreeSet<usize>,
+}
+
+impl Asked {
+    pub(super) fn new(
+        inboxes: &[Sender<ToShard>],
+        ask: impl Fn(Sender<ShardId>) -> ToShard,
+    ) -> Self {
+        let (reply, replies) = mailbox::blocking();
+        for inbox in inboxes {
+            inbox.push(ask(reply.clone()));
         }
-        replies.wait(&mut batch, left);
-        done.extend(batch.drain(..).map(|shard: ShardId| shard.0));
+        Self {
+            replies,
+            left: (0..inboxes.len()).collect(),
+        }
     }
-    true
+
+    /// Waits for the remaining answers; false if the deadline passed first.
+    pub(super) fn wait(&mut self, deadline: Option<Instant>) -> bool {
+        let mut batch = Vec::new();
+        while !self.left.is_empty() {
+            let time = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            if time.is_some_and(|time| time.is_zero()) {
+                return false;
+            }
+            self.replies.wait(&mut batch, time);
+            for shard in batch.drain(..) {
+                self.left.remove(&usize::from(shard.0));
+            }
+        }
+        true
+    }
 }
 
 /// Waits until every shard knows the subscriptions of all others, and then makes the shards accept clients.

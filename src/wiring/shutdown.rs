@@ -11,13 +11,16 @@ use corqtt_port::departure::Departure;
 use corqtt_shards::{DrainStep, ToShard};
 
 use super::broker::Broker;
-use super::inboxes::ask_all;
+use super::inboxes::Asked;
 use crate::settings::Leave;
+use crate::store::StoreThread;
 
 /// How long the store may take to commit acknowledged data in an abrupt stop, such as after the drain timeout.
 const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
 /// The error of [`Broker::drain`] for a node that is no longer a member.
 const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
+const TIMED_OUT: &str = "at drain-timeout with connections left, or a store that had not answered";
+const STRANDED_POLL: Duration = Duration::from_millis(50);
 
 impl Broker {
     /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the clients.
@@ -58,31 +61,42 @@ impl Broker {
             };
             cluster.proposer().depart(departure, timeout / 2);
         }
-        for step in [DrainStep::Wills, DrainStep::Close] {
-            if step == DrainStep::Close && leaves {
-                leaves = self.give_all(deadline);
-            } else if step == DrainStep::Close {
-                self.give_connected(deadline);
-                if let Some(cluster) = &self.cluster {
-                    cluster.vacate(deadline);
-                }
+        if !self.begin(DrainStep::Wills).wait(Some(deadline)) {
+            return self.time_out();
+        }
+        if leaves {
+            leaves = self.give_all(deadline);
+        } else {
+            self.give_connected(deadline);
+            if let Some(cluster) = &self.cluster {
+                cluster.vacate(deadline);
             }
-            if !self.step(step, deadline) {
-                // report the timeout, which matters more than an error of the cluster
-                let _ = self.end_now();
-                return Err(
-                    "at drain-timeout with connections left, or a store that had not answered",
-                );
+        }
+        let mut closing = self.begin(DrainStep::Close);
+        while !closing.wait(Some(deadline.min(Instant::now() + STRANDED_POLL)))
+            && !self.is_stranded()
+        {
+            if Instant::now() >= deadline {
+                return self.time_out();
             }
         }
         self.edge.stop();
-        let ended = self.shards.into_iter().all(|shard| shard.join().is_ok());
+        if let Some(cluster) = &self.cluster {
+            cluster.hand_replicas_on(deadline.saturating_duration_since(Instant::now()) / 2);
+        }
         let stop_mode = if leaves {
             StopMode::Leaves(deadline.saturating_duration_since(Instant::now()))
         } else {
             StopMode::Stays
         };
         let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(stop_mode));
+        if let Some(store_thread) = &self.store_thread {
+            store_thread.stop_serving();
+        }
+        if !closing.wait(Some(Instant::now() + STORE_ENDS_WITHIN)) {
+            return Err(TIMED_OUT);
+        }
+        let ended = self.shards.into_iter().all(|shard| shard.join().is_ok());
         if let Some(store_thread) = self.store_thread {
             store_thread.stop();
         }
@@ -140,9 +154,23 @@ impl Broker {
         }
     }
 
-    fn step(&self, step: DrainStep, deadline: Instant) -> bool {
-        ask_all(&self.inboxes, Some(deadline), |reply| {
-            ToShard::Drain(step, reply)
-        })
+    fn time_out(self) -> Result<(), &'static str> {
+        // report the timeout, which matters more than an error of the cluster
+        let _ = self.end_now();
+        Err(TIMED_OUT)
+    }
+
+    /// Whether the clients are gone, and the shards' last commits wait for copies of the store that are out of reach. That is
+    /// so on the last node of a cluster that stops.
+    fn is_stranded(&self) -> bool {
+        self.clients.connected() == 0
+            && self
+                .store_thread
+                .as_ref()
+                .is_some_and(StoreThread::is_stranded)
+    }
+
+    fn begin(&self, step: DrainStep) -> Asked {
+        Asked::new(&self.inboxes, |reply| ToShard::Drain(step, reply))
     }
 }

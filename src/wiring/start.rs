@@ -128,6 +128,7 @@ impl Broker {
         Ok(Self {
             shards,
             inboxes: node.inboxes,
+            clients: node.clients,
             certificates,
             edge,
             _quic: quic,
@@ -182,7 +183,7 @@ impl<'a> Node<'a> {
         let mut newest = 0;
         if let Some(opened) = &mut opened {
             opened.serve(&mut config);
-            opened.limit_queues(settings.stored_queues);
+            opened.limit_queues(settings.stored_queues, settings.replicas);
             newest = opened.newest_stamp();
         }
         let replica = match settings.cluster {
@@ -295,7 +296,19 @@ impl<'a> Node<'a> {
             cpu: spare_cpu(&config.cpus),
             orphaned_stores: store::orphaned_stores(settings),
         };
-        Cluster::start(of, settings.roster_file.as_deref(), node, mailboxes, joined).map(Some)
+        let replication = self
+            .store_thread
+            .as_ref()
+            .and_then(|store| store.replication(settings));
+        Cluster::start(
+            of,
+            settings.roster_file.as_deref(),
+            replication,
+            node,
+            mailboxes,
+            joined,
+        )
+        .map(Some)
     }
 
     /// Starts the edge thread, which takes over HTTP from the startup server.

@@ -6,8 +6,9 @@ and wills at every node. Some clients stay at their node, some go to another whe
 counted when everything is back; `tally.py` says what the columns mean. `moving` is the number of persistent clients that waited
 for CONNACK when the fault began, `pause` the longest wait in seconds of a client that stayed at a node which was not hit.
 
-With `--store redis` the nodes share one redis, which no fault hits. With `--for-good` too, a killed node never returns: another
-adopts its sessions, and all its clients go elsewhere. With any other store that counts what is lost.
+With `--store redis` the nodes share one redis, which no fault hits. With `--for-good`, a killed node loses its disk and never
+returns: another adopts its sessions, and all its clients go elsewhere. `resumed` is the time in seconds until the last of them
+has its session again. With `--replicas 1` that counts what is lost.
 """
 
 import argparse
@@ -27,7 +28,7 @@ from pathlib import Path
 from cluster.crowd import Crowd, Mortal, Receiver, Sender
 from cluster.faults import PLACES, cut_off, follower, killed, leader, stopped
 from cluster.figures import running
-from cluster.sessions import await_adoption
+from cluster.losses import killed_for_good, replaced_in_turn, replicas_on_and_off, restart_in_turn, two_killed_for_good
 from cluster.tally import LEASE_SECONDS, Tally
 from crash.power import Power
 from harness import V5, V311
@@ -39,7 +40,7 @@ COUNTS = (
     *("acked", "lost", "qos2_doubled", "qos1_doubled", "misordered", "wills_lost", "wills_twice", "connected_twice"),
     *("late", "given_up", "fresh", "sessions_lost", "refused", "moving", "qos1_uncaused"),
 )
-COLUMNS = ("commit", "fault", "store", "dead_node_timeout", "holder_timeout", *COUNTS, "pause", "verdict")
+COLUMNS = ("commit", "fault", "store", "dead_node_timeout", "holder_timeout", *COUNTS, "resumed", "pause", "verdict")
 # for nodes to have their leases, and clients to be let in
 READY_SECONDS = 60
 # sessions that set out for another node, within so many seconds, when one of the two is to be killed
@@ -61,7 +62,9 @@ class Plan:
     rate: float = 100
     # in which nothing may come at the end
     patience: float = 60
-    store: str = "redb"
+    store: str = "fjall"
+    # `cluster.replicas`, if it is set
+    replicas: int | None = None
     # of each node, if not as many as the suite runs with
     shards: int | None = None
     dead_node_timeout: int = 10
@@ -78,7 +81,6 @@ class Scene:
     def __init__(self, crowd, place, plan):
         self.crowd, self.cluster, self.place, self.plan = crowd, crowd.cluster, place, plan
         self.other = other = (place + crowd.random.choice((1, 2))) % 3
-        self.remaining = [at for at in PLACES if at != place or not plan.for_good]
         versions = itertools.cycle(crowd.random.sample((V5, V311), 2))
 
         def client(kind, at, name, *arguments, **habits):
@@ -111,6 +113,19 @@ class Scene:
         self.doomed = everywhere(Mortal, "doomed", clean=True)
         self.mortals = [*self.doomed, *everywhere(Mortal, "mortal"), *everywhere(Mortal, "mortal-clean", clean=True)]
 
+    @property
+    def remaining(self):
+        return [at for at, node in enumerate(self.cluster.nodes) if node.process.poll() is None]
+
+    def longest_resume(self):
+        """Seconds from the fault until the last persistent client that was connected to its node had resumed elsewhere."""
+        began, waits = self.tally.fault[0], []
+        for client in self.crowd.clients:
+            places = [place for at, place, what in client.diary if at < began and what in ("resumed", "new session")]
+            if places[-1:] == [self.place] and client not in self.sleepers:
+                waits += [at - began for at, _, what in client.diary if at > began and what == "resumed"][:1]
+        return max(waits, default=0)
+
     def begin(self):
         """Everybody has subscribed, and messages flow."""
         crowd = self.crowd
@@ -142,15 +157,18 @@ class Scene:
         ended = time.monotonic()
         tally.fault = began, ended
         # the timeout runs from the last lease on
-        if ended - began + LEASE_SECONDS >= plan.holder_timeout:
+        if ended - began + LEASE_SECONDS >= plan.holder_timeout and not self.cluster.is_replicated:
             tally.down_at = down_at
         tally.details.append(f"node{self.place + 1}: from {began - crowd.began:.3f} on, all ready at {ended - crowd.began:.3f}")
         crowd.serve(plan.margin)
 
-    def endure_kill(self):
+    def let_roam(self, places):
         for client in self.crowd.clients:
-            if client.place not in self.remaining and client not in self.mortals:
+            if client.place in places and client not in self.mortals:
                 client.roams = True
+
+    def endure_kill(self):
+        self.let_roam([self.place] if self.plan.for_good else [])
         fault = killed_for_good if self.plan.for_good else killed
         self.endure(fault(self.cluster, self.place))
 
@@ -208,12 +226,10 @@ def plain(fault, *arguments):
     return play
 
 
-@contextlib.contextmanager
-def killed_for_good(cluster, place):
-    cluster.nodes[place].kill()
-    yield
-    if cluster.store == "redis":
-        await_adoption(cluster, place)
+def kill_two_of_five(scene):
+    scene.begin()
+    scene.let_roam(PLACES)
+    scene.endure(two_killed_for_good(scene.cluster, scene.place))
 
 
 def kill_one(scene):
@@ -242,19 +258,23 @@ def kill_during_handovers(scene, gives):
     scene.endure_kill()
 
 
-def cut_power(scene):
-    """Of its store and of raft's log a node keeps only what it had synced."""
-    cluster, place = scene.cluster, scene.place
-    power = Power(cluster.directory / str(place), cluster.directory, random.Random())
-    cluster.nodes[place].stop()
-    power.prepare()
-    cluster.nodes[place] = cluster.spawn(place, env=power.env)
-    cluster.await_ready()
+def cut_power(scene, everywhere=False):
+    """Of its stores and logs a node keeps only what it had synced."""
+    cluster, powers = scene.cluster, {}
+    for place in PLACES if everywhere else [scene.place]:
+        beside = cluster.directory / f"power{place}"
+        beside.mkdir()
+        power = powers[place] = Power(cluster.directory / str(place), beside, random.Random())
+        cluster.nodes[place].stop()
+        power.prepare()
+        cluster.nodes[place] = cluster.spawn(place, env=power.env)
+        cluster.await_ready()
 
     @contextlib.contextmanager
     def without_power():
-        with killed(cluster, place):
-            power.cut()
+        with (all_killed if everywhere else killed)(cluster, scene.place):
+            for power in powers.values():
+                power.cut()
             yield
 
     scene.begin()
@@ -272,12 +292,7 @@ def all_killed(cluster, _place):
 
 @contextlib.contextmanager
 def restarted_in_turn(cluster, place):
-    """Each comes back as the binary under test."""
-    cluster.settings["program"] = None
-    for at in PLACES:
-        cluster.nodes[(place + at) % 3].stop()
-        cluster.bring_back((place + at) % 3)
-        cluster.await_ready()
+    restart_in_turn(cluster, place)
     yield
 
 
@@ -295,7 +310,7 @@ def anyone(_cluster):
 
 
 # `hits`: the nodes whose clients do not count for the longest pause, from the chosen one on
-Fault = collections.namedtuple("Fault", "choose play seconds hits needs_network", defaults=((0,), False))
+Fault = collections.namedtuple("Fault", "choose play seconds hits needs_network nodes", defaults=((0,), False, 3))
 DIRECTIONS = list(itertools.permutations(PLACES, 2))
 ROLES = ("leader", "follower1", "follower2")
 
@@ -305,19 +320,27 @@ KILLS_OF_ONE = {
     "kill-old-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=True), 15),
     "kill-new-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=False), 15),
 }
+OF_REPLICAS = {
+    "replace-all": Fault(anyone, plain(replaced_in_turn), 0, PLACES),
+    "two-of-five": Fault(anyone, kill_two_of_five, 0, PLACES, nodes=5),
+    "replicas-on-off": Fault(anyone, plain(replicas_on_and_off), 4, PLACES),
+}
 FAULTS = {
     **KILLS_OF_ONE,
     "kill-all": Fault(anyone, plain(all_killed), 2, PLACES),
     "power-cut": Fault(anyone, cut_power, 5),
+    "power-cut-all": Fault(anyone, functools.partial(cut_power, everywhere=True), 2, PLACES),
     **{f"stop-{seconds}s": Fault(anyone, plain(stopped, 0), seconds) for seconds in (2, 15, 60)},
     **{f"partition-{seconds}s": Fault(anyone, plain(cut_off, 0), seconds, needs_network=True) for seconds in (10, 60)},
     "link-cut": Fault(anyone, plain(lossy, [(0, 1), (1, 0)]), 15, (), needs_network=True),
+    "one-link-left-60s": Fault(follower, plain(lossy, [(0, 2), (2, 0)]), 60, needs_network=True),
     **{
         f"one-way-{ROLES[one]}-{ROLES[other]}": Fault(leader, plain(lossy, [(one, other)]), 15, (), needs_network=True)
         for one, other in DIRECTIONS
     },
     "loss-30-percent": Fault(anyone, plain(lossy, DIRECTIONS, 30), 15, (), needs_network=True),
     "rolling-restart": Fault(anyone, plain(restarted_in_turn), 0, PLACES),
+    **OF_REPLICAS,
 }
 
 
@@ -335,13 +358,17 @@ def run(plan, network=None, parent=TARGET):
     """The figures of one run by column, and the details if it has failed."""
     fault = FAULTS[plan.fault]
     timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s", "holder-timeout": f"{plan.holder_timeout}s"}
-    settings = {"store": plan.store, "cluster": timeouts, "program": plan.previous, "shards": plan.shards}
+    keys = {**timeouts, "lease": f"{min(LEASE_SECONDS, plan.dead_node_timeout // 3)}s"}
+    if replicas := 1 if plan.fault == "replicas-on-off" and not plan.previous else plan.replicas:
+        keys["replicas"] = replicas
+    settings = {"store": plan.store, "cluster": keys, "program": plan.previous, "shards": plan.shards}
     with (
         redis_for(plan, network) as redis,
-        running(parent, network=network, redis=redis, **settings) as cluster,
+        running(parent, fault.nodes, network=network, redis=redis, **settings) as cluster,
         Crowd(cluster, random.Random()) as crowd,
     ):
         cluster.await_ready()
+        cluster.await_copies()
         first_nodes = list(cluster.nodes)
         scene = Scene(crowd, fault.choose(cluster), plan)
         fault.play(scene)
@@ -350,6 +377,7 @@ def run(plan, network=None, parent=TARGET):
             assert not node.panicked, f"a node panicked:\n{node.log_tail()}"
         pause = tally.longest_pause([(scene.place + at) % 3 for at in PLACES if at not in fault.hits])
         figures = {name: tally.counts[name] for name in COUNTS}
+        figures["resumed"] = f"{scene.longest_resume():.2f}" if plan.for_good else "-"
         figures["pause"] = "-" if pause is None else f"{pause:.2f}"
         figures["verdict"] = "BROKEN" if tally.broken else "ok" if is_settled else "STUCK"
         if figures["verdict"] == "ok":
@@ -362,7 +390,7 @@ def run(plan, network=None, parent=TARGET):
 def run_apart(plan):
     """In networks of its own, where no other run takes its ports; an error ends this run alone."""
     try:
-        with contextlib.closing(Namespaces(REDIS_PLACE + 1)) as network:
+        with contextlib.closing(Namespaces(FAULTS[plan.fault].nodes + 1)) as network:
             return run(plan, network)
     except Exception:
         return {"verdict": "ERROR"}, traceback.format_exc()
@@ -381,16 +409,16 @@ def arguments():
     flag("--seconds", type=float, help="how long each fault lasts, instead of its own time")
     flag("--rate", type=float, default=Plan.rate, help="messages per second of each of the five publishers (100)")
     flag("--store", choices=("redb", "fjall", "redis", "memory"), default=Plan.store)
-    flag("--for-good", action="store_true", help="only kills of one node, which never returns; dead-node-timeout is 10")
+    flag("--for-good", action="store_true", help="only kills of one node, which loses its disk and never returns")
+    flag("--replicas", type=int, choices=(1, 3), help="copies of each redb or fjall store (3)")
     flag("--previous", type=lambda path: Path(path).resolve(), metavar="BINARY", help="what nodes run before a rolling restart")
     flag("--patience", type=float, default=Plan.patience, metavar="SECONDS", help="how long nothing may come at the end (60)")
     flag("--commit", help="what the binary was built from, if not from this tree")
     asked = parser.parse_args()
     if asked.for_good:
-        if asked.dead_node_timeout not in (None, Plan.dead_node_timeout):
-            parser.error(f"--for-good needs a dead-node-timeout of {Plan.dead_node_timeout}")
-        asked.dead_node_timeout = Plan.dead_node_timeout
-    faults = KILLS_OF_ONE if asked.for_good else FAULTS
+        asked.dead_node_timeout = asked.dead_node_timeout or Plan.dead_node_timeout
+    has_copies = asked.store in ("redb", "fjall") and asked.replicas != 1
+    faults = KILLS_OF_ONE if asked.for_good else [name for name in FAULTS if has_copies or name not in OF_REPLICAS]
     asked.faults = [name for name in faults if any(word in name for word in asked.only.split(","))]
     if not asked.faults:
         parser.error(f"no fault has {asked.only} in its name")
@@ -401,7 +429,7 @@ def main():
     asked = arguments()
     describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
     commit = asked.commit or subprocess.run(describe, capture_output=True, text=True).stdout.strip() or "-"
-    previous = {"rolling-restart": asked.previous} if asked.previous else {}
+    previous = dict.fromkeys(("rolling-restart", "replicas-on-off"), asked.previous)
     plans = [
         Plan(
             fault,
@@ -409,7 +437,8 @@ def main():
             rate=asked.rate,
             patience=asked.patience,
             store=asked.store,
-            dead_node_timeout=asked.dead_node_timeout or (10, 300)[number % 2],
+            replicas=asked.replicas,
+            dead_node_timeout=asked.dead_node_timeout or (10, 300)[fault not in OF_REPLICAS and number % 2],
             holder_timeout=asked.holder_timeout,
             previous=previous.get(fault),
             for_good=asked.for_good,

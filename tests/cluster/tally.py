@@ -123,7 +123,7 @@ class Tally:
 
         moment = self.fault[0]
         for _ in range(PUBACK_ROUND_TRIPS):
-            moment = min(last_committed(each, moment) for each in self.senders.values() if not each.roams)
+            moment = min(last_committed(each, moment) for each in self.senders.values() if each.stay == math.inf)
         return moment - PUBACK_SECONDS
 
     def count_wills(self, mortals, heirs):

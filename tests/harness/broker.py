@@ -99,6 +99,7 @@ class SpawnedBroker(Broker):
         http=f"{LOOPBACK}:0",
         env=None,
         program=None,
+        start_seconds=DEADLINE * 2,
     ):
         super().__init__()
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-test-")
@@ -133,7 +134,7 @@ class SpawnedBroker(Broker):
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
         try:
-            self._await_start()
+            self._await_start(start_seconds)
         except BaseException:
             self.kill()
             raise
@@ -207,8 +208,8 @@ class SpawnedBroker(Broker):
             self.endpoint = self.endpoints[0]
         self.starts += 1
 
-    def _await_start(self):
-        deadline = Deadline("the broker logs `server started`", DEADLINE * 2)
+    def _await_start(self, seconds):
+        deadline = Deadline("the broker logs `server started`", seconds)
         with self._changed:
             while not self.starts:
                 if self._eof:

@@ -150,6 +150,22 @@ class Cluster:
                 while not has_votes(node):
                     deadline.pause()
 
+    @property
+    def is_replicated(self):
+        return self.store in ("redb", "fjall") and self.cluster.get("replicas") != 1 and not self.settings.get("program")
+
+    def stores(self, place=0):
+        """What a node says of each store and its copies, by the name of the store's node."""
+        with self.inside(place):
+            return {store["node"]: store for store in get(self.nodes[place], "/api/v1/cluster/stores")[1]}
+
+    def await_copies(self, place=0, seconds=None):
+        """Returns once this node finds the copies of all stores complete."""
+        deadline = Deadline("all stores have their copies", seconds)
+        with self.inside(place):
+            while not is_ready(self.nodes[place], "?copies=complete"):
+                deadline.pause()
+
     def stop(self):
         for node in self.nodes:
             node.stop()
@@ -159,9 +175,9 @@ class Cluster:
             node.kill()
 
 
-def is_ready(node):
+def is_ready(node, query=""):
     try:
-        return get(node, "/readyz")[0] == 200
+        return get(node, f"/readyz{query}")[0] == 200
     except ConnectionError:
         # one that begins anew does not listen for a moment
         assert node.process.poll() is None, f"a node has ended:\n{node.log_tail()}"

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use compact_str::CompactString;
 use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, PendingLink};
 use tokio::sync::{mpsc, watch};
@@ -16,7 +17,7 @@ use super::hello::{Greeting, Hello, TOO_OLD};
 use super::metrics::Statistics;
 use super::requests::{
     ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER,
-    REFERENCE, RELEASE, REPLACE, STATISTICS,
+    REFERENCE, RELEASE, REPLACE, REPLICA, STATISTICS,
 };
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
@@ -123,7 +124,10 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
                         let _ = request.answer(&answer).await;
                     }
                 }
-                Ok(Arrival::Stream(opening)) => answers.carrier.receive(peer, opening).await,
+                Ok(Arrival::Stream(opening)) => {
+                    answers.shared.stream_gate().until(peer, true).await;
+                    answers.carrier.receive(peer, opening).await;
+                }
                 Err(_) => {}
             }
         });
@@ -145,7 +149,7 @@ pub(crate) struct Answering {
 }
 
 impl Answering {
-    pub(crate) async fn answer(&self, from: NodeId, question: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) async fn answer(&self, from: NodeId, question: &Bytes) -> Option<Vec<u8>> {
         self.heard.set(from, Instant::now());
         let (kind, rest) = network::split(question).ok()?;
         match kind {
@@ -186,6 +190,13 @@ impl Answering {
             HAND_OVER => {
                 let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
                 hand_overs.respond(from, rest).await
+            }
+            REPLICA => {
+                self.shared
+                    .replication
+                    .as_ref()?
+                    .answer(question.slice_ref(rest))
+                    .await
             }
             IS_RUNNING => Some(network::written(&!self.shared.is_stopping())),
             RELEASE => Some(network::written(&self.shared.release().await)),

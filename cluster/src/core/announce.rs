@@ -69,6 +69,8 @@ enum EndCause {
     Dead,
     /// The node is no longer a member.
     Removed,
+    /// The node cannot use its store, for this reason.
+    NoStore(String),
     /// The node is shutting down.
     Stopped,
 }
@@ -105,6 +107,7 @@ impl Announcer {
         loop {
             match self.announce().await {
                 EndCause::Stopped => return None,
+                EndCause::NoStore(cause) => return Some(cause.into()),
                 EndCause::Removed => return Some(Exclusion::Removed),
                 EndCause::Dead => {
                     log::warn!(
@@ -232,17 +235,21 @@ impl Announcer {
     }
 
     /// Waits until the shards have applied the leader's commit index, so that this node knows which of its sessions have
-    /// ended before it announces them.
+    /// ended before it announces them, and until it may use its store.
     async fn catch_up(&self) -> Result<(), EndCause> {
-        let index = loop {
-            match self.shared.raft.confirmed_index(TRY_MAX).await {
-                Ok(index) => break index,
-                Err(_) => sleep(RETRY).await,
+        loop {
+            let index = self.shared.await_confirmed_index().await;
+            let mut applied = self.shared.shards_applied.subscribe();
+            applied
+                .wait_for(|applied| *applied >= index)
+                .await
+                .map_err(|_| EndCause::Stopped)?;
+            let was_ready = self.shared.is_store_ready();
+            self.shared.await_store().await.map_err(EndCause::NoStore)?;
+            if was_ready {
+                return Ok(());
             }
-        };
-        let mut applied = self.shared.shards_applied.subscribe();
-        let reached = applied.wait_for(|applied| *applied >= index).await;
-        reached.map(drop).map_err(|_| EndCause::Stopped)
+        }
     }
 
     fn agreed(&self, index: u64, ticket: u64) {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::comparison;
 use super::hello::{Greeting, Hello};
 use super::metrics::LinkTotals;
+use super::stream_gate::StreamGate;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
@@ -44,6 +45,7 @@ pub(crate) struct Dialler {
     pub(super) totals: LinkTotals,
     pub(crate) raft: RaftNode,
     pub(crate) carrier: Arc<dyn Carrier>,
+    pub(super) gate: StreamGate,
     /// This node begins its own comparisons of retained messages only once this is true.
     pub(super) may_repair: watch::Receiver<bool>,
 }
@@ -62,7 +64,7 @@ struct Dialled {
     called: Arc<Notify>,
 }
 
-/// When each peer last showed a sign of life. A link counts as such a sign until it ends.
+/// When each peer last showed a sign of life.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard(Arc<Mutex<BTreeMap<NodeId, Instant>>>);
 
@@ -154,24 +156,22 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
                 log::info!(node = name.as_deref(), address:% = address; "link to a peer is up");
                 pause = REDIAL;
                 dialler.peers.set(peer, link.clone());
-                // dropping this set at the end of the link aborts the stream tasks
-                let _carrying = carry(&dialler.carrier, hello.node, peer, &link);
                 dialler.totals.begun(peer, link.clone());
                 let _linked = Linked(&dialler, peer);
                 let cause = tokio::select! {
+                    biased;
                     cause = link.closed() => cause,
-                    never = record_heard(&dialler.heard, peer) => match never {},
-                    never = compare(&dialler, hello.node, peer) => match never {},
-                    () = watch(&dialler.carrier, peer, &link) => {
+                    never = exchange(&dialler, hello.node, peer, &link) => match never {},
+                    () = await_silence(&dialler.heard, peer, &link) => {
                         link.close("the link has been silent for too long");
                         link.closed().await
                     }
                 };
                 dialler.peers.remove(peer);
-                dialler.heard.set(peer, Instant::now());
                 // after a peer has stopped on purpose, failed dials are not logged
                 is_logged = cause.is_peer_stopping();
                 if is_logged {
+                    dialler.heard.set(peer, Instant::now());
                     log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
                 } else {
                     log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
@@ -185,6 +185,34 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
         }
         let _ = timeout(pause, called.notified()).await;
         pause = (pause * 2).min(REDIAL_MAX);
+    }
+}
+
+/// Runs the streams and comparisons of a link whenever both nodes may use their stores.
+async fn exchange(
+    dialler: &Dialler,
+    me: NodeId,
+    peer: NodeId,
+    link: &Link,
+) -> std::convert::Infallible {
+    loop {
+        dialler.gate.until(peer, true).await;
+        // dropping this set at the end of the link aborts the stream tasks
+        let mut carrying = carry(&dialler.carrier, me, peer, link);
+        let watch_stalls = async {
+            loop {
+                tokio::time::sleep(WATCH_PERIOD).await;
+                dialler.carrier.watch(peer, Instant::now());
+            }
+        };
+        tokio::select! {
+            biased;
+            never = compare(dialler, me, peer) => match never {},
+            () = watch_stalls => {}
+            () = dialler.gate.until(peer, false) => {}
+        }
+        carrying.shutdown().await;
+        dialler.carrier.lost(peer);
     }
 }
 
@@ -218,17 +246,17 @@ impl Drop for Linked<'_> {
 /// Returns when the link has received nothing for [`SILENCE_MAX`]. QUIC's own idle timeout is at least three round trips.
 /// After a network outage or a paused process its estimate of the round trip is seconds long, so QUIC would be slow to
 /// notice a killed peer.
-async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
+async fn await_silence(heard: &Heard, peer: NodeId, link: &Link) {
     let (mut received, mut heard_at) = (0, Instant::now());
     loop {
-        tokio::time::sleep(WATCH_PERIOD).await;
         let (bytes, now) = (link.metrics().received_bytes, Instant::now());
         if bytes != received {
             (received, heard_at) = (bytes, now);
+            heard.set(peer, now);
         } else if now.saturating_duration_since(heard_at) >= SILENCE_MAX {
             return;
         }
-        carrier.watch(peer, now);
+        tokio::time::sleep(WATCH_PERIOD / 2).await;
     }
 }
 
@@ -273,14 +301,6 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
                 break;
             }
         }
-    }
-}
-
-/// Records a sign of life from the peer every second, for as long as its link is up.
-async fn record_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
-    loop {
-        heard.set(peer, Instant::now());
-        tokio::time::sleep(REDIAL_MAX).await;
     }
 }
 

@@ -51,6 +51,7 @@ impl Shared {
             totals: self.totals.clone(),
             raft: self.raft.clone(),
             carrier: self.carrier.clone(),
+            gate: self.stream_gate(),
             may_repair: self.may_repair.subscribe(),
         });
         let began = Instant::now();

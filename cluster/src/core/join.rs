@@ -45,6 +45,7 @@ impl Announcer {
                     .await
                     .map_err(|error| error.to_string())?;
                 shared.begin_at_supported_level().await;
+                shared.begin_with_replicas().await;
             }
             is_founder = founds;
         } else if shared.settings.bootstrap == Bootstrap::Force {

@@ -57,7 +57,7 @@ impl Shared {
             deaths.handle_dead(self.dead(began, now), now);
             if self.raft.leader() == Some(self.me) {
                 let since = *leads_since.get_or_insert(now);
-                if let Err(cause) = self.lead_once(since, &deaths, &mut reported).await {
+                if let Err(cause) = self.lead_once((began, since), &deaths, &mut reported).await {
                     log::debug!(cause:% = cause; "a membership change failed, retrying");
                 }
             } else {
@@ -68,7 +68,7 @@ impl Shared {
     }
 
     /// The other members that neither gossip nor a link reaches, and whose last incarnation has ended. A member that never
-    /// announced any rows counts after `dead-node-timeout` of silence.
+    /// announced any rows counts after `dead-node-timeout` of silence, and one whose store has replicas after its adoption.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let timeouts = self.raft.look(|tables| tables.timeouts());
@@ -80,13 +80,16 @@ impl Shared {
             }
             None => row.node != self.me && self.silence(row.node, began, now) >= dead_node,
         };
-        let dead = rows.iter().filter(|row| is_dead(row));
+        let dead = rows.iter().filter(|row| {
+            is_dead(row) && !self.raft.look(|tables| tables.awaits_adoption(row.node))
+        });
         dead.map(|row| (row.node, row.boot)).collect()
     }
 
+    /// The process has run from `began` on, and has led from `since` on.
     async fn lead_once(
         &self,
-        since: Instant,
+        (began, since): (Instant, Instant),
         deaths: &Deaths,
         reported: &mut BTreeSet<NodeId>,
     ) -> Result<(), RaftFailure> {
@@ -140,7 +143,9 @@ impl Shared {
             if let Some(incarnation) = row.boot
                 && !row.is_dead
                 && row.node != self.me
-                && self.silence(row.node, since, now) >= timeouts.dead_node
+                && self.silence(row.node, began, now) >= timeouts.dead_node
+                // long enough for a lease of the previous leader to end, and for links to return after a partition
+                && now >= since + timeouts.dead_node / 2
             {
                 log::warn!(node = row.name.as_str(); "a node is dead: nothing was heard of it");
                 let dead = Entry::NodeDead {
@@ -159,6 +164,7 @@ impl Shared {
             let (node, was_down) = (row.node, self.raft.look(|tables| tables.is_down(row.node)));
             let is_down = node != self.me
                 && !self.is_heard(node)
+                && !self.is_adoptable(node, &rows)
                 && (was_down || self.silence(node, since, now) >= holder_timeout);
             if let Some(incarnation) = row.boot
                 && is_down != was_down
@@ -212,6 +218,18 @@ impl Shared {
             let voters: Vec<NodeId> = voters.into_iter().collect();
             return self.raft.set_voters(&voters, true).await;
         }
-        self.raise_protocol_level(&rows).await
+        self.raise_protocol_level(&rows).await?;
+        self.apply_replicas().await
+    }
+
+    /// Whether the members that this node hears can adopt the store of `node`, so that its clients are to wait for that.
+    fn is_adoptable(&self, node: NodeId, rows: &[NodeRow]) -> bool {
+        let heard = rows
+            .iter()
+            .map(|row| row.node)
+            .filter(|node| *node == self.me || self.is_heard(*node));
+        let heard: BTreeSet<NodeId> = heard.collect();
+        self.raft
+            .look(|tables| tables.is_adoptable(node, |other| heard.contains(&other)))
     }
 }

@@ -25,8 +25,7 @@ use super::hello::{Greeting, Hello};
 use super::local_node::LocalNode;
 use super::metrics::{LinkTotals, Statistics};
 use super::recovery;
-use super::roster::Roster;
-use super::settings::{Bootstrap, CoreError, CoreSettings, JoinPolicy};
+use super::settings::{Bootstrap, CoreError, CoreExtensions, CoreSettings};
 use super::shared::{Shared, ToSettle};
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
@@ -41,8 +40,8 @@ use crate::threads::lock;
 
 /// How many peers that have dialled this node may wait to be dialled back. Further ones wait for room.
 const CALLED_MAX: usize = 64;
-/// The time limit for each of three steps of a stopping node: announcing its last deltas, proposing its own death, and
-/// closing its links.
+/// The time limit for each of four steps of a stopping node: announcing its last deltas, proposing its own death, stopping
+/// its replicas, and closing its links.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for the last deltas of its shards.
 const LAST_DELTAS_WAIT: Duration = Duration::from_millis(20);
@@ -102,28 +101,24 @@ pub async fn begin(
     carrier: Arc<dyn Carrier>,
     surroundings: &dyn Surroundings,
 ) -> Result<Opened, CoreError> {
-    let join_policy = JoinPolicy::default();
-    begin_with(
-        settings,
-        join_policy,
-        None,
-        rows,
-        on_event,
-        carrier,
-        surroundings,
-    )
-    .await
+    let extensions = CoreExtensions::default();
+    begin_with(settings, extensions, rows, on_event, carrier, surroundings).await
 }
 
 pub(super) async fn begin_with(
     settings: CoreSettings,
-    join_policy: JoinPolicy,
-    roster: Option<Roster>,
+    extensions: CoreExtensions,
     rows: impl FnMut() -> OwnRows + Send + 'static,
     on_event: impl FnMut(CoreEvent) + Send + 'static,
     carrier: Arc<dyn Carrier>,
     surroundings: &dyn Surroundings,
 ) -> Result<Opened, CoreError> {
+    let CoreExtensions {
+        join_policy,
+        roster,
+        replication,
+        ..
+    } = extensions;
     let on_event: OnEvent = Box::new(on_event);
     let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
     recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
@@ -196,6 +191,7 @@ pub(super) async fn begin_with(
         join_policy,
         may_repair: watch::Sender::new(roster.is_none()),
         roster,
+        replication,
         me,
         batcher: Batcher::new(raft.clone()),
         raft,
@@ -319,6 +315,9 @@ impl Opened {
         tasks.spawn(shared.clone().follow_shards());
         tasks.spawn(shared.clone().lead());
         tasks.spawn(shared.clone().settle(to_settle));
+        if let Some(replication) = shared.replication.clone() {
+            tasks.spawn(shared.clone().serve_replicas(replication));
+        }
         let rows = Announcer {
             shared: shared.clone(),
             local_node: local_node.clone(),
@@ -369,6 +368,10 @@ impl Opened {
         }
         let stop = async {
             tasks.shutdown().await;
+            if let Some(replication) = &shared.replication {
+                // a replica may be stuck on its disk
+                let _ = timeout(GOODBYE_MAX, replication.stop()).await;
+            }
             shared.raft.stop().await;
             gossip.leave().await;
             shared.peers.clear();

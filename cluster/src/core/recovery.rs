@@ -82,6 +82,12 @@ impl Recovery {
         self.tables.row_counts()
     }
 
+    /// Whether this node's store has replicas.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        !self.tables.placement(self.node).0.replicas.is_empty()
+    }
+
     /// How many client ids are banned.
     #[must_use]
     pub fn bans(&self) -> usize {
@@ -94,7 +100,7 @@ impl Recovery {
         self.directory.join(format!("before-{:016x}", self.cluster))
     }
 
-    /// Founds a cluster of this node alone, with the old cluster's bans. Returns the new cluster id.
+    /// Founds a cluster of this node alone, with the old cluster's bans and number of replicas. Returns the new cluster id.
     ///
     /// # Errors
     /// For example, the directory cannot be written, or `dead-node-timeout` is shorter than three leases. The node then
@@ -129,6 +135,10 @@ impl Recovery {
             client_id: client_id.clone(),
             is_banned: true,
         }));
+        if self.tables.replicas() > 1 {
+            entries.push(Entry::ProtocolLevel(self.tables.protocol_level()));
+            entries.push(Machine::new(node).replicas_entry(self.tables.replicas()));
+        }
         run(found(node, &draft, &entries))?;
 
         fs::rename(&draft, directory.join(DECIDED))?;

@@ -31,7 +31,7 @@ impl Shared {
     /// name.
     pub(super) async fn replace_namesake(&self) -> bool {
         let name = &self.settings.name;
-        log::info!(node = name.as_str(); "waiting to replace the member of this name, which must be dead first");
+        log::info!(node = name.as_str(); "waiting to replace the member of this name, which must be dead first, and adopted if its store has copies");
         loop {
             // this node has no tables that give the cluster's protocol level, so check each member's own level; the other
             // members need no upgrade, because the removal entry exists at every level
@@ -66,7 +66,8 @@ impl Shared {
             return Some(Namesake::Absent);
         };
         // a member that was gone before its first announcement is never declared dead
-        let is_over = row.is_dead || row.boot.is_none();
+        let is_over = (row.is_dead || row.boot.is_none())
+            && !self.raft.look(|tables| tables.awaits_adoption(row.node));
         if !is_over || row.node == self.me || self.is_heard(row.node) {
             return Some(Namesake::Alive);
         }

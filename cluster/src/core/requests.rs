@@ -40,6 +40,8 @@ pub(super) const REPLACE: u8 = 37;
 pub(super) const IS_RUNNING: u8 = 38;
 /// Asks the leader to do without the vote of a node that stops. Earlier releases do not answer.
 pub(super) const RELEASE: u8 = 39;
+/// Carries a request to the replica of a store. It needs [`crate::ProtocolLevel::REPLICAS`].
+pub(super) const REPLICA: u8 = 40;
 /// Carries a request of the admin API. It needs [`crate::ProtocolLevel::ADMIN_API`].
 pub(super) const ADMIN: u8 = 48;
 

@@ -116,7 +116,7 @@ impl Shared {
         Some(())
     }
 
-    fn is_scaled_away(&self) -> bool {
+    pub(super) fn is_scaled_away(&self) -> bool {
         self.is_member() && !self.is_listed(&self.settings.name)
     }
 
@@ -222,7 +222,7 @@ impl Shared {
                 }
                 return Ok(true);
             }
-            if reported.insert(node) {
+            if !self.raft.look(|tables| tables.awaits_adoption(node)) && reported.insert(node) {
                 log::warn!(node = name, sessions = self.sessions_held_by(node); "a node was scaled away before it had handed everything over, and stays a member; scale up and down again, or give up its store with DELETE /api/v1/node/{name}?force=true");
             }
         }

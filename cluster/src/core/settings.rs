@@ -4,13 +4,17 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_quic::{Identity, InvalidIdentity};
 
+use super::roster::Roster;
 use crate::entry::Timeouts;
 use crate::gossip::Tags;
+use crate::raft::RaftTiming;
+use crate::replication::Replication;
 
 /// Whether a node that belongs to no cluster founds one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,3 +118,14 @@ impl fmt::Display for CoreError {
 }
 
 impl std::error::Error for CoreError {}
+
+/// What a node may have beside its [`CoreSettings`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct CoreExtensions {
+    pub timing: RaftTiming,
+    pub join_policy: JoinPolicy,
+    pub roster: Option<Roster>,
+    /// For a node with an embedded store.
+    pub replication: Option<Arc<Replication>>,
+}

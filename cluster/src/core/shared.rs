@@ -22,12 +22,14 @@ use super::metrics::{LinkTotals, Statistics};
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
+use super::stream_gate::StreamGate;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::gossip::NodeMetadata;
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::raft::{Batcher, Peers, RaftNode};
+use crate::replication::Replication;
 use crate::threads::lock;
 
 /// The usual time limit for one attempt to commit an entry or to confirm the commit index.
@@ -56,6 +58,7 @@ pub(super) struct Shared {
     pub(super) settings: CoreSettings,
     pub(super) join_policy: JoinPolicy,
     pub(super) roster: Option<Roster>,
+    pub(super) replication: Option<Arc<Replication>>,
     pub(super) me: NodeId,
     pub(super) raft: RaftNode,
     pub(super) batcher: Batcher,
@@ -112,6 +115,13 @@ impl Shared {
 
     pub(super) fn sessions_held_by(&self, node: NodeId) -> usize {
         self.raft.look(|tables| tables.sessions_held_by(node))
+    }
+
+    pub(super) fn stream_gate(&self) -> StreamGate {
+        StreamGate {
+            raft: self.raft.clone(),
+            readiness: self.replication.as_ref().map(|of| of.readiness()),
+        }
     }
 
     pub(super) fn is_stopping(&self) -> bool {

@@ -102,7 +102,7 @@ impl CoreStatus {
 impl Shared {
     /// The leader, unless nothing suggests that it has a majority. openraft's leader never steps down by itself, and its
     /// remaining followers and learners go on naming it.
-    fn working_leader(&self) -> Option<NodeId> {
+    pub(super) fn working_leader(&self) -> Option<NodeId> {
         let leader = self.raft.leader()?;
         let has_lease = lock(&self.lease).until_ns() > Some(boottime_ns());
         // a node that is still joining has no lease

@@ -11,7 +11,7 @@ use super::event::{CoreEvent, OwnRows};
 use super::handle::Proposer;
 use super::node::{Ends, StopMode, begin_with};
 use super::roster::Roster;
-use super::settings::{CoreError, CoreSettings, Credentials, JoinPolicy};
+use super::settings::{CoreError, CoreExtensions, CoreSettings, Credentials, JoinPolicy};
 use super::surroundings::Real;
 use crate::carrier::Carrier;
 use crate::raft::RaftTiming;
@@ -90,6 +90,26 @@ impl Core {
         on_event: impl FnMut(CoreEvent) + Send + 'static,
         carrier: Arc<dyn Carrier>,
     ) -> Result<Self, CoreError> {
+        let extensions = CoreExtensions {
+            timing,
+            join_policy: policy,
+            roster,
+            replication: None,
+        };
+        Self::start_with_extensions(settings, extensions, rows, on_event, carrier)
+    }
+
+    /// As [`Self::start`], with everything that a node may have beside its settings.
+    ///
+    /// # Errors
+    /// An address, the credentials or the Raft directory cannot be used, or the thread cannot be started.
+    pub fn start_with_extensions(
+        settings: CoreSettings,
+        extensions: CoreExtensions,
+        rows: impl FnMut() -> OwnRows + Send + 'static,
+        on_event: impl FnMut(CoreEvent) + Send + 'static,
+        carrier: Arc<dyn Carrier>,
+    ) -> Result<Self, CoreError> {
         let (begun, beginning) = std_mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let run = move || {
@@ -100,9 +120,9 @@ impl Core {
             match runtime {
                 Ok(runtime) => {
                     runtime.block_on(async {
-                        let real = Real(timing);
+                        let real = Real(extensions.timing);
                         let begin =
-                            begin_with(settings, policy, roster, rows, on_event, carrier, &real);
+                            begin_with(settings, extensions, rows, on_event, carrier, &real);
                         match begin.await {
                             Ok(node) => {
                                 let ends = node.ends();

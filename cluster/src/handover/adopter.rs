@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Adopts the sessions of a dead node from a shared store. The adopter opens the orphaned store and plays the old holder's
-//! part in the hand-overs.
+//! Adopts the sessions of a dead node from its orphaned store. The adopter plays the old holder's part in the hand-overs.
 //!
 //! ```text
 //!  members' outboxes for the dead node ── collect ──► orphaned store ── session copies ──► the adopter's shards
@@ -9,32 +8,33 @@
 //!
 //! Collecting and delivering repeat until nothing is left, because a member that is away may still have messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_codec::MessageId;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::FromCluster;
 use corqtt_port::handover::{Ask, Filter, Reply, Step};
-use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
+use corqtt_port::orphan::{ForwardTargets, OrphanedStore};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::Batch;
 use corqtt_topics::ShardId;
 use corqtt_wire::{decode_page, decode_publishes, encode_page, encode_publishes, encode_session};
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::pages::Received;
 use super::take::groups_of;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
 use crate::level::ProtocolLevel;
-use crate::machine::Machine;
+use crate::machine::{Machine, NodeRow};
 use crate::threads::{lock, run_blocking};
 
 /// The most sessions that are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
@@ -45,9 +45,8 @@ const ROUND_LONG_SESSIONS: usize = 16;
 /// Collected outbox pages are queued for their sessions after this many, because that is one commit.
 const UNSETTLED_PAGES_MAX: usize = 16;
 
-/// A node that has committed since its link ended must be silent for this many pulse periods, which outlasts a hung
-/// connection to its store. So must a node of an older release.
-const LONG_WATCH_PERIODS: u32 = 4;
+/// How long a round waits to learn which clients wait at another node.
+const WAITING_MAX: Duration = Duration::from_millis(500);
 
 /// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
 pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
@@ -92,116 +91,24 @@ impl Packed {
 }
 
 impl HandOvers {
-    /// Runs an adoption task for each unlinked member whose adopter is this node, unless that adoption is finalised: nothing
-    /// is left to collect or deliver.
-    pub(super) async fn watch_dead_nodes(self: Arc<Self>, stores: Arc<dyn OrphanedStores>) {
-        let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
-        loop {
-            sleep(TIDY_PERIOD).await;
-            watched.retain(|_, task| !task.is_finished());
-            for node in self
-                .members()
-                .into_iter()
-                .filter(|node| self.is_adopter_of(*node))
-            {
-                let run_adoption = || tokio::spawn(self.clone().run_adoption(stores.clone(), node));
-                watched.entry(node).or_insert_with(run_adoption);
-            }
-        }
+    /// The running adoption of a dead node.
+    pub(super) fn adopter(&self, dead: NodeId) -> Outcome<Arc<Adopter>> {
+        lock(&self.adoptions)
+            .get(&dead)
+            .and_then(Weak::upgrade)
+            .ok_or(HandOverError::Unreachable)
     }
 
-    fn is_adopter_of(&self, node: NodeId) -> bool {
-        !self.is_linked(node)
-            && self.proposer.look(|tables| {
+    /// Answers an adopter's [`Question::Waiting`] with a round's worth of clients at most.
+    pub(super) fn waiting_for(&self, dead: NodeId) -> Vec<CompactString> {
+        self.proposer.look(|tables| {
+            let is_held = |client_id: &str| {
                 tables
-                    .adopter_of(node)
-                    .filter(|_| !tables.is_finalised(node))
-            }) == Some(self.proposer.me())
-    }
-
-    async fn run_adoption(self: Arc<Self>, stores: Arc<dyn OrphanedStores>, dead: NodeId) {
-        let Some(row) = self.proposer.look(|tables| tables.node(dead)) else {
-            return;
-        };
-        let name = row.name.clone();
-        match self
-            .clone()
-            .open_orphaned_store(stores.clone(), dead, row.name)
-            .await
-        {
-            Ok(None) => {}
-            Ok(Some(adopter)) => {
-                let adopter = Arc::new(adopter);
-                lock(&self.adoptions).insert(dead, Arc::downgrade(&adopter));
-                adopter.run().await;
-                lock(&self.adoptions).remove(&dead);
-            }
-            Err(error) => {
-                log::warn!(node = name.as_str(), error:% = error; "cannot open the store of a dead node, retrying");
-                sleep(stores.pulse_period()).await;
-            }
-        }
-    }
-
-    /// Waits until `dead` is declared dead, and returns that entry's index. `None` if it is no longer this node's to adopt.
-    async fn await_death(&self, dead: NodeId) -> Option<u64> {
-        while self.is_adopter_of(dead) {
-            // a node that stops cleanly is dead at once but usually restarts soon, so its link must also have been down for
-            // `dead-node-timeout`
-            let (died_at, timeouts) = self
-                .proposer
-                .look(|tables| (tables.died_at(dead), tables.timeouts()));
-            let is_gone = timeouts.is_some_and(|of| self.unlinked_for(dead) >= of.dead_node);
-            if died_at.is_some() && is_gone && self.holder.lease.is_current() {
-                return died_at;
-            }
-            sleep(TIDY_PERIOD / 4).await;
-        }
-        None
-    }
-
-    /// Opens the store of `dead` once that node is dead and has stopped committing; one that commits is only partitioned.
-    /// Returns `None` if it is no longer this node's to adopt, for example because it is back.
-    async fn open_orphaned_store(
-        self: Arc<Self>,
-        stores: Arc<dyn OrphanedStores>,
-        dead: NodeId,
-        name: CompactString,
-    ) -> io::Result<Option<Adopter>> {
-        let pulse = || {
-            let (stores, name) = (stores.clone(), name.clone());
-            run_blocking(move || stores.pulse(&name))
-        };
-        let long = LONG_WATCH_PERIODS * stores.pulse_period();
-        let may_be_old = self.proposer.protocol_level() < ProtocolLevel::FREQUENT_PULSE;
-        let mut period = if may_be_old {
-            long
-        } else {
-            stores.pulse_period()
-        };
-        let died_at = loop {
-            let before = pulse().await?;
-            sleep(period).await;
-            let Some(died_at) = self.await_death(dead).await else {
-                return Ok(None);
+                    .client(client_id)
+                    .is_some_and(|row| row.holder() == Some(dead))
             };
-            if pulse().await? == before {
-                break died_at;
-            }
-            period = long;
-        };
-        let of = name.clone();
-        let store = run_blocking(move || stores.open(&of)).await?;
-        Ok(Some(Adopter {
-            node: self,
-            dead,
-            died_at,
-            name,
-            calendar: store.calendar(),
-            store: Mutex::new(Some(store)),
-            has_failed: AtomicBool::new(false),
-            released: Mutex::default(),
-        }))
+            self.pages.waiting(is_held, ROUND_SESSIONS)
+        })
     }
 
     /// Answers an adopter's [`Question::Collect`].
@@ -243,10 +150,7 @@ impl HandOvers {
         entries: Packed,
     ) -> Outcome<Response> {
         if to != self.proposer.me() {
-            let adopter = lock(&self.adoptions)
-                .get(&to)
-                .and_then(Weak::upgrade)
-                .ok_or(HandOverError::Unreachable)?;
+            let adopter = self.adopter(to)?;
             adopter.release().await?;
             adopter.receive(dead, entries).await?;
             adopter.with(|store, targets| store.settle(targets)).await?;
@@ -271,8 +175,10 @@ pub(super) struct Adopter {
     /// `None` while a blocking thread uses the store, and after an error.
     store: Mutex<Option<Box<dyn OrphanedStore>>>,
     has_failed: AtomicBool,
-    /// The clients whose sessions have been deleted from the orphaned store, or are being deleted.
-    released: Mutex<BTreeSet<CompactString>>,
+    /// The clients whose sessions have been deleted from the orphaned store. Locked while more are deleted.
+    released: tokio::sync::Mutex<BTreeSet<CompactString>>,
+    /// Locked while an outbox is delivered, because the store remembers only one page as being on its way.
+    delivering: tokio::sync::Mutex<()>,
 }
 
 /// A dead node's session whose filters this node has subscribed to, so that it queues the session's new messages.
@@ -286,7 +192,26 @@ struct Shadow {
 }
 
 impl Adopter {
-    async fn run(&self) {
+    pub(super) fn new(
+        node: Arc<HandOvers>,
+        dead: NodeRow,
+        died_at: u64,
+        store: Box<dyn OrphanedStore>,
+    ) -> Self {
+        Self {
+            node,
+            dead: dead.node,
+            died_at,
+            name: dead.name,
+            calendar: store.calendar(),
+            store: Mutex::new(Some(store)),
+            has_failed: AtomicBool::new(false),
+            released: tokio::sync::Mutex::default(),
+            delivering: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
         let (name, proposer) = (self.name.as_str(), &self.node.proposer);
         let sessions = proposer.sessions_held_by(self.dead);
         log::warn!(node = name, sessions = sessions; "this node adopts the sessions of a dead one");
@@ -303,7 +228,7 @@ impl Adopter {
         }
         log::info!(node = name; "all sessions of a dead node are adopted");
         while self.goes_on() {
-            let is_whole = self.collect(proposer.look(Machine::applied)).await == Ok(true);
+            let is_whole = self.collect_last().await.is_ok();
             if self.deliver().await && is_whole && self.propose_adopted(true).await.is_ok() {
                 return log::info!(node = name; "nothing is left of a dead node: it can be removed without a loss");
             }
@@ -332,6 +257,7 @@ impl Adopter {
         let long = self.long_queues().await?;
         let mut held = self.node.proposer.look(|tables| tables.held_by(node));
         while !held.is_empty() {
+            self.note_waiting().await;
             // the sessions of waiting clients first, and short queues before long ones
             let rank =
                 |id: &CompactString| (!self.node.pages.is_waiting(id), long.contains(id.as_str()));
@@ -360,14 +286,45 @@ impl Adopter {
     /// Deletes the sessions that have moved or ended from the orphaned store, so that they do not queue their clients'
     /// messages again.
     async fn release(&self) -> Outcome<()> {
-        for (client_id, epoch, fate) in self.node.proposer.look(|tables| tables.ended_of(self.dead))
-        {
-            if lock(&self.released).insert(client_id.clone()) {
-                self.with(move |store, targets| store.release(&client_id, epoch, fate, targets))
-                    .await?;
-            }
+        let mut released = self.released.lock().await;
+        let mut ended = self.node.proposer.look(|tables| tables.ended_of(self.dead));
+        ended.retain(|(client_id, ..)| !released.contains(client_id));
+        for some in ended.chunks(ROUND_SESSIONS) {
+            let sessions: Vec<_> = some
+                .iter()
+                .map(|(client_id, epoch, fate)| (client_id.to_string(), *epoch, *fate))
+                .collect();
+            self.with(move |store, targets| store.release_all(&sessions, targets))
+                .await?;
+            released.extend(some.iter().map(|(client_id, ..)| client_id.clone()));
         }
         Ok(())
+    }
+
+    fn may_ask_adopters(&self) -> bool {
+        self.node.proposer.protocol_level() >= ProtocolLevel::REPLICAS
+    }
+
+    /// Counts the dead node's clients that wait at other nodes as waiting here.
+    async fn note_waiting(&self) {
+        let members = self
+            .node
+            .awaited()
+            .into_iter()
+            .filter(|_| self.may_ask_adopters());
+        let ask = |member| {
+            timeout(
+                WAITING_MAX,
+                self.ask(member, Question::Waiting { dead: self.dead }),
+            )
+        };
+        for answer in join_all(members.map(ask)).await {
+            if let Ok(Ok(Response::Clients(clients))) = answer {
+                clients
+                    .iter()
+                    .for_each(|client_id| self.node.pages.note_waiting(client_id));
+            }
+        }
     }
 
     async fn long_queues(&self) -> Outcome<BTreeSet<String>> {
@@ -519,6 +476,45 @@ impl Adopter {
             .all(|node| *node == dead || awaited.contains(node)))
     }
 
+    /// Collects from all members, and from the adopters of the dead ones. No session is left here, so whatever those adopters
+    /// forward later is for other nodes.
+    async fn collect_last(&self) -> Outcome<()> {
+        let (to, index) = (self.dead, self.node.proposer.look(Machine::applied));
+        let awaited = self.node.awaited();
+        if self.collect(index).await? {
+            return Ok(());
+        }
+        for dead in self
+            .node
+            .senders()
+            .into_iter()
+            .filter(|node| *node != to && !awaited.contains(node))
+        {
+            let adopter = self
+                .node
+                .proposer
+                .look(|tables| tables.died_at(dead).and_then(|_| tables.adopter_of(dead)));
+            let adopter = adopter
+                .filter(|_| self.may_ask_adopters())
+                .ok_or(HandOverError::ThirdNode)?;
+            self.ask(adopter, Question::Delivered { dead, to, index })
+                .await?;
+        }
+        (self.node.awaited() == awaited)
+            .then_some(())
+            .ok_or(HandOverError::ThirdNode)
+    }
+
+    /// Answers another adopter's [`Question::Delivered`]. It is boxed because it may ask this node in turn.
+    pub(super) fn deliver_all_to(&self, to: NodeId, index: u64) -> BoxFuture<'_, Outcome<()>> {
+        Box::pin(async move {
+            self.node.proposer.applied_here(index).await;
+            self.release().await?;
+            self.with(|store, targets| store.settle(targets)).await?;
+            self.deliver_to(to).await
+        })
+    }
+
     async fn collect_from(&self, member: NodeId, below: u64, unsettled: &mut usize) -> Outcome<()> {
         let (dead, mut shard, mut receipt) = (self.dead, 0, None);
         while let Response::OutboxPage(entries, last) = self
@@ -580,6 +576,7 @@ impl Adopter {
             .node
             .proposer
             .look(|tables| tables.died_at(to).and_then(|_| tables.adopter_of(to)));
+        let _turn = self.delivering.lock().await;
         let mut page = Vec::new();
         loop {
             page = self
@@ -587,6 +584,10 @@ impl Adopter {
                 .await?;
             if page.is_empty() {
                 return Ok(());
+            }
+            // what is forwarded to all members has no session on one whose adoption is finalised
+            if page.iter().all(|entry| entry.only.is_some()) && self.node.proposer.is_adopted(to) {
+                continue;
             }
             let (dead, entries) = (self.dead, Packed::new(&page, self.calendar));
             self.ask(

@@ -23,6 +23,7 @@ mod bypass;
 mod give;
 mod horizon;
 mod invariants;
+mod orphans;
 mod pages;
 mod stop;
 mod take;
@@ -191,6 +192,15 @@ pub(crate) enum Question {
         after: u64,
         cut: Option<u64>,
     },
+    /// From an adopter: which clients of the dead node wait at your node? Needs [`ProtocolLevel::REPLICAS`].
+    Waiting { dead: NodeId },
+    /// From the adopter of `to`, which has applied the log up to `index`: answer when you have too, and have delivered the
+    /// dead node's outbox for `to`. Needs [`ProtocolLevel::REPLICAS`].
+    Delivered {
+        dead: NodeId,
+        to: NodeId,
+        index: u64,
+    },
 }
 
 /// The successful answer to a [`Question`].
@@ -211,6 +221,7 @@ pub(crate) enum Response {
         bytes: Vec<u8>,
         is_last: bool,
     },
+    Clients(Vec<CompactString>),
 }
 
 /// Encodes and decodes bytes with one copy instead of one by one. The encoding is the same.
@@ -291,8 +302,8 @@ impl HandOvers {
         proposer.spawn(hand_overs.clone().watch_silence());
         proposer.spawn(hand_overs.clone().tend());
         proposer.spawn(hand_overs.clone().keep_tidy());
-        if let Some(stores) = hand_overs.holder.estates.clone() {
-            proposer.spawn(hand_overs.clone().watch_dead_nodes(stores));
+        if hand_overs.holder.estates.is_some() || proposer.replication().is_some() {
+            proposer.spawn(hand_overs.clone().watch_dead_nodes());
         }
         hand_overs
     }
@@ -365,6 +376,12 @@ impl HandOvers {
                 Question::Deliver { dead, to, entries } => {
                     self.take_outbox_page(dead, to, entries).await
                 }
+                Question::Waiting { dead } => Ok(Response::Clients(self.waiting_for(dead))),
+                Question::Delivered { dead, to, index } => self
+                    .adopter(dead)?
+                    .deliver_all_to(to, index)
+                    .await
+                    .map(|()| Response::Done),
                 Question::Pause => {
                     lock(&self.full).insert(peer, Instant::now());
                     if self.holder.lease.is_current() {

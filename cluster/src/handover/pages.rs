@@ -75,6 +75,19 @@ impl Pages {
         lock(&self.waiting).contains_key(client_id)
     }
 
+    pub(super) fn waiting(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        most: usize,
+    ) -> Vec<CompactString> {
+        lock(&self.waiting)
+            .keys()
+            .filter(|client_id| is_wanted(client_id))
+            .take(most)
+            .cloned()
+            .collect()
+    }
+
     pub(super) fn forget_waiting(&self, client_id: &str) {
         lock(&self.waiting).remove(client_id);
     }

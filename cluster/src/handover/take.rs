@@ -53,16 +53,14 @@ impl HandOvers {
 
     /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.
     fn awaits_adoption(&self, client_id: &str) -> bool {
-        let holder = |tables: &Machine| {
-            let holder = tables.client(client_id)?.holder()?;
-            (holder != self.proposer.me() && !tables.is_down(holder)).then_some(holder)
+        let awaits = |tables: &Machine| {
+            let holder = tables.node(tables.client(client_id)?.holder()?)?;
+            let node = holder.node;
+            let is_away = node != self.proposer.me() && (!holder.is_live || !self.is_linked(node));
+            let is_adoptable = self.holder.estates.is_some() || tables.is_adoptable(node, |_| true);
+            Some(is_away && is_adoptable && !tables.is_down(node))
         };
-        self.holder.estates.is_some()
-            && self.holder.lease.is_current()
-            && self
-                .proposer
-                .look(holder)
-                .is_some_and(|node| !self.is_linked(node))
+        self.holder.lease.is_current() && self.proposer.look(awaits) == Some(true)
     }
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {

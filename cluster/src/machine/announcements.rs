@@ -66,7 +66,8 @@ impl Machine {
         if row.incarnation == Some(incarnation) && !row.is_dead {
             return Ok(false);
         }
-        if row.incarnation.is_some_and(|known| known >= incarnation) {
+        if row.incarnation.is_some_and(|known| known >= incarnation) || self.is_led_elsewhere(node)
+        {
             return Err(Refusal::OtherBoot {
                 current: row.incarnation,
             });

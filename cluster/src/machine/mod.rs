@@ -12,6 +12,7 @@ mod invariants;
 mod moves;
 mod nodes;
 mod output;
+mod placement;
 mod recent_wills;
 mod records;
 mod routes;
@@ -39,6 +40,7 @@ pub(crate) use moves::Move;
 use nodes::Node;
 pub use nodes::NodeRow;
 pub use output::{Answer, Output, Refusal, Verdict};
+pub(crate) use placement::{Placement, Replica, ReplicaId, Role};
 use recent_wills::RecentWills;
 pub use records::Record;
 use records::Records;
@@ -161,7 +163,9 @@ impl Machine {
                 key,
                 value,
                 replaces,
-            } => self.state.records.set(index, key, value, replaces),
+            } => self
+                .check_placement(&key, &value)
+                .and_then(|()| self.state.records.set(index, key, value, replaces)),
             Entry::Bypassed { node, holder } => {
                 self.bypass(index, node, holder);
                 Ok(())

@@ -77,8 +77,13 @@ impl Machine {
             .is_some_and(|row| row.is_finalised)
     }
 
-    /// The live node that adopts the sessions of `node` if `node` dies. This applies only to the Redis store.
+    /// The live node that adopts the sessions of `node` if `node` dies. For a replicated store that is its writer.
     pub(crate) fn adopter_of(&self, node: NodeId) -> Option<NodeId> {
+        let (placement, _) = self.placement(node);
+        if let Some(leader) = placement.leading_node() {
+            let writes = leader != node && placement.is_writer(placement.leader);
+            return (writes && self.state.nodes.get(&leader)?.is_live()).then_some(leader);
+        }
         let live = self.nodes().filter(|row| row.is_live && row.node != node);
         let live: Vec<NodeId> = live.map(|row| row.node).collect();
         rendezvous(&live, &self.state.nodes.get(&node)?.name)

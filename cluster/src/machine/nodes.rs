@@ -166,6 +166,7 @@ impl Machine {
         self.abort_hand_overs_of(node);
         self.drop_routes(node);
         self.state.bypasses.forget(node);
+        self.state.records.remove(&super::placement::key(node));
         if self.state.nodes.remove(&node).is_none() {
             return;
         }

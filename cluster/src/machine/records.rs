@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Values that the broker replicates and the cluster does not interpret, such as the users of the HTTP interface.
+//! Versioned values under a key, such as the users of the HTTP interface and the placements of the stores.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,10 @@ pub(super) struct Records {
 }
 
 impl Records {
+    pub(super) fn remove(&mut self, key: &str) {
+        self.by_key.remove(key);
+    }
+
     pub(super) fn set(
         &mut self,
         index: u64,

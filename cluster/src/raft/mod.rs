@@ -17,6 +17,8 @@ mod timing;
 #[cfg(test)]
 mod tests;
 
+use std::ops::{Bound, Range, RangeBounds};
+
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -36,7 +38,7 @@ use state::StateMachine;
 use crate::machine::Answer;
 
 openraft::declare_raft_types!(
-    /// The types of the cluster's one Raft group.
+    /// The types of the main Raft, and of the stores' groups.
     pub(crate) Types:
         D = Proposal,
         R = Reply,
@@ -45,7 +47,7 @@ openraft::declare_raft_types!(
         SnapshotData = std::io::Cursor<Vec<u8>>,
 );
 
-/// A log entry's payload, as [`crate::encode_entry`] has encoded it.
+/// A log entry's payload: what [`crate::encode_entry`] has encoded, or a store's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -79,4 +81,19 @@ pub(crate) type Reply = Option<Answer>;
 /// Wraps an error in openraft's error type.
 fn any(error: &std::io::Error) -> openraft::AnyError {
     openraft::AnyError::new(error)
+}
+
+/// The log indexes of a range that openraft asks for.
+pub(crate) fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last + 1,
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
 }

@@ -83,8 +83,8 @@ impl Peers {
         limit: Duration,
     ) -> Result<A, AskError> {
         let link = self.link(peer).ok_or(AskError::NoLink)?;
-        let mut body = vec![VERSION, kind];
-        body = postcard::to_extend(question, body).expect("raft's questions are plain values");
+        let body =
+            postcard::to_extend(question, head(kind)).expect("raft's questions are plain values");
         let answer = tokio::time::timeout(limit, link.request(&body))
             .await
             .map_err(|_| AskError::Silent(limit))?
@@ -288,6 +288,11 @@ impl fmt::Display for InvalidQuestion {
 }
 
 impl std::error::Error for InvalidQuestion {}
+
+/// The beginning of a request of this kind.
+pub(crate) fn head(kind: u8) -> Vec<u8> {
+    vec![VERSION, kind]
+}
 
 /// Splits a request into its kind and its body.
 pub(crate) fn split(question: &[u8]) -> Result<(u8, &[u8]), InvalidQuestion> {

@@ -60,6 +60,17 @@ pub trait OrphanedStore: Send {
         targets: &ForwardTargets,
     ) -> io::Result<()>;
 
+    /// As [`Self::release`] for each client id, epoch and fate, perhaps in fewer commits.
+    fn release_all(
+        &mut self,
+        sessions: &[(String, u64, Fate)],
+        targets: &ForwardTargets,
+    ) -> io::Result<()> {
+        sessions.iter().try_for_each(|(client_id, epoch, fate)| {
+            self.release(client_id, *epoch, *fate, targets)
+        })
+    }
+
     /// Commits messages from another node's outbox for the dead node, with their deduplication watermarks. Repeats are
     /// recognised only among messages that have a serial.
     fn receive(&mut self, batch: Batch, targets: &ForwardTargets) -> io::Result<()>;

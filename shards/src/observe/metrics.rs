@@ -61,6 +61,12 @@ impl Clients {
         self.connected.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// The clients that are connected now.
+    #[must_use]
+    pub fn connected(&self) -> u64 {
+        self.connected.load(Ordering::Relaxed)
+    }
+
     /// The most clients that have been connected at once since the start.
     #[must_use]
     pub fn maximum(&self) -> u64 {

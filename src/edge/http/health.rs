@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use corqtt_cluster::{CoreStatus, Proposer};
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
@@ -15,6 +15,8 @@ use super::sources::Sources;
 use crate::edge::shard_queries::Phase;
 
 pub(super) const HEALTH: &str = "/healthz";
+const AWAITS_STORE: &str =
+    "it waits for the copies of its store, which /api/v1/cluster/stores lists";
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
@@ -32,9 +34,12 @@ async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Fail
     Ok(Json(json!({"status": "ok"})))
 }
 
-/// Whether this node accepts clients.
-#[utoipa::path(get, path = "/readyz", tag = "health", responses((status = OK, body = Object)))]
-async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+/// Whether this node accepts clients. With `copies=complete`, also whether all stores of its cluster have their copies.
+#[utoipa::path(get, path = "/readyz", tag = "health", params(("copies" = Option<String>, Query)), responses((status = OK, body = Object)))]
+async fn ready(
+    State(sources): State<Arc<Sources>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Value>, Failure> {
     let why = match sources.queries.phase() {
         Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
             Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
@@ -42,7 +47,10 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
         Phase::Serving => None,
         Phase::Joining => {
             let cluster = sources.cluster.as_ref();
-            Some(joining(cluster.and_then(Proposer::not_ready_reason)))
+            let store = cluster.filter(|of| of.awaits_store()).map(|_| AWAITS_STORE);
+            Some(joining(
+                cluster.and_then(Proposer::not_ready_reason).or(store),
+            ))
         }
         Phase::Draining | Phase::Over => {
             Some("the broker is shutting down; send new clients elsewhere".to_owned())
@@ -57,6 +65,32 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
     let mut body = readiness.unwrap_or_else(|| json!({"status": "ready"}));
     if let Some(store) = &sources.store {
         body["store"] = store.state().into();
+    }
+    // only on request, because this asks the other nodes; any value counts, so that a mistyped one does not skip the check
+    let asks_for_copies = query.is_some_and(|query| {
+        query
+            .split('&')
+            .any(|pair| pair.split('=').next() == Some("copies"))
+    });
+    if let Some(replication) = sources
+        .cluster
+        .as_ref()
+        .and_then(Proposer::replication)
+        .filter(|_| asks_for_copies)
+    {
+        let stores = replication.status().await.into_iter();
+        let lacking: Vec<_> = stores
+            .filter(|store| !store.is_complete)
+            .map(|store| store.node)
+            .collect();
+        if !lacking.is_empty() {
+            let why = format!(
+                "the stores of {} lack a current copy; wait before you stop a node, or see /api/v1/cluster/stores",
+                lacking.join(", ")
+            );
+            return Err(Failure::unavailable("not ready", why));
+        }
+        body["copies"] = "complete".into();
     }
     // clients are served while records wait for Kafka, so the node stays ready
     if let Some(bridge) = &sources.bridge {

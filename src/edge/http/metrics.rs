@@ -8,7 +8,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, TableMetrics};
+use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, StoreStatus, TableMetrics};
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
@@ -354,6 +354,40 @@ pub(super) fn protocol_level(level: ProtocolLevel) -> String {
     let help = "protocol level of the cluster; it rises when every member supports a higher one";
     page.family(name, Gauge, help);
     page.sample(name, &[], level);
+    page.0
+}
+
+/// Renders the copies of the stores that this node writes to.
+pub(super) fn of_stores(stores: &[StoreStatus]) -> String {
+    type Row = (&'static str, &'static str, fn(&StoreStatus) -> usize);
+    #[rustfmt::skip]
+    const ROWS: [Row; 3] = [
+        ("corqtt_replication_voters", "voting copies of the node's store; 0: it is not replicated",
+            |of| of.replicas.iter().filter(|copy| copy.votes).count()),
+        ("corqtt_replication_complete", "1 while it has as many current copies as cluster.replicas and the number of nodes allow",
+            |of| of.is_complete.into()),
+        ("corqtt_replication_survives_loss", "1 while it would survive the loss of one more node", |of| of.survives_loss.into()),
+    ];
+    let mut page = Page(String::new());
+    for (name, help, value) in ROWS {
+        page.family(name, Gauge, help);
+        for store in stores {
+            page.sample(name, &[("store", &store.node)], value(store));
+        }
+    }
+    let name = "corqtt_replication_lag_bytes";
+    page.family(
+        name,
+        Gauge,
+        "log of the store that the copy on a node lacks",
+    );
+    for store in stores {
+        for copy in &store.replicas {
+            if let Some(bytes) = copy.lag_bytes {
+                page.sample(name, &[("store", &store.node), ("copy", &copy.node)], bytes);
+            }
+        }
+    }
     page.0
 }
 

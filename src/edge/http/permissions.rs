@@ -101,6 +101,7 @@ const ROWS: &[Row] = {
         ("DELETE",      "/api/v1/cluster/peers/{}",            Admin,      Api),
         ("GET",         "/api/v1/cluster/held",                Read,       Released),
         ("GET",         "/api/v1/cluster/links",               Read,       Api),
+        ("GET",         "/api/v1/cluster/stores",              Read,       Api),
         ("GET",         "/api/v1/cluster/stat/overall",        Statistics, Released),
         ("GET",         "/api/v1/cluster/stat/online",         Statistics, Released),
         ("GET",         "/api/v1/cluster/stat/history",        Statistics, Api),

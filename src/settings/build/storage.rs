@@ -19,6 +19,18 @@ const SENTINEL_PORT: u16 = 26379;
 const REDB_FILE: &str = "corqtt.redb";
 
 impl Builder<'_> {
+    pub(super) fn replicas(&mut self, way: StorageWay) -> Option<u8> {
+        let origin = &self.values.named("cluster.replicas")?.origin;
+        let replicas = self.values.number("cluster.replicas").map(to::<u8>)?;
+        if replicas == 2 {
+            self.problems
+                .push(origin.problem("two copies have no majority once one is lost; use 1 or 3"));
+        } else if replicas > 1 && matches!(way, StorageWay::Memory | StorageWay::Redis) {
+            self.warn(format!("{origin} does nothing with storage-way {way}"));
+        }
+        Some(replicas)
+    }
+
     pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
         let values = self.values;
         let has_sentinels = !values.addresses("redis.sentinel.addrs").is_empty();

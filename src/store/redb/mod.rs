@@ -95,7 +95,11 @@ impl Shared {
     }
 }
 
-impl Reader for Arc<Shared> {}
+impl Reader for Arc<Shared> {
+    fn scan_from(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
+        self.read(table, |table| scan(table, from, each))
+    }
+}
 
 impl Rows for Arc<Shared> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {

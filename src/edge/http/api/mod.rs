@@ -20,6 +20,7 @@ pub(crate) mod peers;
 mod publish;
 mod retained;
 mod statistics;
+mod stores;
 mod stream;
 mod subscriptions;
 
@@ -40,6 +41,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(publish::routes())
         .merge(live::routes())
         .merge(nodes::routes())
+        .merge(stores::routes())
         .merge(joining::routes())
         .merge(drain::routes())
 }

@@ -191,8 +191,9 @@ async fn remove_peer(
 ) -> Result<Json<String>, Failure> {
     if !order_leave(&sources, &name).await? {
         let proposer = sources.proposer()?;
-        let sessions = proposer.sessions_held_by(dead(&proposer.status(), &name)?.row.node);
-        remove_dead(proposer, &name, removal.force || sessions == 0).await?;
+        let node = dead(&proposer.status(), &name)?.row.node;
+        let is_empty = proposer.sessions_held_by(node) == 0 && !proposer.awaits_adoption(node);
+        remove_dead(proposer, &name, removal.force || is_empty).await?;
     }
     Ok(Json(name))
 }
@@ -215,7 +216,16 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
     let status = proposer.status();
     let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
-    if !force {
+    if !force && proposer.awaits_adoption(row.node) {
+        return Err(Failure::conflict(format!(
+            "the store of {name} is not adopted yet, and has {sessions} sessions left; wait until /api/v1/cluster/stores shows \
+             it as adopted, or give it up with ?force=true"
+        )));
+    } else if !force && proposer.is_adopted(row.node) {
+        return Err(Failure::conflict(format!(
+            "with {name} go 0 sessions: its store is adopted; confirm with ?force=true"
+        )));
+    } else if !force {
         return Err(Failure::conflict(format!(
             "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
              still hold for other nodes; \

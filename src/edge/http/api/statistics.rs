@@ -80,5 +80,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     text.extend(sources.bridge.as_deref().map(metrics::of_bridge));
     let level = sources.cluster.as_ref().map(Proposer::protocol_level);
     text.extend(level.map(metrics::protocol_level));
+    let replication = sources.cluster.as_ref().and_then(Proposer::replication);
+    text.extend(replication.map(|of| metrics::of_stores(&of.local_status())));
     Ok(([(CONTENT_TYPE, metrics::CONTENT)], text).into_response())
 }

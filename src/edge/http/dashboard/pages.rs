@@ -84,6 +84,11 @@ pub(super) fn nodes(context: &Context) -> Page {
         ("uptime", "Uptime", "end wide"),
         ACTIONS,
     ];
+    let stores = [
+        ("node", "Store", ""),
+        ("copies", "Copies", ""),
+        ("safety", "One more loss", ""),
+    ];
     let links = [
         ("from", "From", ""),
         ("to", "To", ""),
@@ -95,6 +100,7 @@ pub(super) fn nodes(context: &Context) -> Page {
         section id="summary" aria-label="Summary" {}
         (table("members", "Members", &members))
         @if context.node.is_some() {
+            (table("stores", "Copies of the stores", &stores))
             (table("links", "Links and outboxes", &links))
             @if context.is_admin {
                 form id="join" class="panel inline" method="post" {

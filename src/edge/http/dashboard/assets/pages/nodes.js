@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What is the cluster doing? Members, links and outboxes; drain, remove and join.
+// What is the cluster doing? Members, copies, links and outboxes; drain, remove and join.
 
 import { context, get, path, send } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
@@ -21,6 +21,8 @@ import { actions, button, finding, findingList, link, muted, status, tag } from 
  */
 /** @typedef {{clients_connected: number, version: string, uptime: number}} Statistics */
 /** @typedef {{peer: string, state: string, outbox_messages: number, outbox_bytes: number}} Link */
+/** @typedef {{node: string, state: string, lag_bytes: number | null}} StoreCopy */
+/** @typedef {{node: string, leader: string, copies: StoreCopy[], adopted: boolean, complete: boolean, survives_loss: boolean}} Store */
 
 /**
  * A button that calls a route after a confirmation.
@@ -54,9 +56,16 @@ function drainButton({ name, draining }, statistics) {
   return confirmed({ verb: 'Drain', name, effect, done: 'is draining' }, 'POST', path`/api/v1/node/${name}/drain`);
 }
 
-/** @param {Member} member */
-function removeButton({ name, state, self }) {
+/**
+ * @param {Member} member
+ * @param {Store | undefined} store
+ */
+function removeButton({ name, state, self }, store) {
   const address = path`/api/v1/node/${name}`;
+  if (store?.adopted) {
+    const effect = 'Other nodes have all sessions and messages of this node. Nothing is lost.';
+    return confirmed({ verb: 'Remove', name, effect, done: 'was removed' }, 'DELETE', `${address}?force=true`);
+  }
   if (state !== 'alive') {
     const effect =
       "The sessions that only this node's store has are lost for good, with their queued messages. So are the messages in " +
@@ -76,8 +85,9 @@ const statisticsCells = (statistics) =>
 /**
  * @param {Member} member
  * @param {Statistics | undefined} statistics
+ * @param {Store | undefined} store
  */
-function memberRow(member, statistics) {
+function memberRow(member, statistics, store) {
   const { name, state, raft, addr, port, self, draining } = member;
   const isAlive = state === 'alive';
   const cells = {
@@ -86,7 +96,7 @@ function memberRow(member, statistics) {
     raft: raft === 'leader' ? h('b', {}, raft) : raft,
     address: addr ? `${addr}:${port}` : muted('unknown'),
     ...statisticsCells(statistics),
-    actions: context.isAdmin && actions(isAlive && drainButton(member, statistics), removeButton(member)),
+    actions: context.isAdmin && actions(isAlive && drainButton(member, statistics), removeButton(member, store)),
   };
   return { key: name, cells };
 }
@@ -103,16 +113,47 @@ function summary(members) {
   return finding(tone, h('b', {}, `${leader.name} leads.`), ` ${alive} of ${voters.length} voters are alive. ${margin}`);
 }
 
+/** @param {Store[]} stores */
+function storesSummary(stores) {
+  const names = stores.filter(({ survives_loss }) => !survives_loss).map(({ node }) => node);
+  if (names.length === 0) return finding('good', 'Every store survives the loss of a node with its disk.');
+  if (stores.every(({ copies }) => copies.length === 0)) {
+    return finding('idle', "The stores have no copies: a lost disk loses its node's sessions. cluster.replicas: 3 makes copies.");
+  }
+  return finding('warn', `Fewer than three current copies: ${names.join(', ')}. Do not stop another node.`);
+}
+
+/** @param {StoreCopy} copy */
+function copyLine({ node, state, lag_bytes: lag }) {
+  const tone = state === 'current' ? 'good' : ['unreachable', 'full'].includes(state) ? 'bad' : 'warn';
+  return h('div', {}, status(tone, `${node}: ${state}`), ' ', lag ? muted(`lacks ${bytes(lag)}`) : '');
+}
+
+/** @param {Store} store */
+function storeRow({ node, leader, copies, adopted, survives_loss: survives }) {
+  const cells = {
+    node: h('span', {}, node, ' ', leader !== node && tag(`${adopted ? 'adopted' : 'being adopted'} by ${leader}`)),
+    copies: copies.length > 0 ? h('div', {}, ...copies.map(copyLine)) : muted('none'),
+    safety: adopted ? muted('nothing left to lose') : status(survives ? 'good' : 'warn', survives ? 'survived' : 'at risk'),
+  };
+  return { key: node, cells };
+}
+
 /** @param {AbortSignal} signal */
 async function showMembers(signal) {
-  /** @type {[Member[], (Statistics & {node: string})[]]} */
-  const [members, statistics] = await Promise.all([
+  /** @type {[Member[], (Statistics & {node: string})[], Store[]]} */
+  const [members, statistics, stores] = await Promise.all([
     get('/api/v1/cluster/nodes', {}, signal),
     get('/api/v1/cluster/stat/overall', {}, signal),
+    get('/api/v1/cluster/stores', {}, signal),
   ]);
   members.sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
-  render(find('#summary'), findingList([summary(members)]));
-  const rows = members.map((member) => memberRow(member, statistics.find(({ node, version }) => version && node === member.name)));
+  render(find('#summary'), findingList([summary(members), ...(stores.length > 0 ? [storesSummary(stores)] : [])]));
+  const rows = members.map((member) => {
+    const own = statistics.find(({ node, version }) => version && node === member.name);
+    return memberRow(member, own, stores.find(({ node }) => node === member.name));
+  });
+  fillTable(find('#stores'), stores.map(storeRow), 'Only redb and fjall stores have copies.');
   fillTable(find('#members'), rows, 'This node has not joined its cluster yet.');
 }
 

@@ -1,0 +1,296 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Connects the replicated stores to the cluster thread: it shows them the tables, and holds the node back until its own
+//! store may be used.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corqtt_port::departure::Departure;
+use futures_util::future::BoxFuture;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::event::CoreEvent;
+use super::handle::Proposer;
+use super::requests::REPLICA;
+use super::shared::{RETRY, Shared, TRY_MAX};
+use crate::entry::{Entry, NodeId};
+use crate::level::ProtocolLevel;
+use crate::machine::{Machine, Role};
+use crate::raft::{Peers, RaftFailure, RaftNode, network};
+use crate::replication::{MainRaft, Readiness, Replication, View};
+
+/// `cluster.replicas` of a new cluster with embedded stores.
+pub const DEFAULT_REPLICAS: u8 = 3;
+/// A view is made this often, and at once after a death or the change of a record.
+const VIEW_PERIOD: Duration = Duration::from_millis(100);
+
+struct Links {
+    raft: RaftNode,
+    peers: Arc<Peers>,
+    /// The CPUs of the process. A new thread would inherit the cluster thread's single one.
+    cpus: Option<CpuSet>,
+}
+
+impl MainRaft for Links {
+    fn propose(&self, entry: Entry) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // what a node decides without a majority must not wait in a log, and take effect when the majority is back
+            if self.raft.confirmed_index(TRY_MAX).await.is_ok() {
+                drop(self.raft.propose(&entry, TRY_MAX).await);
+            }
+        })
+    }
+
+    fn ask(
+        &self,
+        node: NodeId,
+        mut request: Vec<Bytes>,
+        is_background: bool,
+    ) -> BoxFuture<'_, Option<Bytes>> {
+        request.insert(0, network::head(REPLICA).into());
+        Box::pin(async move {
+            self.peers
+                .link(node)?
+                .request_bulk(request, is_background)
+                .await
+                .ok()
+        })
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .thread_name("replica-io")
+            .build()?;
+        let cpus = self.cpus;
+        let run = move || {
+            if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
+                log::warn!(error:% = error; "a replica's thread has to share the cluster thread's CPU");
+            }
+            runtime.block_on(task);
+        };
+        std::thread::Builder::new()
+            .name("replica".to_owned())
+            .spawn(run)
+            .map(drop)
+    }
+}
+
+/// Since when a condition has held for each member.
+#[derive(Default)]
+struct Since(BTreeMap<NodeId, Instant>);
+
+impl Since {
+    fn measure(&mut self, node: NodeId, holds: bool) -> Option<Duration> {
+        if !holds {
+            self.0.remove(&node);
+        }
+        holds.then(|| self.0.entry(node).or_insert_with(Instant::now).elapsed())
+    }
+}
+
+impl Shared {
+    pub(super) async fn serve_replicas(self: Arc<Self>, replication: Arc<Replication>) {
+        let stopping = async {
+            loop {
+                if self.is_stopping() {
+                    replication.check_stranded(self.is_member());
+                }
+                sleep(VIEW_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            () = stopping => {}
+            Err(error) = self.show_tables(&replication) => {
+                self.emit(CoreEvent::Out(format!("cannot start the thread that replicates the store: {error}")));
+            }
+        }
+    }
+
+    async fn show_tables(&self, replication: &Replication) -> io::Result<()> {
+        let cpus = sched_getaffinity(Some(rustix::process::getpid())).ok();
+        let main: Arc<dyn MainRaft> = Arc::new(Links {
+            raft: self.raft.clone(),
+            peers: self.peers.clone(),
+            cpus,
+        });
+        self.await_tables(|tables| tables.node(self.me)).await;
+        // the tables of a restarted node are older than those that it has acted on
+        let index = self.await_confirmed_index().await;
+        drop(
+            self.applied
+                .clone()
+                .wait_for(|applied| *applied >= index)
+                .await,
+        );
+        let (began, mut dead, mut unlinked) = (Instant::now(), Since::default(), Since::default());
+        let version = |tables: &Machine| (tables.latest_record_version(), tables.last_death());
+        loop {
+            let shown = self.raft.look(version);
+            if let Some(mut view) = self.raft.look(|tables| View::new(self.me, tables)) {
+                // a node that is cut off must not blame the others when it returns
+                let has_leader = self.working_leader().is_some();
+                for since in [&mut dead, &mut unlinked] {
+                    since
+                        .0
+                        .retain(|node, _| has_leader && view.nodes.contains_key(node));
+                }
+                for (&node, of) in view.nodes.iter_mut().filter(|(node, _)| **node != self.me) {
+                    of.silence = self.silence(node, began, Instant::now());
+                    of.dead_for = dead.measure(node, of.row.is_dead).unwrap_or_default();
+                    of.unlinked_for = unlinked.measure(node, self.peers.link(node).is_none());
+                }
+                (view.is_stopping, view.is_leaving) = (self.is_stopping(), self.is_leaving());
+                replication.update(&main, view)?;
+            }
+            let changed = self.await_tables(|tables| (version(tables) != shown).then_some(()));
+            if timeout(VIEW_PERIOD, changed).await == Ok(None) {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) async fn await_confirmed_index(&self) -> u64 {
+        loop {
+            match self.raft.confirmed_index(TRY_MAX).await {
+                Ok(index) => return index,
+                Err(_) => sleep(RETRY).await,
+            }
+        }
+    }
+
+    fn is_leaving(&self) -> bool {
+        let departure = self.reception.borrow().departure;
+        departure == Some(Departure::Leaving) || self.is_stopping() && self.is_scaled_away()
+    }
+
+    /// Whether this node may begin an incarnation on its own store.
+    pub(super) fn is_store_ready(&self) -> bool {
+        self.replication.as_ref().is_none_or(|replication| {
+            *replication.readiness().borrow() == Readiness::Ready
+                && !self.raft.look(|tables| tables.is_led_elsewhere(self.me))
+        })
+    }
+
+    /// Waits until [`Self::is_store_ready`].
+    ///
+    /// # Errors
+    /// A message for the operator, if the store is replicated and this process has no embedded store.
+    pub(super) async fn await_store(&self) -> Result<(), String> {
+        let Some(replication) = &self.replication else {
+            return match self.raft.look(|tables| tables.placement(self.me).0.replicas.is_empty()) {
+                true => Ok(()),
+                false => Err("its store is replicated, which this storage-way cannot do; start it with redb or fjall, and set cluster.replicas to 1 on all nodes before you change the store".to_owned()),
+            };
+        };
+        let mut readiness = replication.readiness();
+        while !self.is_store_ready() {
+            // only a dead node's store can be led by a replica, which then gives it back
+            let death = self.raft.look(|tables| {
+                let (placement, _) = tables.placement(self.me);
+                placement
+                    .replicas
+                    .get(&placement.leader)
+                    .filter(|of| of.role == Role::Lost)?;
+                let boot = tables.node(self.me).filter(|row| !row.is_dead)?.boot?;
+                Some(Entry::NodeDead {
+                    node: self.me,
+                    boot,
+                })
+            });
+            if let Some(death) = death {
+                drop(self.raft.propose(&death, TRY_MAX).await);
+            }
+            drop(timeout(RETRY, readiness.changed()).await);
+        }
+        Ok(())
+    }
+
+    /// Sets `cluster.replicas` for a cluster that this node founds.
+    pub(super) async fn begin_with_replicas(&self) {
+        if let Some(replication) = &self.replication {
+            let replicas = replication
+                .configured_replicas()
+                .unwrap_or(DEFAULT_REPLICAS);
+            let entry = self.raft.look(|tables| tables.replicas_entry(replicas));
+            while self.raft.propose(&entry, TRY_MAX).await.is_err() {
+                sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// Makes the leader's `cluster.replicas` the cluster's, if the key is set.
+    pub(super) async fn apply_replicas(&self) -> Result<(), RaftFailure> {
+        let Some(replicas) = self
+            .replication
+            .as_ref()
+            .and_then(|of| of.configured_replicas())
+        else {
+            return Ok(());
+        };
+        let entry = self.raft.look(|tables| {
+            let is_due =
+                tables.replicas() != replicas && tables.protocol_level() >= ProtocolLevel::REPLICAS;
+            is_due.then(|| tables.replicas_entry(replicas))
+        });
+        if let Some(entry) = entry {
+            self.raft.propose_as_leader(&entry, TRY_MAX).await?;
+            log::info!(replicas = replicas; "the leader's cluster.replicas applies from now on");
+        }
+        Ok(())
+    }
+}
+
+impl Proposer {
+    /// The replicas on this node; `None` without an embedded store.
+    #[must_use]
+    pub fn replication(&self) -> Option<&Arc<Replication>> {
+        self.shared.replication.as_ref()
+    }
+
+    /// Whether this node is a member that may not use its store yet.
+    #[must_use]
+    pub fn awaits_store(&self) -> bool {
+        self.shared.is_member() && !self.shared.is_store_ready()
+    }
+
+    /// Whether a dead node's store has nothing left that is needed, so that its removal loses nothing.
+    #[must_use]
+    pub fn is_adopted(&self, node: NodeId) -> bool {
+        self.look(|tables| tables.is_finalised(node))
+    }
+
+    /// Whether the removal of a dead node would give up what its replicas can still save.
+    #[must_use]
+    pub fn awaits_adoption(&self, node: NodeId) -> bool {
+        self.look(|tables| tables.awaits_adoption(node))
+    }
+
+    /// If this node is leaving for good, waits until the running nodes' stores no longer count on its replicas.
+    pub async fn hand_replicas_on(&self) {
+        let is_needed = |tables: &Machine| {
+            let mut others = tables
+                .nodes()
+                .filter(|row| row.is_live && self.peers().link(row.node).is_some());
+            others.any(|row| {
+                let (placement, _) = tables.placement(row.node);
+                !placement.is_leaving && placement.replicas.values().any(|of| of.node == self.me())
+            })
+        };
+        while self.shared.is_leaving()
+            && self.shared.working_leader().is_some()
+            && self.look(is_needed)
+        {
+            sleep(VIEW_PERIOD).await;
+        }
+    }
+
+    /// How long neither gossip nor a link has heard a member, counted from `since` at the earliest.
+    pub(crate) fn silence(&self, node: NodeId, since: Instant) -> Duration {
+        self.shared.silence(node, since, Instant::now())
+    }
+}

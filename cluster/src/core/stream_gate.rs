@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Holds back the messages from and to a node that may not use its store, although its link is up.
+//!
+//! What such a node sends may be stale or uncommitted, and what it is sent belongs to its adopter.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::entry::NodeId;
+use crate::raft::RaftNode;
+use crate::replication::Readiness;
+
+/// How often the tables are asked who leads a peer's store.
+const LOOK_PERIOD: Duration = Duration::from_millis(200);
+
+#[derive(Clone)]
+pub(super) struct StreamGate {
+    pub(super) raft: RaftNode,
+    /// `None` without an embedded store.
+    pub(super) readiness: Option<watch::Receiver<Readiness>>,
+}
+
+impl StreamGate {
+    /// Waits until messages may be exchanged with `peer`, or with `is_open` false until they may not.
+    pub(super) async fn until(&self, peer: NodeId, is_open: bool) {
+        let Some(mut readiness) = self.readiness.clone() else {
+            return if !is_open {
+                std::future::pending().await
+            };
+        };
+        loop {
+            let is_confirmed = *readiness.borrow_and_update() > Readiness::Unconfirmed;
+            if is_open == (is_confirmed && !self.raft.look(|tables| tables.is_led_elsewhere(peer)))
+            {
+                return;
+            }
+            drop(timeout(LOOK_PERIOD, readiness.changed()).await);
+        }
+    }
+}

@@ -1,0 +1,231 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where the replicas of each node's store are, and which of them leads. Each placement is a [`super::Record`].
+//!
+//! The tables enforce that a store has one writer: no other node is named its leader while its owner runs, and the owner
+//! begins no incarnation while another node is named.
+
+use std::collections::BTreeMap;
+
+use compact_str::{CompactString, format_compact};
+use serde::{Deserialize, Serialize};
+
+use super::{Machine, Refusal};
+use crate::entry::{Entry, NodeId};
+
+/// The key of a placement is this, and the owner's Raft id in hexadecimal.
+const PREFIX: &str = "store/";
+/// The key of `cluster.replicas`, which is one byte.
+const REPLICAS: &str = "replicas";
+/// The first byte of an encoded placement.
+const VERSION: u8 = 1;
+
+/// A replica's id in its Raft group. It is random, so a replica that is made again never casts the vote of a lost one.
+pub(crate) type ReplicaId = u64;
+
+/// A replica's part in its group. It is set before the group counts a vote, and taken back only after.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Role {
+    /// Its node has yet to create it.
+    New,
+    Learner,
+    /// It has caught up, and the group may already count it as a voter.
+    Joining,
+    Voter,
+    /// It is deleted, and the group may still count it as a voter.
+    Lost,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Replica {
+    pub(crate) node: NodeId,
+    pub(crate) role: Role,
+}
+
+impl Replica {
+    pub(crate) const fn votes(&self) -> bool {
+        matches!(self.role, Role::Joining | Role::Voter)
+    }
+
+    /// Whether a majority may have included this replica.
+    pub(crate) const fn is_counted(&self) -> bool {
+        !matches!(self.role, Role::New | Role::Learner)
+    }
+}
+
+/// The replicas of one node's store; none while the store is not replicated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    pub(crate) replicas: BTreeMap<ReplicaId, Replica>,
+    /// The only replica that the others answer.
+    pub(crate) leader: ReplicaId,
+    /// Counts how often a leader was named.
+    pub(crate) epoch: u64,
+    /// The last leader that was allowed to write rows. It therefore has all committed ones.
+    pub(crate) writer: ReplicaId,
+    /// How often the store went back to its owner since the owner last ran.
+    pub(crate) returns: u8,
+    /// The owner's `cluster.zone`.
+    pub(crate) zone: Option<CompactString>,
+    /// The owner leaves the cluster, and is to hold no replicas of other stores.
+    pub(crate) is_leaving: bool,
+}
+
+impl Placement {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()
+    }
+
+    /// The entry that replaces the record of this `version`.
+    pub(crate) fn entry(&self, owner: NodeId, version: u64) -> Entry {
+        Entry::SetRecord {
+            key: key(owner),
+            value: postcard::to_extend(self, vec![VERSION]).expect("a placement is a plain value"),
+            replaces: version,
+        }
+    }
+
+    pub(crate) fn leading_node(&self) -> Option<NodeId> {
+        Some(self.replicas.get(&self.leader)?.node)
+    }
+
+    pub(crate) fn is_led_elsewhere(&self, owner: NodeId) -> bool {
+        self.leading_node().is_some_and(|node| node != owner)
+    }
+
+    /// Whether the replica is named, and may write.
+    pub(crate) const fn is_writer(&self, id: ReplicaId) -> bool {
+        self.leader == id && self.writer == id
+    }
+
+    /// Whether the replica is the store that the owner serves from. Its engine is ahead of its log's commit index, so it
+    /// never follows another leader.
+    pub(crate) fn is_primary(&self, owner: NodeId, id: ReplicaId) -> bool {
+        self.writer == id && self.replicas.get(&id).is_some_and(|of| of.node == owner)
+    }
+
+    /// Whether the voters on the nodes for which `is_there` holds are a majority, without the primary.
+    pub(crate) fn can_elect(&self, owner: NodeId, is_there: impl Fn(NodeId) -> bool) -> bool {
+        let answers = |(id, of): &(&ReplicaId, &Replica)| {
+            of.votes() && is_there(of.node) && !self.is_primary(owner, **id)
+        };
+        2 * self.replicas.iter().filter(answers).count() > self.counted()
+    }
+
+    /// Whether a replica may go on without an election: it has every committed row, or no other voter can ever return.
+    pub(crate) fn may_lead_alone(&self, id: ReplicaId, is_member: impl Fn(NodeId) -> bool) -> bool {
+        let Some(own) = self.replicas.get(&id).filter(|of| of.votes()) else {
+            return false;
+        };
+        let is_in_every_majority = own.role == Role::Voter && self.counted() <= 2;
+        let mut others = self.replicas.iter().filter(|(other, _)| **other != id);
+        self.writer == id
+            || is_in_every_majority
+            || !others.any(|(_, of)| of.votes() && is_member(of.node))
+    }
+
+    fn counted(&self) -> usize {
+        self.replicas.values().filter(|of| of.is_counted()).count()
+    }
+
+    pub(crate) const fn name(&mut self, id: ReplicaId) {
+        self.leader = id;
+        self.epoch += 1;
+    }
+
+    /// Lets the named leader write. A former primary is of no use any more, and neither is a snapshot that it has begun.
+    pub(crate) fn confirm_leader(&mut self, owner: NodeId) {
+        if self.is_primary(owner, self.writer) {
+            self.replicas.remove(&self.writer);
+        }
+        self.replicas.retain(|_, of| of.is_counted());
+        self.writer = self.leader;
+    }
+
+    /// Makes a replica the writer and the only voter. The others stay as learners if their logs cannot contradict its own.
+    pub(crate) fn lead_alone(&mut self, id: ReplicaId) {
+        let keeps_others = self.is_writer(id);
+        self.replicas
+            .retain(|other, of| *other == id || keeps_others && of.role != Role::Lost);
+        for (other, of) in self.replicas.iter_mut().filter(|(_, of)| of.votes()) {
+            of.role = if *other == id {
+                Role::Voter
+            } else {
+                Role::Learner
+            };
+        }
+        self.name(id);
+        self.writer = id;
+    }
+
+    /// Gives a replica up.
+    pub(crate) fn lose(&mut self, id: ReplicaId) {
+        match self.replicas.get_mut(&id) {
+            Some(of) if of.is_counted() => of.role = Role::Lost,
+            _ => _ = self.replicas.remove(&id),
+        }
+    }
+}
+
+pub(super) fn key(owner: NodeId) -> CompactString {
+    format_compact!("{PREFIX}{:016x}", owner.0)
+}
+
+impl Machine {
+    /// How many replicas each store is to have.
+    pub(crate) fn replicas(&self) -> u8 {
+        let record = self.record(REPLICAS);
+        record.and_then(|of| of.value.first().copied()).unwrap_or(1)
+    }
+
+    /// The entry that changes [`Self::replicas`].
+    pub(crate) fn replicas_entry(&self, replicas: u8) -> Entry {
+        Entry::SetRecord {
+            key: REPLICAS.into(),
+            value: vec![replicas],
+            replaces: self.record(REPLICAS).map_or(0, |record| record.version),
+        }
+    }
+
+    /// A store's placement and the version of its record; empty and 0 if the store was never replicated.
+    pub(crate) fn placement(&self, owner: NodeId) -> (Placement, u64) {
+        let record = self.record(&key(owner));
+        let read = record.and_then(|of| Some((Placement::decode(&of.value)?, of.version)));
+        read.unwrap_or_default()
+    }
+
+    pub(crate) fn is_led_elsewhere(&self, owner: NodeId) -> bool {
+        self.placement(owner).0.is_led_elsewhere(owner)
+    }
+
+    /// Whether the other members for which `is_there` holds have enough replicas of a node's store to adopt it.
+    pub(crate) fn is_adoptable(&self, owner: NodeId, is_there: impl Fn(NodeId) -> bool) -> bool {
+        let (placement, _) = self.placement(owner);
+        let is_member = |node| self.state.nodes.contains_key(&node);
+        let is_there = |node| node != owner && is_member(node) && is_there(node);
+        let mut replicas = placement.replicas.iter();
+        placement.can_elect(owner, is_there)
+            || replicas
+                .any(|(id, of)| is_there(of.node) && placement.may_lead_alone(*id, is_member))
+    }
+
+    /// Whether a dead member's removal would give up what its adoption can still save.
+    pub(crate) fn awaits_adoption(&self, node: NodeId) -> bool {
+        self.died_at(node).is_some()
+            && !self.is_finalised(node)
+            && self.is_adoptable(node, |_| true)
+    }
+
+    /// Refuses a placement whose owner is no member, or that takes the store from a running owner. Other records pass.
+    pub(super) fn check_placement(&self, key: &str, value: &[u8]) -> Result<(), Refusal> {
+        let owner = key.strip_prefix(PREFIX);
+        let owner = owner.and_then(|id| NodeId::new(u64::from_str_radix(id, 16).ok()?));
+        let Some((owner, placement)) = owner.zip(Placement::decode(value)) else {
+            return Ok(());
+        };
+        let row = self.state.nodes.get(&owner).ok_or(Refusal::NoMember)?;
+        match row.incarnation.is_some() && !row.is_dead && placement.is_led_elsewhere(owner) {
+            true => Err(Refusal::NoHandOver),
+            false => Ok(()),
+        }
+    }
+}

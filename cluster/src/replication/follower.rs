@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A follower's work: it answers the named leader, and applies committed entries to its engine.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
+
+use super::log::{RECORD_BYTES, index_of};
+use super::protocol::{Answer, Request, Response, rows_of};
+use super::raft_storage::snapshot;
+use super::replica::LocalReplica;
+use crate::machine::ReplicaId;
+use crate::threads::run_blocking;
+
+/// A follower leaves this much of the disk to its node's own store, unless its group has no majority without it.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Committed entries are applied together after this long. Most rows of a queue that is read are then gone again.
+const APPLY_PERIOD: Duration = Duration::from_millis(200);
+/// Further entries wait while the engine is this far behind, which an adoption would have to make up.
+const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
+const APPLIED_POLL: Duration = Duration::from_millis(5);
+/// The pause before an engine without room is tried again.
+const FULL_RETRY: Duration = Duration::from_secs(2);
+
+/// An encoded request, and where its response goes.
+pub(super) type Incoming = (Bytes, oneshot::Sender<Response>);
+
+impl LocalReplica {
+    /// Answers requests in the order of their arrival, until the sender is dropped.
+    pub(super) async fn serve(self: &Arc<Self>, mut requests: mpsc::Receiver<Incoming>) {
+        while let Some((request, reply)) = requests.recv().await {
+            let is_full = self.log().free_bytes() < FREE_BYTES_MIN;
+            let is_full = is_full || self.following().is_full;
+            let answer = self.answer(request, is_full).await;
+            // the link may have ended
+            drop(reply.send(Response { is_full, answer }));
+        }
+    }
+
+    /// This is the fence: a leader that is paused or cut off gets no answer once another one is named.
+    fn follows(&self, sender: ReplicaId) -> bool {
+        self.host
+            .view()
+            .nodes
+            .get(&self.owner)
+            .is_some_and(|owner| {
+                let placement = &owner.placement;
+                placement.leader == sender
+                    && placement.replicas.contains_key(&self.id())
+                    && !placement.is_primary(self.owner, self.id())
+            })
+    }
+
+    async fn answer(self: &Arc<Self>, request: Bytes, is_full: bool) -> Option<Answer> {
+        let (sender, request, mut rows) = Request::decode(&request)?;
+        while !rows.is_empty() && self.is_far_behind() {
+            sleep(APPLIED_POLL).await;
+        }
+        self.follows(sender).then_some(())?;
+        if matches!(request, Request::Vote(_)) {
+            // openraft refuses votes while its last leader's lease lasts, which a restart ends
+            self.stop_raft().await;
+        }
+        let raft = self
+            .check(self.start_raft().await)
+            .filter(|_| self.follows(sender))?;
+        match request {
+            Request::Probe => Some(Answer::Last(self.log().last())),
+            Request::Vote(request) => raft.vote(request).await.ok().map(Answer::Vote),
+            Request::Append {
+                is_needed: false, ..
+            }
+            | Request::Page(_)
+                if is_full =>
+            {
+                None
+            }
+            Request::Append {
+                mut request,
+                sizes,
+                purged,
+                ..
+            } => {
+                let bytes = rows.len() as u64 + RECORD_BYTES * request.entries.len() as u64;
+                let reserved = self.log().reserve(bytes);
+                self.check(reserved)?;
+                for (slot, size) in rows_of(&mut request.entries).zip(sizes) {
+                    *slot = (size <= rows.len()).then(|| rows.split_to(size))?;
+                }
+                self.following().leader_purged = purged;
+                let response = raft.append_entries(request).await;
+                self.log().drop_cached();
+                response.ok().map(Answer::Append)
+            }
+            Request::Page(index) => {
+                let engine = self.engine.clone()?;
+                if self.needs_snapshot(index)? {
+                    self.check(run_blocking(move || engine.write_page(index, &rows)).await)?;
+                }
+                Some(Answer::Written)
+            }
+            Request::Install(vote, meta) => {
+                if self.needs_snapshot(index_of(meta.last_log_id))? {
+                    self.log().set_snapshot(meta.clone());
+                }
+                let installed = raft.install_full_snapshot(vote, snapshot(meta)).await;
+                Some(Answer::Installed(installed.ok()?.vote))
+            }
+        }
+    }
+
+    fn is_far_behind(&self) -> bool {
+        let (following, log) = (*self.following(), self.log());
+        !following.is_full
+            && following.applied < log.committed()
+            && log.bytes_after(following.applied) > UNAPPLIED_BYTES_MAX
+    }
+
+    /// False if the snapshot at `index` is installed. A replica takes one snapshot in its life: with a second one it would
+    /// keep its vote while its rows are inconsistent. It fails instead, and a new replica takes its place.
+    fn needs_snapshot(&self, index: u64) -> Option<bool> {
+        let purged = self.log().purged();
+        match purged {
+            None if [0, index].contains(&self.source().synced()) => Some(true),
+            Some(_) if self.log().committed() >= index => Some(false),
+            _ => {
+                self.fail("it is further behind than its leader's log reaches");
+                None
+            }
+        }
+    }
+
+    /// A full disk only holds the replica up. Any other error ends it.
+    fn check<T>(&self, outcome: io::Result<T>) -> Option<T> {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        match &outcome {
+            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+                self.following().is_full = true
+            }
+            Err(error) => self.fail(error),
+            Ok(_) => {}
+        }
+        outcome.ok()
+    }
+
+    /// Applies committed entries to the engine, and never returns.
+    pub(super) async fn apply(&self) {
+        let Some(engine) = &self.engine else {
+            return std::future::pending().await;
+        };
+        loop {
+            let committed = self.log().committed();
+            let pause = loop {
+                let (engine, log) = (engine.clone(), self.writer.log().clone());
+                let Some(applied) =
+                    self.check(run_blocking(move || engine.apply(&log, committed)).await)
+                else {
+                    break FULL_RETRY;
+                };
+                let mut following = self.following();
+                (following.applied, following.is_full) = (applied, false);
+                if applied >= committed {
+                    break APPLY_PERIOD;
+                }
+            };
+            if pause == FULL_RETRY || self.log().bytes_after(committed) < UNAPPLIED_BYTES_MAX / 8 {
+                sleep(pause).await;
+            } else {
+                sleep(APPLIED_POLL).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Starts and stops a replica's instance of openraft.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{Config, Raft, SnapshotPolicy};
+
+use super::network::Network;
+use super::raft_storage::RaftStorage;
+use super::replica::LocalReplica;
+use crate::raft::Types;
+
+/// The time limit for a probe, and for a vote.
+pub(super) const ELECTION_MAX: Duration = Duration::from_secs(2);
+/// The time limit for an append. The end of its link ends it much sooner.
+const APPEND_MAX: Duration = Duration::from_secs(120);
+
+/// With the timers off, openraft uses their settings only as the time limits of requests, which need not pass its `validate`.
+fn config() -> Config {
+    Config {
+        enable_tick: false,
+        enable_heartbeat: false,
+        enable_elect: false,
+        heartbeat_interval: APPEND_MAX.as_millis() as u64,
+        election_timeout_min: ELECTION_MAX.as_millis() as u64,
+        election_timeout_max: ELECTION_MAX.as_millis() as u64 + 1,
+        max_payload_entries: 4096,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: 0,
+        purge_batch_size: 1,
+        ..Config::default()
+    }
+}
+
+impl LocalReplica {
+    /// The running instance, or a new one.
+    pub(super) async fn start_raft(self: &Arc<Self>) -> io::Result<Raft<Types>> {
+        let mut running = self.raft.lock().await;
+        if let Some(raft) = &*running {
+            let state = raft.metrics().borrow().running_state.clone();
+            return state.map(|()| raft.clone()).map_err(io::Error::other);
+        }
+        let (storage, network) = (RaftStorage(self.writer.clone()), Network(self.clone()));
+        let raft = Raft::new(
+            self.id(),
+            Arc::new(config()),
+            network,
+            storage.clone(),
+            storage,
+        );
+        Ok(running
+            .insert(raft.await.map_err(io::Error::other)?)
+            .clone())
+    }
+
+    pub(super) async fn stop_raft(&self) {
+        let mut running = self.raft.lock().await;
+        self.set_leader(None);
+        if let Some(raft) = &*running {
+            // openraft never returns an error here
+            drop(raft.shutdown().await);
+        }
+        *running = None;
+        self.followers().clear();
+    }
+}

@@ -1,0 +1,408 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A replica's Raft log and vote. Every change is synced before its call returns, whatever `storage-sync` says.
+//!
+//! Memory has the ids and positions of the entries. Their rows stay on disk.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use openraft::{
+    CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
+    StoredMembership, Vote,
+};
+use serde::{Deserialize, Serialize};
+
+use super::segments::{self, Extent, Located, Segments};
+use crate::machine::ReplicaId;
+use crate::raft::network::written;
+use crate::raft::{Proposal, Types};
+use crate::threads::lock;
+
+/// The log's directory in that of its replica.
+const DIRECTORY: &str = "log";
+/// An upper bound on the size of an entry's record without its rows.
+pub(super) const RECORD_BYTES: u64 = 256;
+/// The log is purged for a whole segment, or for this many entries.
+const PURGED_ENTRIES_MIN: u64 = 8192;
+
+pub(super) type Id = LogId<ReplicaId>;
+pub(super) type Meta = SnapshotMeta<ReplicaId, EmptyNode>;
+pub(super) type Members = Membership<ReplicaId, EmptyNode>;
+
+/// The head of a record. The order of the variants and their fields is part of the format.
+#[derive(Debug, Serialize, Deserialize)]
+enum Head {
+    /// The vote, and the last purged entry. Each segment begins with this.
+    State(Option<Vote<ReplicaId>>, Meta),
+    /// The record's body is the entry's rows, if it has any.
+    Entry {
+        id: Id,
+        committed: u64,
+        members: Option<Members>,
+    },
+    /// The entries from this index on are deleted.
+    Truncated(u64),
+}
+
+/// What the records add up to.
+#[derive(Debug, Default)]
+struct Index {
+    vote: Option<Vote<ReplicaId>>,
+    purged: Meta,
+    entries: VecDeque<(Id, Extent)>,
+    memberships: BTreeMap<u64, StoredMembership<ReplicaId, EmptyNode>>,
+    committed: u64,
+    /// The last entry with rows that was appended, even if it is gone since.
+    last_rows: Option<Id>,
+}
+
+impl Index {
+    fn add(&mut self, head: Head, extent: Extent) {
+        match head {
+            Head::State(vote, purged) => {
+                let upto = index_of(purged.last_log_id);
+                self.entries
+                    .drain(..self.entries.partition_point(|(id, _)| id.index <= upto));
+                self.entries.shrink_to(2 * self.entries.len());
+                self.memberships.retain(|index, _| *index > upto);
+                (self.vote, self.purged, self.committed) = (vote, purged, self.committed.max(upto));
+            }
+            Head::Entry {
+                id,
+                committed,
+                members,
+            } => {
+                self.entries.push_back((id, extent));
+                self.memberships
+                    .extend(members.map(|of| (id.index, StoredMembership::new(Some(id), of))));
+                self.committed = self.committed.max(committed);
+                if extent.bytes > 0 {
+                    self.last_rows = Some(id);
+                }
+            }
+            Head::Truncated(from) => {
+                self.entries
+                    .truncate(self.entries.partition_point(|(id, _)| id.index < from));
+                self.memberships.split_off(&from);
+            }
+        }
+    }
+
+    fn state(&self) -> Vec<u8> {
+        written(&Head::State(self.vote, self.purged.clone()))
+    }
+}
+
+/// The index of an entry; 0 for none. No group has an entry at index 0.
+pub(super) fn index_of(id: Option<Id>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
+
+fn alone(id: ReplicaId) -> Members {
+    Membership::new(vec![BTreeSet::from([id])], None)
+}
+
+#[derive(Debug)]
+pub(super) struct Log {
+    segments: Segments,
+    index: Index,
+    /// openraft's latest snapshot. It has no data: the engine has all rows up to it, and the log is purged that far next.
+    snapshot: Meta,
+    /// The rows of the last entry, which both followers are about to get.
+    cached: Option<(Id, Bytes)>,
+}
+
+impl Log {
+    fn write(&mut self, head: Head, body: &[u8]) -> io::Result<()> {
+        let extent = self.segments.append(&written(&head), body)?;
+        self.index.add(head, extent);
+        Ok(())
+    }
+
+    fn write_synced(&mut self, head: Head) -> io::Result<()> {
+        self.write(head, &[])?;
+        self.segments.sync()
+    }
+
+    /// Makes sure that entries of this size can be appended.
+    pub(super) fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        self.segments.reserve(bytes, || self.index.state())
+    }
+
+    pub(super) fn append(
+        &mut self,
+        entries: impl IntoIterator<Item = Entry<Types>>,
+    ) -> io::Result<()> {
+        for Entry {
+            log_id: id,
+            payload,
+        } in entries
+        {
+            let (members, rows) = match payload {
+                EntryPayload::Blank => (None, Bytes::new()),
+                EntryPayload::Membership(members) => (Some(members), Bytes::new()),
+                EntryPayload::Normal(Proposal(rows)) => (None, rows),
+            };
+            let committed = self.index.committed;
+            self.write(
+                Head::Entry {
+                    id,
+                    committed,
+                    members,
+                },
+                &rows,
+            )?;
+            self.cached = Some((id, rows));
+        }
+        self.segments.sync()
+    }
+
+    /// Appends rows in the term of the last entry. Only for a primary whose Raft does not run: that term is its own.
+    pub(super) fn append_rows(&mut self, rows: Bytes) -> io::Result<Id> {
+        let last = self.last().unwrap_or_default();
+        let log_id = LogId::new(last.leader_id, last.index + 1);
+        let payload = EntryPayload::Normal(Proposal(rows));
+        self.append([Entry { log_id, payload }])?;
+        Ok(log_id)
+    }
+
+    /// Makes `id` the only member, in a new term. Only while Raft does not run, and no other replica can be named.
+    pub(super) fn force_alone(&mut self, id: ReplicaId) -> io::Result<()> {
+        let term = self.vote().map_or(0, |vote| vote.leader_id.term) + 1;
+        self.save_vote(Vote::new(term, id))?;
+        self.append([Entry {
+            log_id: LogId::new(CommittedLeaderId::new(term, id), index_of(self.last()) + 1),
+            payload: EntryPayload::Membership(alone(id)),
+        }])
+    }
+
+    pub(super) fn truncate(&mut self, from: u64) -> io::Result<()> {
+        self.write_synced(Head::Truncated(from))
+    }
+
+    pub(super) fn save_vote(&mut self, vote: Vote<ReplicaId>) -> io::Result<()> {
+        self.write_synced(Head::State(Some(vote), self.index.purged.clone()))
+    }
+
+    pub(super) fn purge(&mut self, upto: Id) -> io::Result<()> {
+        let meta = match self.snapshot.last_log_id == Some(upto) {
+            true => self.snapshot.clone(),
+            false => self.meta_at(upto.index),
+        };
+        self.write_synced(Head::State(self.index.vote, meta))?;
+        self.segments.remove_below(self.position_after(upto.index))
+    }
+
+    pub(super) fn is_worth_purging(&self, upto: u64) -> bool {
+        let done = index_of(self.snapshot.last_log_id);
+        upto >= done + PURGED_ENTRIES_MIN
+            || upto > done && self.segments.has_segment_below(self.position_after(upto))
+    }
+
+    pub(super) const fn vote(&self) -> Option<Vote<ReplicaId>> {
+        self.index.vote
+    }
+
+    pub(super) const fn purged(&self) -> Option<Id> {
+        self.index.purged.last_log_id
+    }
+
+    pub(super) fn last(&self) -> Option<Id> {
+        self.index
+            .entries
+            .back()
+            .map(|(id, _)| *id)
+            .max(self.purged())
+    }
+
+    pub(super) const fn last_rows(&self) -> Option<Id> {
+        self.index.last_rows
+    }
+
+    pub(super) const fn committed(&self) -> u64 {
+        self.index.committed
+    }
+
+    /// The commit index reaches the disk with the next entry.
+    pub(super) const fn set_committed(&mut self, index: u64) {
+        self.index.committed = index;
+    }
+
+    pub(super) const fn snapshot(&self) -> &Meta {
+        &self.snapshot
+    }
+
+    pub(super) fn set_snapshot(&mut self, meta: Meta) {
+        self.snapshot = meta;
+    }
+
+    pub(super) fn drop_cached(&mut self) {
+        self.cached = None;
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.segments.free_bytes()
+    }
+
+    fn slots(&self, range: Range<u64>) -> impl Iterator<Item = &(Id, Extent)> {
+        let (first, entries) = (index_of(self.purged()) + 1, &self.index.entries);
+        let at = |index: u64| index.saturating_sub(first).min(entries.len() as u64) as usize;
+        entries.range(at(range.start)..at(range.end.max(range.start)))
+    }
+
+    /// The id of an entry, or of the last purged one if the log does not have it.
+    pub(super) fn id_at(&self, index: u64) -> Option<Id> {
+        self.slots(index..index + 1)
+            .next()
+            .map(|(id, _)| *id)
+            .max(self.purged())
+    }
+
+    pub(super) fn meta_at(&self, index: u64) -> Meta {
+        let newer = self.index.memberships.range(..=index).next_back();
+        Meta {
+            last_log_id: self.id_at(index),
+            last_membership: newer
+                .map_or(&self.index.purged.last_membership, |(_, of)| of)
+                .clone(),
+            snapshot_id: String::new(),
+        }
+    }
+
+    /// The membership in effect, and whether it is committed.
+    pub(super) fn members(&self) -> (Members, bool) {
+        let last = self.meta_at(index_of(self.last())).last_membership;
+        (
+            last.membership().clone(),
+            index_of(*last.log_id()) <= self.committed(),
+        )
+    }
+
+    fn position_after(&self, index: u64) -> u64 {
+        let next = self.slots(index + 1..u64::MAX).next();
+        next.map_or_else(|| self.segments.end(), |(_, extent)| extent.position)
+    }
+
+    /// About how many bytes the entries above `index` have.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        self.segments.end() - self.position_after(index)
+    }
+
+    /// The entries of a range without their rows, which openraft needs only for sending.
+    pub(super) fn outline(&self, range: Range<u64>) -> Vec<Entry<Types>> {
+        let entry = |&(log_id, extent): &(Id, Extent)| {
+            let payload = match self.index.memberships.get(&log_id.index) {
+                Some(of) => EntryPayload::Membership(of.membership().clone()),
+                None if extent.bytes == 0 => EntryPayload::Blank,
+                None => EntryPayload::Normal(Proposal(Bytes::new())),
+            };
+            Entry { log_id, payload }
+        };
+        self.slots(range).map(entry).collect()
+    }
+
+    fn locate(&self, range: Range<u64>, bytes_max: u64) -> Vec<Located> {
+        let (mut located, mut bytes) = (Vec::new(), 0);
+        for (_, extent) in self.slots(range) {
+            bytes += u64::from(extent.bytes) + RECORD_BYTES;
+            if bytes > bytes_max && !located.is_empty() {
+                break;
+            }
+            located.push(self.segments.locate(*extent));
+        }
+        located
+    }
+}
+
+/// The log of one replica of a store. An entry has the rows of one commit, encoded by the store.
+#[derive(Clone, Debug)]
+pub struct ReplicaLog(Arc<Mutex<Log>>);
+
+impl ReplicaLog {
+    fn new(segments: Segments, index: Index) -> Self {
+        let snapshot = index.purged.clone();
+        Self(Arc::new(Mutex::new(Log {
+            segments,
+            index,
+            snapshot,
+            cached: None,
+        })))
+    }
+
+    /// Creates a log in a replica's directory. That of a `founder` begins after index 1, which stands for the rows that its
+    /// engine has, so that every other replica needs a snapshot.
+    pub(super) fn create(replica: &Path, founder: Option<ReplicaId>) -> io::Result<Self> {
+        let mut index = Index::default();
+        if let Some(id) = founder {
+            let first = Some(LogId::new(CommittedLeaderId::new(1, id), 1));
+            index.purged.last_log_id = first;
+            index.purged.last_membership = StoredMembership::new(first, alone(id));
+            (index.vote, index.committed) = (Some(Vote::new(1, id)), 1);
+        }
+        let segments = Segments::create(&replica.join(DIRECTORY), &index.state())?;
+        segments::sync_directory(replica)?;
+        Ok(Self::new(segments, index))
+    }
+
+    /// Whether this is the directory of a replica with a log.
+    #[must_use]
+    pub fn exists(replica: &Path) -> bool {
+        replica.join(DIRECTORY).is_dir()
+    }
+
+    /// Opens the log in a replica's directory.
+    ///
+    /// # Errors
+    /// When the log is missing, damaged, or cannot be read.
+    pub fn open(replica: &Path) -> io::Result<Self> {
+        let (directory, mut index) = (replica.join(DIRECTORY), Index::default());
+        let segments = Segments::open(&directory, |head, extent| {
+            let head = postcard::from_bytes(head).map_err(|_| segments::damaged(&directory))?;
+            index.add(head, extent);
+            Ok(())
+        })?;
+        let mut numbered = index
+            .entries
+            .iter()
+            .zip(index_of(index.purged.last_log_id) + 1..);
+        if numbered.any(|((id, _), index)| id.index != index) {
+            return Err(segments::damaged(&directory));
+        }
+        Ok(Self::new(segments, index))
+    }
+
+    /// A sync may hold this lock, so the cluster thread must not take it.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Log> {
+        lock(&self.0)
+    }
+
+    /// The index of the last entry, committed or not.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        index_of(self.lock().last())
+    }
+
+    /// The rows of the first entries of a range: at least one entry, and further ones within `bytes_max`. Those of Raft's own
+    /// entries are empty.
+    ///
+    /// # Errors
+    /// When the log does not have the first entry, is damaged, or cannot be read.
+    pub fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Bytes>> {
+        let log = self.lock();
+        let first = log.slots(range.clone()).next().map(|(id, _)| *id);
+        if index_of(first) != range.start {
+            let text = format!("the store's log lacks entry {}", range.start);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        if let Some((_, rows)) = log.cached.as_ref().filter(|(id, _)| first == Some(*id)) {
+            return Ok(vec![rows.clone()]);
+        }
+        let located = log.locate(range, bytes_max);
+        drop(log);
+        segments::read(&located)
+    }
+}

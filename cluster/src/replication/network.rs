@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+//! openraft's client for another replica: votes, entries and snapshots.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::error::{
+    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
+    Unreachable,
+};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{EmptyNode, Snapshot, Vote};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::log::{Meta, index_of};
+use super::protocol::{Answer, Request, rows_of};
+use super::replica::LocalReplica;
+use crate::machine::ReplicaId;
+use crate::raft::Types;
+use crate::threads::run_blocking;
+
+/// The pauses before a replica is tried again: a few short ones, for a node whose tables are just behind, and then long ones.
+const RETRY_SOON: Duration = Duration::from_millis(10);
+const RETRY: Duration = Duration::from_millis(100);
+/// How long entries wait for a replica that is unlinked or full, before openraft reads them again.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+/// openraft follows each commit with an empty request. It is left out this soon after an answer; the next heartbeat tells.
+const QUIET: Duration = Duration::from_millis(250);
+/// The highest rate of one snapshot.
+const SNAPSHOT_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
+
+type Asked<T, E = RaftError<ReplicaId>> = Result<T, RPCError<ReplicaId, EmptyNode, E>>;
+
+fn no_answer() -> Unreachable {
+    Unreachable::new(&io::Error::from(io::ErrorKind::NotConnected))
+}
+
+pub(super) struct Network(pub(super) Arc<LocalReplica>);
+
+pub(super) struct Peer {
+    replica: Arc<LocalReplica>,
+    to: ReplicaId,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, to: ReplicaId, _: &EmptyNode) -> Peer {
+        Peer {
+            replica: self.0.clone(),
+            to,
+        }
+    }
+}
+
+impl Peer {
+    /// Waits until the replica is linked, and has room or `is_needed`.
+    async fn await_able(&self, is_needed: impl Fn() -> bool) -> Option<()> {
+        let Self { replica, to } = self;
+        let able = async {
+            while replica.linked_node(*to).is_none()
+                || replica.follower(*to, |of| of.is_full) && !is_needed()
+            {
+                sleep(RETRY).await;
+                replica.ask(*to, Request::Probe, Vec::new()).await;
+            }
+        };
+        timeout(WAIT_MAX, able).await.ok()
+    }
+
+    async fn append(
+        &self,
+        mut request: AppendEntriesRequest<Types>,
+    ) -> Option<AppendEntriesResponse<ReplicaId>> {
+        let Self { replica, to } = self;
+        let previous = index_of(request.prev_log_id);
+        let last = previous + request.entries.len() as u64;
+        let (matched, answered_at) = replica.follower(*to, |of| (of.matched, of.answered_at));
+        // no group uses leases or read indexes, so nothing rests on this answer
+        if last == previous && matched == last && answered_at.is_some_and(|at| at.elapsed() < QUIET)
+        {
+            return Some(AppendEntriesResponse::Success);
+        }
+        self.await_able(|| replica.writer.lacks_room()).await?;
+        let rows: Vec<_> = rows_of(&mut request.entries).map(std::mem::take).collect();
+        let purged = index_of(replica.log().purged());
+        let request = Request::Append {
+            request,
+            sizes: rows.iter().map(|rows| rows.len()).collect(),
+            purged,
+            is_needed: replica.writer.lacks_room(),
+        };
+        let Answer::Append(response) = replica.ask(*to, request, rows).await? else {
+            return None;
+        };
+        replica.follower(*to, |of| {
+            if response.is_success() {
+                (of.matched, of.answered_at) = (of.matched.max(last), Some(Instant::now()));
+            }
+            // openraft must not learn of a log that went back, which breaks its invariants
+            of.has_reverted |= response.is_conflict() && previous <= matched;
+            (!of.has_reverted).then_some(response)
+        })
+    }
+
+    /// Sends the engine's rows while commits go on. The entries above the snapshot's index then make the replica consistent,
+    /// because each sets or removes whole rows.
+    async fn send_snapshot(&self, vote: Vote<ReplicaId>, meta: Meta) -> Option<Vote<ReplicaId>> {
+        let Self { replica, to } = self;
+        let index = index_of(meta.last_log_id);
+        let ended_at = loop {
+            let transfer = replica.follower(*to, |of| of.transfer.clone());
+            if let Some(ended_at) = transfer.ended_at {
+                break ended_at;
+            }
+            self.await_able(|| false).await?;
+            let (source, began) = (replica.source(), Instant::now());
+            let (page, next) = match run_blocking(move || source.read_page(&transfer.cursor)).await
+            {
+                Ok(read) => read,
+                Err(error) => {
+                    log::error!(error:% = error; "a store cannot be read for a new copy, retrying; check its disk");
+                    sleep(WAIT_MAX).await;
+                    return None;
+                }
+            };
+            let (bytes, last) = (page.len(), replica.writer.log().last_index());
+            replica.ask(*to, Request::Page(index), vec![page]).await?;
+            replica.follower(*to, |of| {
+                of.transfer.bytes += bytes as u64;
+                match next {
+                    Some(cursor) => of.transfer.cursor = cursor,
+                    None => of.transfer.ended_at = Some(last),
+                }
+            });
+            sleep_until(began + Duration::from_secs_f64(bytes as f64 / SNAPSHOT_BYTES_PER_SECOND))
+                .await;
+        };
+        // a primary's engine may have rows that are not committed yet
+        let mut progress = replica.writer.progress().subscribe();
+        progress
+            .wait_for(|of| of.committed >= ended_at)
+            .await
+            .ok()?;
+        match replica
+            .ask(*to, Request::Install(vote, meta), Vec::new())
+            .await?
+        {
+            Answer::Installed(answer) => {
+                if answer == vote {
+                    replica.follower(*to, |of| of.matched = of.matched.max(index));
+                }
+                Some(answer)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl RaftNetwork<Types> for Peer {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Asked<AppendEntriesResponse<ReplicaId>> {
+        Ok(self.append(request).await.ok_or_else(no_answer)?)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<ReplicaId>,
+        _: RPCOption,
+    ) -> Asked<VoteResponse<ReplicaId>> {
+        match self
+            .replica
+            .ask(self.to, Request::Vote(request), Vec::new())
+            .await
+        {
+            Some(Answer::Vote(response)) => Ok(response),
+            _ => Err(no_answer().into()),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<ReplicaId>,
+        snapshot: Snapshot<Types>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<ReplicaId>, StreamingError<Types, Fatal<ReplicaId>>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            vote = self.send_snapshot(vote, snapshot.meta) => Ok(SnapshotResponse::new(vote.ok_or_else(no_answer)?)),
+        }
+    }
+
+    /// Only openraft's own `full_snapshot` calls this.
+    async fn install_snapshot(
+        &mut self,
+        _: InstallSnapshotRequest<Types>,
+        _: RPCOption,
+    ) -> Asked<InstallSnapshotResponse<ReplicaId>, RaftError<ReplicaId, InstallSnapshotError>> {
+        Err(no_answer().into())
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new([RETRY_SOON; 5].into_iter().chain(std::iter::repeat(RETRY)))
+    }
+}

@@ -1,0 +1,200 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state that the tasks of one replica share.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use openraft::Raft;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::log::Log;
+use super::protocol::{Answer, Request, Response};
+use super::storage::{LocalStores, ReplicaEngine, SnapshotSource};
+use super::view::{MainRaft, View};
+use super::writer::LogWriter;
+use crate::entry::NodeId;
+use crate::machine::ReplicaId;
+use crate::raft::Types;
+use crate::threads::lock;
+
+/// What all replicas of a node use.
+#[derive(Clone)]
+pub(super) struct Host {
+    pub(super) main: Arc<dyn MainRaft>,
+    pub(super) stores: Arc<dyn LocalStores>,
+    pub(super) views: watch::Receiver<Arc<View>>,
+}
+
+impl Host {
+    pub(super) fn view(&self) -> Arc<View> {
+        self.views.borrow().clone()
+    }
+}
+
+/// What a leader knows of another replica.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Follower {
+    /// The replica has synced the log up to this index.
+    pub(super) matched: u64,
+    pub(super) answered_at: Option<Instant>,
+    pub(super) is_full: bool,
+    /// The replica has lost entries that it had synced.
+    pub(super) has_reverted: bool,
+    pub(super) transfer: Transfer,
+    /// The bytes of log that the replica lacks.
+    pub(super) lag_bytes: u64,
+    /// The replica answers, and has what the leader had a moment ago.
+    pub(super) is_current: bool,
+}
+
+/// The progress of a snapshot. It outlasts openraft's attempts, which every membership change cancels.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Transfer {
+    pub(super) cursor: Vec<u8>,
+    pub(super) bytes: u64,
+    /// The leader's last index after the last page. The pages may have rows of entries up to it.
+    pub(super) ended_at: Option<u64>,
+}
+
+/// What a follower knows of its leader, and of its own engine.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Following {
+    pub(super) leader_purged: u64,
+    pub(super) applied: u64,
+    /// The engine has no room for the next entries.
+    pub(super) is_full: bool,
+}
+
+pub(super) struct LocalReplica {
+    pub(super) host: Host,
+    pub(super) owner: NodeId,
+    pub(super) directory: PathBuf,
+    pub(super) writer: LogWriter,
+    /// `None` for the primary, whose engine belongs to the store thread.
+    pub(super) engine: Option<Arc<dyn ReplicaEngine>>,
+    /// Locked while Raft starts or stops.
+    pub(super) raft: tokio::sync::Mutex<Option<Raft<Types>>>,
+    followers: Mutex<BTreeMap<ReplicaId, Follower>>,
+    following: Mutex<Following>,
+}
+
+impl LocalReplica {
+    pub(super) fn new(
+        host: Host,
+        owner: NodeId,
+        directory: PathBuf,
+        writer: LogWriter,
+        engine: Option<Arc<dyn ReplicaEngine>>,
+    ) -> Self {
+        Self {
+            host,
+            owner,
+            directory,
+            writer,
+            engine,
+            raft: tokio::sync::Mutex::default(),
+            followers: Mutex::default(),
+            following: Mutex::default(),
+        }
+    }
+
+    pub(super) const fn id(&self) -> ReplicaId {
+        self.writer.id()
+    }
+
+    pub(super) fn log(&self) -> MutexGuard<'_, Log> {
+        self.writer.log().lock()
+    }
+
+    pub(super) fn source(&self) -> Arc<dyn SnapshotSource> {
+        match &self.engine {
+            Some(engine) => engine.clone(),
+            None => self.host.stores.clone(),
+        }
+    }
+
+    pub(super) fn followers(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Follower>> {
+        lock(&self.followers)
+    }
+
+    pub(super) fn follower<T>(&self, id: ReplicaId, with: impl FnOnce(&mut Follower) -> T) -> T {
+        with(self.followers().entry(id).or_default())
+    }
+
+    pub(super) fn following(&self) -> MutexGuard<'_, Following> {
+        lock(&self.following)
+    }
+
+    /// Whether rows may be proposed.
+    pub(super) fn leads(&self) -> bool {
+        self.writer.progress().borrow().leader.is_some()
+    }
+
+    pub(super) fn set_leader(&self, raft: Option<&Raft<Types>>) {
+        if raft.is_some() != self.leads() {
+            self.writer
+                .progress()
+                .send_modify(|progress| progress.leader = raft.cloned());
+        }
+    }
+
+    /// Whether this replica leads, and is linked to most voters.
+    pub(super) fn reaches_majority(&self) -> bool {
+        let view = self.host.view();
+        let replicas = || {
+            view.nodes
+                .get(&self.owner)
+                .into_iter()
+                .flat_map(|of| of.placement.replicas.values())
+        };
+        let reached = replicas().filter(|of| of.votes() && view.is_linked(of.node));
+        self.leads() && 2 * reached.count() > replicas().filter(|of| of.is_counted()).count()
+    }
+
+    /// Ends the replica. A follower is then replaced, and a primary ends its process.
+    pub(super) fn fail(&self, why: impl Display) {
+        self.writer
+            .progress()
+            .send_modify(|progress| _ = progress.failure.get_or_insert_with(|| why.to_string()));
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.writer.progress().borrow().failure.clone()
+    }
+
+    /// The node of another replica of this store, if there is a link to it.
+    pub(super) fn linked_node(&self, id: ReplicaId) -> Option<NodeId> {
+        let view = self.host.view();
+        let node = view
+            .nodes
+            .get(&self.owner)?
+            .placement
+            .replicas
+            .get(&id)?
+            .node;
+        view.is_linked(node).then_some(node)
+    }
+
+    /// Sends a request to another replica of this store. `None`: it was refused, or has failed.
+    pub(super) async fn ask(
+        &self,
+        to: ReplicaId,
+        request: Request,
+        rows: Vec<Bytes>,
+    ) -> Option<Answer> {
+        let is_background = matches!(request, Request::Page(_));
+        let request = request.encode(self.id(), to, rows);
+        let response = self
+            .host
+            .main
+            .ask(self.linked_node(to)?, request, is_background)
+            .await?;
+        let Response { is_full, answer } = postcard::from_bytes(&response).ok()?;
+        self.follower(to, |follower| follower.is_full = is_full);
+        answer
+    }
+}

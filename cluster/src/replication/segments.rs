@@ -1,0 +1,348 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The files of a replica's log: numbered segments of checksummed records, which are only appended to.
+//!
+//! ```text
+//!  segment   MAGIC | records
+//!  record    checksum of the next three fields and the head u64 | head bytes u32 | body bytes u32 | body's checksum u64 | head | body
+//! ```
+//!
+//! Integers are little endian. Disk space is allocated before it is written, because openraft takes a failed write as fatal.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The last byte is the format's version.
+const MAGIC: &[u8; 8] = b"corqlog\x01";
+const HEADER_BYTES: usize = 24;
+/// A longer head is damage.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// A segment of this size is followed by a new one.
+pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 16 << 20 };
+/// Space that is allocated ahead if the disk has it, so that deletions can be logged once it is full.
+const RESERVE_BYTES: u64 = SEGMENT_BYTES / 8;
+/// Space that always stays for votes and membership changes.
+const SLACK_BYTES: u64 = 64 << 10;
+/// A body up to this size is written together with its head.
+const COPIED_BYTES_MAX: usize = 64 << 10;
+
+/// Where a body lies. Positions count from the log's creation, and a segment is named after its first.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Extent {
+    pub(super) position: u64,
+    pub(super) bytes: u32,
+    checksum: u64,
+}
+
+/// A segment, and a body in it.
+#[derive(Debug)]
+pub(super) struct Located {
+    path: PathBuf,
+    start: u64,
+    extent: Extent,
+}
+
+/// Reads bodies and verifies their checksums.
+pub(super) fn read(bodies: &[Located]) -> io::Result<Vec<Bytes>> {
+    let mut read = Vec::with_capacity(bodies.len());
+    for run in bodies.chunk_by(|one, next| one.start == next.start) {
+        let (first, last) = (&run[0], run[run.len() - 1].extent);
+        let from = first.extent.position;
+        let mut bytes = vec![0; (last.position - from) as usize + last.bytes as usize];
+        File::open(&first.path)?.read_exact_at(&mut bytes, from - first.start)?;
+        let bytes = Bytes::from(bytes);
+        for Located { extent, path, .. } in run {
+            let at = (extent.position - from) as usize;
+            let body = bytes.slice(at..at + extent.bytes as usize);
+            if xxh3_64(&body) != extent.checksum {
+                return Err(damaged(path));
+            }
+            read.push(body);
+        }
+    }
+    Ok(read)
+}
+
+pub(super) fn damaged(path: &Path) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("{} is damaged", path.display()),
+    )
+}
+
+pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+#[derive(Debug)]
+pub(super) struct Segments {
+    directory: PathBuf,
+    /// The first position of each segment but the last.
+    sealed: VecDeque<u64>,
+    last: Tail,
+}
+
+/// The segment that is appended to.
+#[derive(Debug)]
+struct Tail {
+    file: File,
+    start: u64,
+    bytes: u64,
+    allocated: u64,
+    /// What a power cut would leave.
+    #[cfg(test)]
+    synced: u64,
+}
+
+impl Tail {
+    const fn new(file: File, start: u64, bytes: u64) -> Self {
+        Self {
+            file,
+            start,
+            bytes,
+            allocated: bytes,
+            #[cfg(test)]
+            synced: bytes,
+        }
+    }
+
+    /// Creates a segment whose first record has `head`. A crash leaves all of it or none.
+    fn create(directory: &Path, start: u64, head: &[u8]) -> io::Result<Self> {
+        let draft = directory.join("new");
+        let mut tail = Self::new(File::create(&draft)?, start, MAGIC.len() as u64);
+        tail.allocate(RESERVE_BYTES + SLACK_BYTES)?;
+        tail.file.write_all_at(MAGIC, 0)?;
+        tail.append(head, &[])?;
+        tail.sync()?;
+        fs::rename(draft, path_of(directory, start))?;
+        Ok(tail)
+    }
+
+    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
+        if self.bytes + bytes > self.allocated {
+            match fallocate(&self.file, FallocateFlags::KEEP_SIZE, self.bytes, bytes) {
+                Ok(()) | Err(Errno::OPNOTSUPP) => self.allocated = self.bytes + bytes,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, head: &[u8], body: &[u8]) -> io::Result<Extent> {
+        let body_at = self.bytes + (HEADER_BYTES + head.len()) as u64;
+        let extent = Extent {
+            position: self.start + body_at,
+            bytes: u32::try_from(body.len()).map_err(io::Error::other)?,
+            checksum: xxh3_64(body),
+        };
+        let mut record = vec![0; 8];
+        record.extend((head.len() as u32).to_le_bytes());
+        record.extend(extent.bytes.to_le_bytes());
+        record.extend(extent.checksum.to_le_bytes());
+        record.extend(head);
+        let checksum = xxh3_64(&record[8..]);
+        record[..8].copy_from_slice(&checksum.to_le_bytes());
+        if body.len() <= COPIED_BYTES_MAX {
+            record.extend(body);
+        } else {
+            self.file.write_all_at(body, body_at)?;
+        }
+        self.file.write_all_at(&record, self.bytes)?;
+        self.bytes = body_at + body.len() as u64;
+        Ok(extent)
+    }
+
+    #[cfg(not(test))]
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    #[cfg(test)]
+    fn sync(&mut self) -> io::Result<()> {
+        self.synced = self.bytes;
+        Ok(())
+    }
+}
+
+/// In unit tests, closing a segment is a power cut.
+#[cfg(test)]
+impl Drop for Tail {
+    fn drop(&mut self) {
+        self.file.set_len(self.synced).expect("a segment");
+    }
+}
+
+fn path_of(directory: &Path, start: u64) -> PathBuf {
+    directory.join(format!("{start:016x}"))
+}
+
+/// The head and body of the record at `at` in a segment of `length` bytes; `None` if no intact record begins there.
+fn record_at(
+    file: &File,
+    start: u64,
+    at: u64,
+    length: u64,
+) -> io::Result<Option<(Vec<u8>, Extent)>> {
+    let mut record = vec![0; HEADER_BYTES];
+    if at + HEADER_BYTES as u64 > length {
+        return Ok(None);
+    }
+    file.read_exact_at(&mut record, at)?;
+    let words = record.as_chunks().0;
+    let [expected, sizes, checksum] = [0, 1, 2].map(|word| u64::from_le_bytes(words[word]));
+    let (head_bytes, bytes) = (sizes as u32 as usize, (sizes >> 32) as u32);
+    let body_at = at + (HEADER_BYTES + head_bytes) as u64;
+    if head_bytes > HEAD_BYTES_MAX || body_at + u64::from(bytes) > length {
+        return Ok(None);
+    }
+    record.resize(HEADER_BYTES + head_bytes, 0);
+    file.read_exact_at(&mut record[HEADER_BYTES..], at + HEADER_BYTES as u64)?;
+    let extent = Extent {
+        position: start + body_at,
+        bytes,
+        checksum,
+    };
+    Ok((xxh3_64(&record[8..]) == expected).then(|| (record.split_off(HEADER_BYTES), extent)))
+}
+
+impl Segments {
+    /// Creates the directory and the first segment.
+    pub(super) fn create(directory: &Path, head: &[u8]) -> io::Result<Self> {
+        fs::create_dir(directory)?;
+        let last = Tail::create(directory, 0, head)?;
+        sync_directory(directory)?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            sealed: VecDeque::new(),
+            last,
+        })
+    }
+
+    /// Calls `each` with every record, and cuts a torn end off. Only the last segment's bodies are read.
+    pub(super) fn open(
+        directory: &Path,
+        mut each: impl FnMut(&[u8], Extent) -> io::Result<()>,
+    ) -> io::Result<Self> {
+        let mut starts = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            starts.extend(u64::from_str_radix(
+                &entry?.file_name().to_string_lossy(),
+                16,
+            ));
+        }
+        starts.sort_unstable();
+        let mut scan = |start: u64, is_last: bool| {
+            let path = path_of(directory, start);
+            let file = File::options().read(true).write(true).open(&path)?;
+            let (length, mut magic) = (file.metadata()?.len(), [0; MAGIC.len()]);
+            if file.read_exact_at(&mut magic, 0).is_err() || magic != *MAGIC {
+                return Err(damaged(&path));
+            }
+            let (mut at, mut body) = (MAGIC.len() as u64, Vec::new());
+            while let Some((head, extent)) = record_at(&file, start, at, length)? {
+                if is_last {
+                    body.resize(extent.bytes as usize, 0);
+                    file.read_exact_at(&mut body, extent.position - start)?;
+                    if xxh3_64(&body) != extent.checksum {
+                        break;
+                    }
+                }
+                each(&head, extent)?;
+                at = extent.position - start + u64::from(extent.bytes);
+            }
+            if at == MAGIC.len() as u64 || at < length && !is_last {
+                return Err(damaged(&path));
+            } else if at < length {
+                file.set_len(at)?;
+            }
+            Ok(Tail::new(file, start, at))
+        };
+        let start = starts.pop().ok_or_else(|| damaged(directory))?;
+        for start in &starts {
+            scan(*start, false)?;
+        }
+        let mut last = scan(start, true)?;
+        // a killed process may have left records that only the page cache has
+        last.sync()?;
+        sync_directory(directory)?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            sealed: starts.into(),
+            last,
+        })
+    }
+
+    /// Allocates space for records of this size. If a new segment begins, its first record has `head`.
+    pub(super) fn reserve(&mut self, bytes: u64, head: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+        // without room for a new segment, the last one still has its reserve
+        if self.last.bytes >= SEGMENT_BYTES
+            && let Ok(next) = Tail::create(&self.directory, self.end(), &head())
+        {
+            let sealed = std::mem::replace(&mut self.last, next);
+            self.sealed.push_back(sealed.start);
+            sync_directory(&self.directory)?;
+            sealed.file.set_len(sealed.bytes)?;
+        }
+        let ahead = bytes + SLACK_BYTES + RESERVE_BYTES;
+        if self.last.bytes + ahead > self.last.allocated
+            && self.free_bytes() > ahead + RESERVE_BYTES
+        {
+            // only the allocation below has to succeed
+            let _ = self.last.allocate(ahead + RESERVE_BYTES);
+        }
+        self.last.allocate(bytes + SLACK_BYTES)
+    }
+
+    /// Appends a record, which is durable after [`Self::sync`].
+    pub(super) fn append(&mut self, head: &[u8], body: &[u8]) -> io::Result<Extent> {
+        self.last.append(head, body)
+    }
+
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.last.sync()
+    }
+
+    pub(super) fn locate(&self, extent: Extent) -> Located {
+        let mut starts = self.sealed.iter().copied().chain([self.last.start]);
+        let start = starts.rfind(|start| *start < extent.position).unwrap_or(0);
+        Located {
+            path: path_of(&self.directory, start),
+            start,
+            extent,
+        }
+    }
+
+    /// Whether the oldest segment ends below `position`.
+    pub(super) fn has_segment_below(&self, position: u64) -> bool {
+        !self.sealed.is_empty() && *self.sealed.get(1).unwrap_or(&self.last.start) < position
+    }
+
+    pub(super) fn remove_below(&mut self, position: u64) -> io::Result<()> {
+        while self.has_segment_below(position)
+            && let Some(start) = self.sealed.pop_front()
+        {
+            fs::remove_file(path_of(&self.directory, start))?;
+        }
+        Ok(())
+    }
+
+    /// The position of the next record.
+    pub(super) const fn end(&self) -> u64 {
+        self.last.start + self.last.bytes
+    }
+
+    /// The disk's free space; unlimited if the file system does not say.
+    pub(super) fn free_bytes(&self) -> u64 {
+        let disk = statvfs(&self.directory)
+            .ok()
+            .filter(|disk| disk.f_blocks > 0);
+        disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+}

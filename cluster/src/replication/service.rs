@@ -1,0 +1,254 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The handle through which the rest of the node uses its replicas.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use corqtt_port::orphan::OrphanedStore;
+use futures_util::future::join_all;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use super::protocol::{self, NODE};
+use super::replica::{Host, LocalReplica};
+use super::status::{Readiness, Report, Reports, StoreStatus};
+use super::storage::{LocalStores, ReplicationSettings};
+use super::supervisor::{Registry, Supervisor};
+use super::view::{MainRaft, View};
+use super::writer::LogWriter;
+use crate::entry::NodeId;
+use crate::raft::network::written;
+use crate::threads::lock;
+
+/// How long another node may take to report on the stores that it leads.
+const REPORT_MAX: Duration = Duration::from_secs(1);
+
+/// Replicates a node's store to other nodes, and keeps replicas of theirs. See [`crate::Core::start_with_extensions`].
+pub struct Replication {
+    stores: Arc<dyn LocalStores>,
+    /// `cluster.replicas`, if it is set.
+    replicas: Option<u8>,
+    /// Taken by the first view.
+    settings: Mutex<Option<ReplicationSettings>>,
+    started: Mutex<Option<Started>>,
+    registry: Arc<Registry>,
+    readiness: watch::Sender<Readiness>,
+}
+
+struct Started {
+    main: Arc<dyn MainRaft>,
+    views: watch::Sender<Arc<View>>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl fmt::Debug for Replication {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replication").finish_non_exhaustive()
+    }
+}
+
+impl Replication {
+    /// Nothing runs until the node has caught up with its cluster.
+    #[must_use]
+    pub fn new(settings: ReplicationSettings, stores: Arc<dyn LocalStores>) -> Arc<Self> {
+        let readiness = if settings.was_replicated {
+            Readiness::Unconfirmed
+        } else {
+            Readiness::Confirmed
+        };
+        Arc::new(Self {
+            stores,
+            replicas: settings.replicas,
+            settings: Mutex::new(Some(settings)),
+            started: Mutex::default(),
+            registry: Arc::default(),
+            readiness: watch::Sender::new(readiness),
+        })
+    }
+
+    pub(crate) const fn configured_replicas(&self) -> Option<u8> {
+        self.replicas
+    }
+
+    pub(crate) fn readiness(&self) -> watch::Receiver<Readiness> {
+        self.readiness.subscribe()
+    }
+
+    /// Passes a view to the replicas. The first one starts them.
+    pub(crate) fn update(&self, main: &Arc<dyn MainRaft>, view: View) -> io::Result<()> {
+        let mut started = lock(&self.started);
+        if let Some(started) = &*started {
+            started.views.send_replace(Arc::new(view));
+        } else if let Some(settings) = lock(&self.settings).take() {
+            let (views, (ends, ended)) = (watch::Sender::new(Arc::new(view)), oneshot::channel());
+            let host = Host {
+                main: main.clone(),
+                stores: self.stores.clone(),
+                views: views.subscribe(),
+            };
+            let supervisor = Supervisor::new(
+                host,
+                settings,
+                self.registry.clone(),
+                self.readiness.clone(),
+            );
+            main.spawn(Box::pin(async move {
+                supervisor.run().await;
+                drop(ends);
+            }))?;
+            *started = Some(Started {
+                main: main.clone(),
+                views,
+                ended,
+            });
+        }
+        Ok(())
+    }
+
+    /// For a node that is stopping: tells its store whether it is still worth waiting for a majority.
+    pub(crate) fn check_stranded(&self, is_member: bool) {
+        if let Some(writer) = self.stores.writer() {
+            writer.set_stranded(
+                !is_member
+                    || !self
+                        .replica(&writer)
+                        .is_some_and(|of| of.reaches_majority()),
+            );
+        }
+    }
+
+    fn replica(&self, writer: &LogWriter) -> Option<Arc<LocalReplica>> {
+        lock(&self.registry).get(&writer.id())?.0.upgrade()
+    }
+
+    /// Stops all replicas.
+    pub(crate) async fn stop(&self) {
+        self.check_stranded(false);
+        let ended = lock(&self.started).take().map(|started| started.ended);
+        if let Some(ended) = ended {
+            drop(ended.await);
+        }
+    }
+
+    /// Answers the request of another node. `None`: it is malformed, or this node has no such replica open.
+    pub(crate) async fn answer(&self, request: Bytes) -> Option<Vec<u8>> {
+        let to = protocol::receiver(&request)?;
+        if to == NODE {
+            return Some(written(&self.reports()));
+        }
+        let (reply, response) = oneshot::channel();
+        lock(&self.registry)
+            .get(&to)?
+            .1
+            .try_send((request, reply))
+            .ok()?;
+        Some(written(&response.await.ok()?))
+    }
+
+    /// The replicas that this node leads.
+    pub(super) fn led(&self) -> Vec<Arc<LocalReplica>> {
+        let registry = lock(&self.registry);
+        registry
+            .values()
+            .filter_map(|(of, _)| of.upgrade())
+            .filter(|of| of.leads())
+            .collect()
+    }
+
+    /// Whether this node may write to the store of `owner` now.
+    pub(crate) fn leads(&self, owner: NodeId) -> bool {
+        self.led().iter().any(|of| of.owner == owner)
+    }
+
+    /// Opens the store of a dead node that this node leads. Blocks.
+    pub(crate) fn adopt(&self, owner: NodeId, name: &str) -> io::Result<Box<dyn OrphanedStore>> {
+        let replica = self.led().into_iter().find(|of| of.owner == owner);
+        let found = replica.and_then(|of| Some((of.engine.clone()?, of.writer.clone())));
+        let (engine, writer) =
+            found.ok_or_else(|| io::Error::other("this node no longer leads the store"))?;
+        engine.adopt(writer.for_adopter().map_err(io::Error::other)?, name)
+    }
+
+    fn reports(&self) -> Reports {
+        let mut reports = Reports::new();
+        for replica in self.led() {
+            reports.extend(replica.followers().iter().map(|(id, of)| {
+                (
+                    *id,
+                    Report {
+                        lag_bytes: of.lag_bytes,
+                        is_current: of.is_current,
+                        is_full: of.is_full,
+                    },
+                )
+            }));
+            reports.insert(
+                replica.id(),
+                Report {
+                    lag_bytes: 0,
+                    is_current: true,
+                    is_full: false,
+                },
+            );
+        }
+        reports
+    }
+
+    fn view(&self) -> Option<(Arc<View>, Arc<dyn MainRaft>)> {
+        lock(&self.started)
+            .as_ref()
+            .map(|of| (of.views.borrow().clone(), of.main.clone()))
+    }
+
+    /// The stores that this node is to write to: its own, and those that it adopts.
+    #[must_use]
+    pub fn local_status(&self) -> Vec<StoreStatus> {
+        let Some((view, _)) = self.view() else {
+            return Vec::new();
+        };
+        let reports = self.reports();
+        let led = view
+            .nodes
+            .values()
+            .filter(|of| of.placement.leading_node().unwrap_or(of.row.node) == view.me);
+        led.map(|owner| StoreStatus::new(&view, owner, &reports))
+            .collect()
+    }
+
+    /// The stores of all members, as their leaders report them. Empty until this node has caught up with its cluster.
+    pub async fn status(&self) -> Vec<StoreStatus> {
+        let Some((view, main)) = self.view() else {
+            return Vec::new();
+        };
+        let leads = |node: &&NodeId| {
+            view.nodes
+                .values()
+                .any(|of| of.placement.leading_node() == Some(**node))
+        };
+        let others = view
+            .nodes
+            .keys()
+            .filter(|node| **node != view.me)
+            .filter(leads);
+        let ask = |node: &NodeId| {
+            timeout(
+                REPORT_MAX,
+                main.ask(*node, vec![written(&NODE).into()], false),
+            )
+        };
+        let asking: Vec<_> = others.map(ask).collect();
+        let mut reports = self.reports();
+        for answer in join_all(asking).await.into_iter().flatten().flatten() {
+            reports.extend(postcard::from_bytes::<Reports>(&answer).unwrap_or_default());
+        }
+        let mut stores: Vec<_> = view
+            .nodes
+            .values()
+            .map(|owner| StoreStatus::new(&view, owner, &reports))
+            .collect();
+        stores.sort_by(|one, other| one.node.cmp(&other.node));
+        stores
+    }
+}

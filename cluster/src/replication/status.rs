@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the operator, and the rest of the cluster thread, learn about the replicas.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::view::{NodeView, View};
+use crate::machine::{ReplicaId, Role};
+
+/// With this many voters, a store and its cluster both survive the loss of one node.
+const SAFE_VOTERS: usize = 3;
+
+/// How far a node may use its own store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Readiness {
+    /// The store may be stale, or have rows that are not committed. Nothing that was read from it may leave the node.
+    Unconfirmed,
+    /// The node may exchange messages, and has yet to find out whether its store is to get replicas.
+    Confirmed,
+    /// The node may begin an incarnation.
+    Ready,
+}
+
+/// What a leader reports of one replica, or of itself. Part of the wire format.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) lag_bytes: u64,
+    pub(super) is_current: bool,
+    pub(super) is_full: bool,
+}
+
+pub(super) type Reports = BTreeMap<ReplicaId, Report>;
+
+/// One copy of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaStatus {
+    /// The name of the node that has the copy.
+    pub node: String,
+    pub votes: bool,
+    /// `current`, `behind`, `filling`, `full`, `unreachable`, or `unknown` if the store's leader does not answer.
+    pub state: &'static str,
+    /// The bytes of log that the copy lacks, if the store's leader has answered.
+    pub lag_bytes: Option<u64>,
+}
+
+/// The copies of one node's store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreStatus {
+    /// The name of the store's own node.
+    pub node: String,
+    /// The node that writes to the store: its own, or its adopter.
+    pub leader: String,
+    /// Empty if the store is not replicated.
+    pub replicas: Vec<ReplicaStatus>,
+    /// The node is dead, and its store has nothing left that is needed.
+    pub is_adopted: bool,
+    /// The store has as many current voters as `cluster.replicas` and the number of nodes allow.
+    pub is_complete: bool,
+    /// Any one node may be lost now.
+    pub survives_loss: bool,
+}
+
+impl StoreStatus {
+    pub(super) fn new(view: &View, owner: &NodeView, reports: &Reports) -> Self {
+        let placement = &owner.placement;
+        let kept = placement
+            .replicas
+            .iter()
+            .filter(|(_, of)| of.role != Role::Lost && view.is_member(of.node));
+        let replicas = kept.map(|(id, of)| {
+            let (report, votes) = (reports.get(id), of.role == Role::Voter);
+            let state = match report {
+                _ if !view.is_linked(of.node) => "unreachable",
+                Some(report) if report.is_full => "full",
+                _ if !votes => "filling",
+                Some(report) if report.is_current => "current",
+                Some(_) => "behind",
+                None => "unknown",
+            };
+            let (node, lag_bytes) = (
+                view.name_of(of.node).to_owned(),
+                report.map(|of| of.lag_bytes),
+            );
+            ReplicaStatus {
+                node,
+                votes,
+                state,
+                lag_bytes,
+            }
+        });
+        let mut replicas: Vec<_> = replicas.collect();
+        replicas.sort_by(|one, other| one.node.cmp(&other.node));
+        let current = replicas.iter().filter(|of| of.state == "current").count();
+        let is_adopted = owner.is_finalised;
+        Self {
+            node: owner.row.name.to_string(),
+            leader: view
+                .name_of(placement.leading_node().unwrap_or(owner.row.node))
+                .to_owned(),
+            replicas,
+            is_adopted,
+            is_complete: is_adopted && !owner.is_linked()
+                || current.max(1) >= view.replicas.min(view.nodes.len())
+                    && !placement.is_led_elsewhere(owner.row.node),
+            survives_loss: is_adopted || current >= SAFE_VOTERS,
+        }
+    }
+}

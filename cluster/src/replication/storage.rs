@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What replication needs from the node's storage engines, and the names of the replicas' directories.
+
+use std::fs::{self, File};
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corqtt_port::orphan::OrphanedStore;
+
+use super::log::ReplicaLog;
+use super::segments::sync_directory;
+use super::writer::LogWriter;
+use crate::machine::ReplicaId;
+
+/// A file in the directory of a replica that is to replace the node's own store at the next start.
+const RETURNED: &str = "RETURNED";
+
+/// What [`crate::Replication`] needs to know of its node.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ReplicationSettings {
+    /// Holds a directory for each replica on this node.
+    pub directory: PathBuf,
+    /// `cluster.replicas`, if it is set.
+    pub replicas: Option<u8>,
+    /// `cluster.zone`.
+    pub zone: Option<String>,
+    /// The node's own store was replicated when it last ran, even if its log is missing now.
+    pub was_replicated: bool,
+}
+
+/// Encoded rows, and the cursor of the next page if there is one.
+pub type SnapshotPage = (Bytes, Option<Vec<u8>>);
+
+/// An engine that a new replica can be filled from.
+pub trait SnapshotSource: Send + Sync {
+    /// The index up to which the log's entries are synced in the engine; 0 if the engine is new. Must not block.
+    fn synced(&self) -> u64;
+
+    /// The rows from `cursor` on, as they are now. The first page has the empty cursor.
+    ///
+    /// # Errors
+    /// When the engine cannot be read now.
+    fn read_page(&self, cursor: &[u8]) -> io::Result<SnapshotPage>;
+}
+
+/// The engine of a follower. Its calls block.
+///
+/// # Errors
+/// A call that fails with [`io::ErrorKind::StorageFull`] may be repeated. After any other failure to write, the replica is
+/// given up.
+pub trait ReplicaEngine: SnapshotSource {
+    /// Writes and syncs a page of the snapshot at `index`, which [`SnapshotSource::synced`] returns from then on.
+    fn write_page(&self, index: u64, page: &[u8]) -> io::Result<()>;
+
+    /// Applies a bounded part of the entries up to `upto`, and returns the index reached. While an adopter has the engine,
+    /// this does nothing and returns `upto`.
+    fn apply(&self, log: &ReplicaLog, upto: u64) -> io::Result<u64>;
+
+    /// Applies the whole log, and opens the store of the dead `node` for its adoption.
+    fn adopt(&self, writer: LogWriter, node: &str) -> io::Result<Box<dyn OrphanedStore>>;
+}
+
+/// The node's own store, and the engines of its followers. The calls block.
+pub trait LocalStores: SnapshotSource {
+    /// The writer of the node's own store, if that store has a log. Must not block.
+    fn writer(&self) -> Option<LogWriter>;
+
+    /// Syncs the node's own store, and has its further commits go through `writer`, or through no log.
+    ///
+    /// # Errors
+    /// When the store cannot be written now. It then goes on as before.
+    fn set_writer(&self, writer: Option<LogWriter>) -> io::Result<()>;
+
+    /// Creates a follower's engine in `directory`, of the same kind as the node's own.
+    ///
+    /// # Errors
+    /// When the directory cannot be written.
+    fn create(&self, directory: &Path) -> io::Result<()>;
+
+    /// Opens a follower's engine.
+    ///
+    /// # Errors
+    /// When the directory has no engine that can be used.
+    fn open(&self, directory: &Path) -> io::Result<Arc<dyn ReplicaEngine>>;
+
+    /// Restarts the process, whose start is to call [`find_returned`].
+    fn restart(&self);
+}
+
+/// A replica's directory is `CLUSTER-REPLICA-OWNER`. The owner's name is only for the operator.
+pub(super) fn create_directory(
+    parent: &Path,
+    cluster: NonZeroU64,
+    id: ReplicaId,
+    owner: &str,
+) -> io::Result<PathBuf> {
+    let is_plain = |of: &char| of.is_ascii_alphanumeric() || "-_.".contains(*of);
+    let owner: String = owner.chars().filter(is_plain).take(64).collect();
+    let path = parent.join(format!("{cluster:016x}-{id:016x}-{owner}"));
+    if path.try_exists()? {
+        fs::remove_dir_all(&path)?;
+    }
+    // the replicas hold clients' messages, so only their owner may read them
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&path)?;
+    sync_directory(parent)?;
+    sync_directory(&parent.join(".."))?;
+    Ok(path)
+}
+
+/// The cluster id, replica id and path of each replica below `parent`.
+pub(super) fn list(parent: &Path) -> impl Iterator<Item = (u64, ReplicaId, PathBuf)> + use<> {
+    fs::read_dir(parent)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| {
+            let name = entry.file_name();
+            let mut ids = name
+                .to_str()?
+                .split('-')
+                .map(|id| u64::from_str_radix(id, 16).ok());
+            Some((ids.next()??, ids.next()??, entry.path()))
+        })
+}
+
+/// The directory of a replica below [`ReplicationSettings::directory`].
+#[must_use]
+pub fn find_replica(parent: &Path, id: u64) -> Option<PathBuf> {
+    list(parent)
+        .find(|(_, of, _)| *of == id)
+        .map(|(.., path)| path)
+}
+
+/// The id and directory of a replica whose engine is to replace the node's own, and the file to delete when it has.
+#[must_use]
+pub fn find_returned(parent: &Path) -> Option<(u64, PathBuf, PathBuf)> {
+    let mut all = list(parent).map(|(_, id, path)| (id, path.clone(), path.join(RETURNED)));
+    all.find(|(.., note)| note.is_file())
+}
+
+pub(super) fn note_returned(directory: &Path) -> io::Result<()> {
+    File::create(directory.join(RETURNED))?;
+    sync_directory(directory)
+}

@@ -1,0 +1,426 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps the replicas on this node as the placements say, and founds or dissolves the group of the node's own store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use corqtt_port::kernel;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::follower::Incoming;
+use super::log::ReplicaLog;
+use super::replica::{Host, LocalReplica};
+use super::status::Readiness;
+use super::storage::{self, ReplicationSettings, create_directory, find_replica};
+use super::task;
+use super::view::{NodeView, View};
+use super::writer::LogWriter;
+use crate::entry::NodeId;
+use crate::machine::{Placement, Replica, ReplicaId, Role};
+use crate::threads::{lock, run_blocking};
+
+/// Requests that may wait for one replica. Its leader sends one at a time, except around an election.
+const REQUESTS_MAX: usize = 4;
+/// How long a new node waits for a second copy of its store before it takes clients.
+const SECOND_COPY_WITHIN: Duration = Duration::from_secs(3);
+/// The pause after a log could not be created or detached.
+const RETRY: Duration = Duration::from_secs(5);
+/// How often the replicas are looked at while one of them is starting.
+const STARTING_PERIOD: Duration = Duration::from_millis(10);
+
+/// The open replicas of this node, and their queues of requests. Removing one stops it.
+pub(super) type Registry = Mutex<BTreeMap<ReplicaId, (Weak<LocalReplica>, mpsc::Sender<Incoming>)>>;
+
+/// A replica's thread.
+struct Running {
+    owner: NodeId,
+    /// Closed when the replica has stopped or failed, and its files are closed.
+    ended: oneshot::Receiver<()>,
+}
+
+impl Running {
+    fn has_ended(&mut self) -> bool {
+        self.ended.try_recv() != Err(oneshot::error::TryRecvError::Empty)
+    }
+}
+
+pub(super) struct Supervisor {
+    host: Host,
+    settings: ReplicationSettings,
+    registry: Arc<Registry>,
+    readiness: watch::Sender<Readiness>,
+    running: BTreeMap<ReplicaId, Running>,
+    /// When this process created the primary's log, and whether a placement has listed it since.
+    founded: Option<(Instant, bool)>,
+    retry_at: Instant,
+    proposal: JoinSet<()>,
+    /// Directories may be left that no placement lists.
+    has_garbage: bool,
+}
+
+impl Supervisor {
+    pub(super) fn new(
+        host: Host,
+        settings: ReplicationSettings,
+        registry: Arc<Registry>,
+        readiness: watch::Sender<Readiness>,
+    ) -> Self {
+        Self {
+            host,
+            settings,
+            registry,
+            readiness,
+            running: BTreeMap::new(),
+            founded: None,
+            retry_at: Instant::now(),
+            proposal: JoinSet::new(),
+            has_garbage: true,
+        }
+    }
+
+    /// Runs until the views end, and then stops all replicas.
+    pub(super) async fn run(mut self) {
+        let mut views = self.host.views.clone();
+        loop {
+            let view = views.borrow_and_update().clone();
+            self.keep_own(&view).await;
+            let is_starting = self.keep_followers(&view);
+            self.collect_garbage(&view).await;
+            let is_starting = is_starting || *self.readiness.borrow() < Readiness::Ready;
+            if let Ok(Err(_)) = timeout(
+                if is_starting { STARTING_PERIOD } else { RETRY },
+                views.changed(),
+            )
+            .await
+            {
+                break;
+            }
+        }
+        lock(&self.registry).clear();
+        for id in Vec::from_iter(self.running.keys().copied()) {
+            self.stop(id).await;
+        }
+    }
+
+    async fn stop(&mut self, id: ReplicaId) {
+        lock(&self.registry).remove(&id);
+        if let Some(mut running) = self.running.remove(&id)
+            && !running.has_ended()
+        {
+            drop(running.ended.await);
+        }
+        self.has_garbage = true;
+    }
+
+    /// Proposes a changed placement, unless another one is on its way. The change is found to be due again until it is made.
+    fn change(&mut self, owner: &NodeView, change: impl FnOnce(&mut Placement)) {
+        while self.proposal.try_join_next().is_some() {}
+        let mut next = owner.placement.clone();
+        change(&mut next);
+        if next != owner.placement && self.proposal.is_empty() {
+            let (main, entry) = (self.host.main.clone(), owner.entry(&next));
+            self.proposal
+                .spawn(async move { main.propose(entry).await });
+        }
+    }
+
+    fn set_readiness(&self, readiness: Readiness) -> bool {
+        self.readiness
+            .send_if_modified(|now| std::mem::replace(now, readiness) != readiness)
+    }
+
+    async fn keep_own(&mut self, view: &View) {
+        let own = view.own();
+        let mut replicas = own.placement.replicas.values();
+        if replicas.any(|of| of.votes() && view.is_member(of.node)) {
+            return self.keep_replicated(view);
+        }
+        if !own.placement.replicas.is_empty() {
+            if self.proposal.is_empty() {
+                log::error!(
+                    "no copy of this node's store is left: it goes on with what its own disk has"
+                );
+            }
+            return self.change(own, |next| next.replicas.clear());
+        }
+        let is_founding = view.replicas > 1 && matches!(self.founded, Some((_, false)));
+        let outcome = match self.host.stores.writer() {
+            Some(primary) if is_founding => {
+                let (id, zone) = (primary.id(), self.settings.zone.as_ref().map(Into::into));
+                return self.change(own, |next| {
+                    next.replicas.insert(
+                        id,
+                        Replica {
+                            node: view.me,
+                            role: Role::Voter,
+                        },
+                    );
+                    next.lead_alone(id);
+                    next.zone = zone;
+                });
+            }
+            _ if Instant::now() < self.retry_at => return,
+            Some(primary) => self.dissolve(&primary).await,
+            None if view.replicas > 1 && !view.is_stopping => self.found(view).await,
+            None => Ok(()),
+        };
+        if let Err(error) = &outcome {
+            log::error!(error:% = error; "cannot apply cluster.replicas to this node's store, retrying; check its disk");
+            (self.retry_at, self.has_garbage) = (Instant::now() + RETRY, true);
+        }
+        if self.host.stores.writer().is_none() && (view.replicas == 1 || outcome.is_err()) {
+            self.set_readiness(Readiness::Ready);
+        }
+    }
+
+    fn keep_replicated(&mut self, view: &View) {
+        let (own, primary) = (view.own(), self.host.stores.writer());
+        let placement = &own.placement;
+        let listed = primary
+            .as_ref()
+            .filter(|of| placement.replicas.get(&of.id()).is_some_and(Replica::votes));
+        if let Some(primary) = listed {
+            if let Some((_, is_listed)) = &mut self.founded {
+                *is_listed = true;
+            }
+            if !self.running.contains_key(&primary.id()) {
+                let replica = LocalReplica::new(
+                    self.host.clone(),
+                    view.me,
+                    PathBuf::new(),
+                    primary.clone(),
+                    None,
+                );
+                self.start(own, primary.id(), || Ok(replica));
+            }
+        } else if let Some(primary) = &primary {
+            lock(&self.registry).remove(&primary.id());
+        }
+        let Some(primary) = listed.filter(|of| placement.is_writer(of.id())) else {
+            if self.set_readiness(Readiness::Unconfirmed)
+                | std::mem::take(&mut self.settings.was_replicated)
+            {
+                log::warn!(
+                    "this node's store is stale or missing: it takes no clients until it has caught up with the other copies"
+                );
+            }
+            return;
+        };
+        if primary.progress().borrow().leader.is_none() {
+            return;
+        }
+        let has_second = placement
+            .replicas
+            .values()
+            .filter(|of| of.role == Role::Voter)
+            .count()
+            > 1;
+        let is_new = self
+            .founded
+            .is_some_and(|(at, _)| at.elapsed() < SECOND_COPY_WITHIN);
+        let waits = is_new
+            && !has_second
+            && view.nodes.len() > 1
+            && *self.readiness.borrow() < Readiness::Ready;
+        self.set_readiness(if waits {
+            Readiness::Confirmed
+        } else {
+            Readiness::Ready
+        });
+        let zone = self.settings.zone.as_ref().map(Into::into);
+        self.change(own, |next| {
+            (next.zone, next.is_leaving) = (zone, view.is_leaving);
+            if own.row.is_live {
+                next.returns = 0;
+            }
+            if view.replicas == 1 {
+                next.replicas.clear();
+            }
+        });
+    }
+
+    /// Gives the node's own store a log. Its commits then wait until a placement lists it.
+    async fn found(&mut self, view: &View) -> io::Result<()> {
+        let id = kernel::random()?.max(1);
+        let directory = create_directory(
+            &self.settings.directory,
+            view.cluster,
+            id,
+            view.name_of(view.me),
+        )?;
+        let primary = LogWriter::new(id, ReplicaLog::create(&directory, Some(id))?);
+        let (stores, writer) = (self.host.stores.clone(), primary.clone());
+        run_blocking(move || stores.set_writer(Some(writer))).await?;
+        primary.serve();
+        self.founded = Some((Instant::now(), false));
+        log::info!("this node's store is replicated from now on");
+        Ok(())
+    }
+
+    /// Takes the log from a store that no placement lists, as with one replica or after a recovery.
+    async fn dissolve(&mut self, primary: &LogWriter) -> io::Result<()> {
+        self.stop(primary.id()).await;
+        primary
+            .progress()
+            .send_modify(|progress| (progress.is_dissolved, progress.lacks_room) = (true, false));
+        self.founded = None;
+        let stores = self.host.stores.clone();
+        run_blocking(move || stores.set_writer(None)).await?;
+        log::info!("this node's store is no longer replicated");
+        find_replica(&self.settings.directory, primary.id()).map_or(Ok(()), std::fs::remove_dir_all)
+    }
+
+    fn is_primary(&self, id: ReplicaId) -> bool {
+        self.host.stores.writer().is_some_and(|of| of.id() == id)
+    }
+
+    /// Returns whether a new replica has yet to be reported as created.
+    fn keep_followers(&mut self, view: &View) -> bool {
+        let mut is_starting = false;
+        for owner in view.nodes.values() {
+            let replicas = owner.placement.replicas.iter();
+            for (&id, of) in replicas.filter(|(_, of)| of.node == view.me && of.role != Role::Lost)
+            {
+                let is_open = lock(&self.registry)
+                    .get(&id)
+                    .is_some_and(|(of, _)| of.strong_count() > 0);
+                is_starting |= of.role == Role::New;
+                match self.running.get_mut(&id).map(Running::has_ended) {
+                    _ if self.is_primary(id) => {}
+                    None => self.start_follower(view, owner, id, of.role == Role::New),
+                    Some(true) => self.change(owner, |next| next.lose(id)),
+                    Some(false) if of.role == Role::New && is_open => {
+                        self.change(owner, |next| {
+                            _ = next.replicas.insert(
+                                id,
+                                Replica {
+                                    role: Role::Learner,
+                                    ..*of
+                                },
+                            )
+                        });
+                    }
+                    Some(false) => {}
+                }
+            }
+        }
+        is_starting
+    }
+
+    /// Only a new replica is ever created. An empty one under the id of a voter could elect a leader that lacks entries.
+    fn start_follower(&mut self, view: &View, owner: &NodeView, id: ReplicaId, is_new: bool) {
+        let (host, parent, row) = (
+            self.host.clone(),
+            self.settings.directory.clone(),
+            owner.row.clone(),
+        );
+        let cluster = view.cluster;
+        self.start(owner, id, move || {
+            if is_new {
+                let directory = create_directory(&parent, cluster, id, &row.name)?;
+                host.stores.create(&directory)?;
+                ReplicaLog::create(&directory, None)?;
+            }
+            let directory = find_replica(&parent, id)
+                .ok_or_else(|| io::Error::other("its directory is missing"))?;
+            let engine = host.stores.open(&directory)?;
+            let writer = LogWriter::new(id, ReplicaLog::open(&directory)?);
+            Ok(LocalReplica::new(
+                host,
+                row.node,
+                directory,
+                writer,
+                Some(engine),
+            ))
+        });
+    }
+
+    fn start(
+        &mut self,
+        owner: &NodeView,
+        id: ReplicaId,
+        open: impl FnOnce() -> io::Result<LocalReplica> + Send + 'static,
+    ) {
+        let ((ends, ended), (sender, requests)) = (oneshot::channel(), mpsc::channel(REQUESTS_MAX));
+        let (registry, name) = (self.registry.clone(), owner.row.name.clone());
+        lock(&registry).insert(id, (Weak::new(), sender));
+        let run = async move {
+            let _ends = ends;
+            let failure = match open().map(Arc::new) {
+                Ok(replica) => {
+                    lock(&registry)
+                        .entry(id)
+                        .and_modify(|(of, _)| *of = Arc::downgrade(&replica));
+                    task::run(&replica, requests).await;
+                    replica.failure()
+                }
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = failure {
+                log::error!(node = name.as_str(), error = error.as_str(); "a copy of a store cannot be used, and is given up; if this repeats, check the disk");
+            }
+        };
+        match self.host.main.spawn(Box::pin(run)) {
+            Ok(()) => {
+                _ = self.running.insert(
+                    id,
+                    Running {
+                        owner: owner.row.node,
+                        ended,
+                    },
+                )
+            }
+            Err(error) => {
+                log::error!(error:% = error; "cannot start the thread for a copy of a store, retrying")
+            }
+        }
+    }
+
+    /// Stops and deletes the replicas that no placement lists. Those of an earlier cluster stay, for `corqtt store dump`.
+    async fn collect_garbage(&mut self, view: &View) {
+        let lists = |owner: &NodeView, id| {
+            owner
+                .placement
+                .replicas
+                .get(&id)
+                .is_some_and(|of| of.role != Role::Lost)
+        };
+        let primary = self.host.stores.writer().as_ref().map(LogWriter::id);
+        self.running.retain(|id, running| {
+            if primary == Some(*id)
+                || view
+                    .nodes
+                    .get(&running.owner)
+                    .is_some_and(|owner| lists(owner, *id))
+            {
+                return true;
+            }
+            lock(&self.registry).remove(id);
+            self.has_garbage = true;
+            !running.has_ended()
+        });
+        if !std::mem::take(&mut self.has_garbage) {
+            return;
+        }
+        for (cluster, id, path) in storage::list(&self.settings.directory) {
+            let is_used = primary == Some(id)
+                || self.running.contains_key(&id)
+                || view.nodes.values().any(|owner| lists(owner, id));
+            if cluster == view.cluster.get()
+                && !is_used
+                && let Err(error) = run_blocking(move || std::fs::remove_dir_all(path)).await
+            {
+                log::warn!(error:% = error; "cannot delete a copy of a store that is no longer needed; the next start tries again");
+            }
+        }
+        if self.running.is_empty() {
+            // this succeeds only if the directory is empty
+            let _ = std::fs::remove_dir(&self.settings.directory);
+        }
+    }
+}

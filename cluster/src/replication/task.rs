@@ -1,0 +1,268 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Drives one replica: runs its Raft, has it elected when it is named, and purges its log.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::{Raft, RaftMetrics};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::follower::Incoming;
+use super::instance::ELECTION_MAX;
+use super::leader::Leader;
+use super::log::{Id, Members, index_of};
+use super::plan::{self, is_majority};
+use super::protocol::{Answer, Request};
+use super::replica::LocalReplica;
+use super::storage::note_returned;
+use super::view::{NodeView, View};
+use crate::machine::{Placement, ReplicaId};
+use crate::raft::Types;
+
+/// For `BRISK_FOR` after a change of its placement, a leader also looks at its group between two views.
+const BRISK_PERIOD: Duration = Duration::from_millis(10);
+const BRISK_FOR: Duration = Duration::from_millis(500);
+/// Runs a replica until it fails, or the sender of its `requests` is dropped.
+pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<Incoming>) {
+    let mut task = Task {
+        replica: replica.clone(),
+        leader: None,
+        epoch: (0, Instant::now()),
+        version: (0, Instant::now()),
+        is_named: false,
+        has_led: false,
+        proposal: JoinSet::new(),
+    };
+    tokio::select! {
+        () = replica.serve(requests) => {}
+        () = replica.apply() => {}
+        ended = task.run() => if let Err(error) = ended {
+            replica.fail(error);
+        }
+    }
+    task.stop_raft().await;
+    replica
+        .writer
+        .progress()
+        .send_modify(|progress| progress.is_running = false);
+}
+
+struct Task {
+    replica: Arc<LocalReplica>,
+    leader: Option<Leader>,
+    /// The placement's epoch and version, each with the time at which it was first seen.
+    epoch: (u64, Instant),
+    version: (u64, Instant),
+    /// This replica is the leader of `epoch`.
+    is_named: bool,
+    /// This process has won an election.
+    has_led: bool,
+    /// The next placement, on its way to the main Raft.
+    proposal: JoinSet<()>,
+}
+
+impl Task {
+    async fn run(&mut self) -> io::Result<()> {
+        let replica = self.replica.clone();
+        let (progress, mut views) = (replica.writer.progress(), replica.host.views.clone());
+        if replica.engine.is_none() {
+            drop(progress.subscribe().wait_for(|of| of.is_served).await);
+        }
+        progress.send_modify(|progress| progress.is_running = true);
+        while replica.failure().is_none() {
+            let view = views.borrow_and_update().clone();
+            let owner = view.nodes.get(&replica.owner);
+            let mut pause = ELECTION_MAX;
+            if let Some(owner) =
+                owner.filter(|of| of.placement.replicas.contains_key(&replica.id()))
+            {
+                let next = self.step(&view, owner).await?;
+                while self.proposal.try_join_next().is_some() {}
+                if let Some(next) =
+                    next.filter(|next| *next != owner.placement && self.proposal.is_empty())
+                {
+                    let (main, entry) = (replica.host.main.clone(), owner.entry(&next));
+                    self.proposal
+                        .spawn(async move { main.propose(entry).await });
+                }
+                if owner.placement.leader == replica.id() && self.version.1.elapsed() < BRISK_FOR {
+                    pause = BRISK_PERIOD;
+                }
+            }
+            if let Ok(Err(_)) = timeout(pause, views.changed()).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop_raft(&mut self) {
+        self.leader = None;
+        self.replica.stop_raft().await;
+    }
+
+    /// Acts on a view. Returns the placement that the store should have next.
+    async fn step(&mut self, view: &View, owner: &NodeView) -> io::Result<Option<Placement>> {
+        let (replica, placement) = (self.replica.clone(), &owner.placement);
+        let id = replica.id();
+        if self.version.0 != owner.version {
+            self.version = (owner.version, Instant::now());
+        }
+        if self.epoch.0 != placement.epoch {
+            // openraft's leader never steps down by itself
+            self.epoch = (placement.epoch, Instant::now());
+            if std::mem::replace(&mut self.is_named, placement.leader == id) {
+                self.stop_raft().await;
+            }
+        }
+        let mut counted = placement.replicas.iter().filter(|(_, of)| of.is_counted());
+        let is_alone = placement.is_writer(id) && counted.all(|(other, _)| *other == id);
+        if is_alone && !replica.log().members().0.voter_ids().eq([id]) {
+            self.stop_raft().await;
+            log::warn!(node = owner.row.name.as_str(); "a store goes on with one copy, until others have caught up");
+            replica.log().force_alone(id)?;
+        }
+        let raft = replica.start_raft().await?;
+        let next = match placement.leader == id {
+            true => self.lead(&raft, view, owner).await?,
+            false => plan::claim(view, owner, id, self.epoch.1.elapsed()),
+        };
+        self.purge(&raft).await;
+        Ok(next)
+    }
+
+    async fn lead(
+        &mut self,
+        raft: &Raft<Types>,
+        view: &View,
+        owner: &NodeView,
+    ) -> io::Result<Option<Placement>> {
+        let (replica, placement) = (self.replica.clone(), &owner.placement);
+        let (id, mut next) = (replica.id(), placement.clone());
+        let (members, _) = replica.log().members();
+        let (is_elected, vote) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow();
+            (metrics.state.is_leader(), metrics.vote)
+        };
+        self.has_led |= is_elected;
+        self.report_room(&members);
+        if plan::has_lost_majority(view, placement, &members)
+            && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)))
+        {
+            next.lead_alone(id);
+            return Ok(Some(next));
+        }
+        if !is_elected {
+            replica.set_leader(None);
+            self.leader = None;
+            match self.elect(raft, &members).await {
+                None => {}
+                Some(longer) if replica.engine.is_some() => next.name(longer),
+                Some(_) => {
+                    log::error!(
+                        "this node's store is older than its copies: it is replaced by theirs; check the disk"
+                    );
+                    next.lose(id);
+                }
+            }
+            return Ok(Some(next));
+        }
+        let committed = {
+            let log = replica.log();
+            log.id_at(log.committed())
+        };
+        // an entry of its own term tells a new leader that all earlier ones are committed
+        if committed.is_none_or(|id| id.leader_id != vote.leader_id) {
+            return Ok(None);
+        }
+        if placement.writer != id {
+            next.confirm_leader(replica.owner);
+        } else if replica.owner == view.me && replica.engine.is_some() {
+            note_returned(&replica.directory)?;
+            if !view.is_stopping {
+                replica.host.stores.restart();
+            }
+        } else {
+            let leader = self.leader.get_or_insert_with(|| Leader::new(&replica));
+            next = leader.step(&replica, raft, view, owner).await;
+        }
+        Ok(Some(next))
+    }
+
+    fn report_room(&self, members: &Members) {
+        let replica = &self.replica;
+        let is_full = |id| replica.followers().get(&id).is_some_and(|of| of.is_full);
+        let has_room = |id| replica.linked_node(id).is_some() && !is_full(id);
+        let lacks_room = members.voter_ids().any(is_full) && !is_majority(members, has_room);
+        if lacks_room != replica.writer.lacks_room() {
+            replica
+                .writer
+                .progress()
+                .send_modify(|progress| progress.lacks_room = lacks_room);
+        }
+    }
+
+    /// Stands for election if a majority would vote for this replica. Returns a voter whose log is longer, if it finds one.
+    async fn elect(&self, raft: &Raft<Types>, members: &Members) -> Option<ReplicaId> {
+        let replica = &self.replica;
+        // what a starting store has appended must not hide that its disk has lost entries
+        let own: Option<Id> = match replica.engine.is_none() && !self.has_led {
+            true => replica.writer.opened_at(),
+            false => replica.log().last(),
+        };
+        let probe = |id| async move { (id, replica.ask(id, Request::Probe, Vec::new()).await) };
+        let others = members.voter_ids().filter(|id| *id != replica.id());
+        let mut probes: FuturesUnordered<_> = others.map(probe).collect();
+        let mut willing = BTreeSet::from([replica.id()]);
+        while !is_majority(members, |id| willing.contains(&id)) {
+            match timeout(ELECTION_MAX, probes.next()).await.ok()?? {
+                (id, Some(Answer::Last(last))) if last > own => return Some(id),
+                (id, Some(_)) => _ = willing.insert(id),
+                (_, None) => {}
+            }
+        }
+        let mut metrics = raft.metrics();
+        let term = metrics.borrow().current_term;
+        raft.trigger().elect().await.ok()?;
+        let is_decided =
+            |of: &RaftMetrics<_, _>| of.current_term > term && !of.state.is_candidate();
+        drop(timeout(ELECTION_MAX, metrics.wait_for(is_decided)).await);
+        None
+    }
+
+    /// Purges the entries that the engine has synced, and that no replica of the store lacks.
+    async fn purge(&self, raft: &Raft<Types>) {
+        let replica = &self.replica;
+        let needed = match self.leader {
+            Some(_) => replica
+                .followers()
+                .values()
+                .map(|of| of.matched)
+                .min()
+                .unwrap_or(u64::MAX),
+            None => replica.following().leader_purged,
+        };
+        let committed = index_of(raft.metrics().borrow().last_applied);
+        let upto = replica.source().synced().min(needed).min(committed);
+        {
+            let mut log = replica.log();
+            if needed >= index_of(log.last()) {
+                log.drop_cached();
+            }
+            if !log.is_worth_purging(upto) {
+                return;
+            }
+            let meta = log.meta_at(upto);
+            log.set_snapshot(meta);
+        }
+        // openraft purges up to each new snapshot; the next step notices if it has stopped
+        drop(raft.trigger().snapshot().await);
+    }
+}

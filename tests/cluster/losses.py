@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Faults for `cluster.keeping` that only replicated stores survive, and changes of `cluster.replicas`."""
+
+import contextlib
+import shutil
+
+from cluster.sessions import ADOPTION_SECONDS, await_adoption
+from harness import Deadline
+
+
+def destroy(cluster, place):
+    """Kills a node and deletes its disk."""
+    cluster.nodes[place].kill()
+    shutil.rmtree(cluster.directory / str(place))
+
+
+@contextlib.contextmanager
+def killed_for_good(cluster, place):
+    destroy(cluster, place)
+    yield
+    if cluster.store == "redis" or cluster.is_replicated:
+        await_adoption(cluster, place)
+
+
+def replace(cluster, place):
+    """Starts an empty node of the same name, with the flags of the Helm chart."""
+    cluster.cluster |= {"replace-dead": True, "bootstrap-majority": True}
+    cluster.nodes[place] = cluster.spawn(place, start_seconds=ADOPTION_SECONDS)
+
+
+@contextlib.contextmanager
+def replaced_in_turn(cluster, place):
+    for at in range(place, place + 3):
+        destroy(cluster, at % 3)
+        replace(cluster, at % 3)
+        cluster.await_votes()
+        cluster.await_copies(at % 3, ADOPTION_SECONDS)
+    yield
+
+
+@contextlib.contextmanager
+def two_killed_for_good(cluster, place):
+    """Of five nodes. The second is the adopter of the first, and dies once the copies are complete."""
+    destroy(cluster, place)
+    await_adoption(cluster, place)
+    witness = (place + 1) % 3
+    cluster.await_copies(witness, ADOPTION_SECONDS)
+    adopter = int(cluster.stores(witness)[f"node{place + 1}"]["leader"].removeprefix("node")) - 1
+    with killed_for_good(cluster, adopter):
+        yield
+
+
+def restart_in_turn(cluster, first=0):
+    """Each node comes back as the binary under test."""
+    cluster.settings["program"] = None
+    for at in range(first, first + 3):
+        cluster.nodes[at % 3].stop()
+        cluster.bring_back(at % 3)
+        cluster.await_ready()
+
+
+def set_replicas(cluster, replicas):
+    cluster.cluster["replicas"] = replicas
+    restart_in_turn(cluster)
+    deadline = Deadline(f"every store has {replicas} copies", ADOPTION_SECONDS)
+    while any(max(len(store["copies"]), 1) != replicas for store in cluster.stores().values()):
+        deadline.pause()
+    cluster.await_copies()
+
+
+@contextlib.contextmanager
+def replicas_on_and_off(cluster, place):
+    restart_in_turn(cluster, place)
+    assert not any(store["copies"] for store in cluster.stores().values()), "an upgraded cluster has turned copies on"
+    set_replicas(cluster, 3)
+    yield
+    set_replicas(cluster, 1)
