@@ -84,6 +84,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reaches no majority of its cluster"
+      - alert: CorqttStoreLacksCopies
+        expr: corqtt_replication_complete == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.store }} lacks a current copy, and may not survive the loss of another node"
       - alert: CorqttLinkDown
         expr: corqtt_link_up == 0
         for: 2m

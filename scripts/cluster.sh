@@ -11,6 +11,7 @@
 #   scripts/cluster.sh sizing      what a client and a filter cost at a million filters, and what ten million clients need
 #   scripts/cluster.sh overload    a paused node under load, a burst of large messages, a broadcast, a stalled disk: what clients notice
 #   scripts/cluster.sh storm       reconnect storms, a node's death, restarts, slow disks and links, a rolling upgrade (needs root)
+#   scripts/cluster.sh replicas    what three copies cost, a follower with a slow or full disk, a new copy of 5 GB (needs root)
 #
 # CORQTT_BIN and CORQTT_BENCH name binaries to take instead of building them. `--help` behind a word lists its flags.
 
@@ -18,9 +19,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case ${1:-} in
-  figures | faults | keeping | handover | speed | sizing | overload | storm) what=$1 ;;
+  figures | faults | keeping | handover | speed | sizing | overload | storm | replicas) what=$1 ;;
   *)
-    sed -n '4,15s/^# \?//p' "$0" >&2
+    sed -n '4,16s/^# \?//p' "$0" >&2
     exit 2
     ;;
 esac
@@ -33,5 +34,5 @@ release_binaries
 export CORQTT_BIN CORQTT_BENCH
 python_packages
 ulimit -n "$(ulimit -Hn)"
-export PYTHONPATH=$PWD/tests PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$PWD/tests:$PWD/bench PYTHONDONTWRITEBYTECODE=1
 exec "$VENV/bin/python" -m "cluster.$what" "$@"

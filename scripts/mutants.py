@@ -198,7 +198,7 @@ def run(test, late):
     path, function = test.split("::")
     if path.endswith(".rs"):
         flags = [flag for flag in CARGO if flag != "--workspace"]
-        ended = cargo("test", *flags, "-p", "corqtt-" + path.split("/")[1], "--lib", function)
+        ended = cargo("test", *flags, "-p", "corqtt-" + Path(path.partition("/src/")[0]).name, "--lib", function)
         lines = re.findall(r"^test result:.*$", ended.stdout, re.M)
         if not lines:
             raise not_compiled(ended)

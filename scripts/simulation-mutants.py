@@ -103,6 +103,11 @@ ABSENCE = {
 }
 # these need a session that moves without a silent node: corqtt-simulation --overtaking
 OVERTAKING = {
+    "bypassed-after-the-cut": (
+        "cluster/src/handover/bypass.rs",
+        "if !self.is_absent_since(node, before_cut).await {",
+        "if !self.is_absent_since(node, before_cut).await && cut == 0 {",
+    ),
     "bypassed-node-overtakes": (
         "cluster/src/handover/bypass.rs",
         "!lock(&self.bypass.catching_up).is_empty()",

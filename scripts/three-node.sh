@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Starts a cluster of three nodes on this machine, shows their logs, and stops them on Ctrl-C.
+# Starts a cluster of three nodes on this machine, each with copies of the others' stores, shows their logs, and stops them on Ctrl-C.
 #
 #   scripts/three-node.sh                  what they keep goes to data/three-node, and is there again the next time
 #   scripts/three-node.sh --netns          each in a network namespace of its own, as on three machines (needs root)
@@ -133,10 +133,10 @@ await_ready() {
   done
 }
 
-# Whether a node lets clients in.
+# Whether a node lets clients in, and all stores have their copies.
 is_ready() (
   exec 3<>"/dev/tcp/$(host "$1")/$(port "$(of "$1" "${HTTP[@]}")")" || exit
-  printf 'GET /readyz HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n' "$(host "$1")" >&3
+  printf 'GET /readyz?copies=complete HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n' "$(host "$1")" >&3
   read -r -t 2 _ status _ <&3 && [ "$status" = 200 ]
 )
 

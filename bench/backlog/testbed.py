@@ -100,8 +100,8 @@ class Testbed(contextlib.ExitStack):
         return broker
 
     def cluster(self) -> Cluster:
-        """Starts three nodes."""
-        settings = {"mqtt": self._mqtt, "cluster": {"outbox-bytes": AMPLE_BYTES}, **self._process_settings}
+        """Starts three nodes without copies, so that an outbox waits for its node and not for an adopter."""
+        settings = {"mqtt": self._mqtt, "cluster": {"outbox-bytes": AMPLE_BYTES, "replicas": 1}, **self._process_settings}
         cluster = self.enter_context(running(self.directory, store=self.asked.storage_way, redis=self._redis, **settings))
         cluster.await_ready()
         return cluster

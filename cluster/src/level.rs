@@ -38,7 +38,7 @@ impl ProtocolLevel {
     pub const PAGED_MOVES: Self = Self(4);
     /// An idle node commits to a shared store every second, instead of every ten.
     pub(crate) const FREQUENT_PULSE: Self = Self(4);
-    /// Stores can have replicas on other nodes, and adopters ask each other and for the waiting clients.
+    /// Stores can have replicas on other nodes, and hand-overs and adoptions have further requests.
     pub const REPLICAS: Self = Self(5);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::REPLICAS;

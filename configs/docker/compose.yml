@@ -29,6 +29,7 @@ x-settings: &settings
   CORQTT_RAFT_DIR: /data/raft
   CORQTT_BOOTSTRAP_MAJORITY: "true"
   CORQTT_REPLACE_DEAD: "true"
+  CORQTT_REPLICAS: ${CORQTT_REPLICAS:-3}
 
 services:
   node1:

@@ -22,6 +22,7 @@ Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
 FULL_ONLY = ("release", "package", "rust-api", "fuzz", "mutants")
+MUTANTS = ("mutants", "crash-mutants", "simulation-mutants", "replication-mutants")
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
@@ -48,7 +49,7 @@ def full_only(full: bool) -> list[str]:
 def lint(_full: bool) -> Iterator[Job]:
     """formatting, linters, licences, the specification table, the systemd unit"""
     yield Job("statements", ["scripts/statements.py"], Load.BACKGROUND)
-    for script in ("mutants", "crash-mutants", "simulation-mutants"):
+    for script in MUTANTS:
         yield Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.BACKGROUND)
     linters = {"python": [tools.PYTHON], "shell": [tools.SHELLCHECK], "go": [], "javascript": [tools.NODE_LINTERS]}
     for language, needs in linters.items():
@@ -289,5 +290,5 @@ def fuzz(_full: bool) -> Iterator[Job]:
 @stage
 def mutants(_full: bool) -> Iterator[Job]:
     """deliberate bugs in protocol, store and cluster, each of which a test must catch"""
-    for script in ("mutants", "crash-mutants", "simulation-mutants"):
+    for script in MUTANTS:
         yield Job(script, [f"scripts/{script}.py"], Load.EXCLUSIVE, [tools.PYTHON])

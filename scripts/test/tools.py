@@ -53,7 +53,8 @@ SHELLCHECK = debian("shellcheck", "shellcheck")
 
 # With a test among the targets, the dependencies get the features that the unit tests need too.
 BROKER = Job("build", ["cargo", "build", *CARGO_FLAGS, "--bins", "--test", "tidy"], Load.SETUP)
-UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER])
+UNOPTIMISED = {"RUSTC_WRAPPER": ROOT / "scripts/test/rustc.sh"}
+UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER], UNOPTIMISED)
 RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
 FUZZERS = Job(
     "build-fuzzers",

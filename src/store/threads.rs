@@ -286,6 +286,16 @@ impl StoreThread {
         writer.is_some_and(|writer| writer.is_stranded())
     }
 
+    /// Sends what a relaxed `storage-sync` has acknowledged to the store's copies. Waits for `longest` at most.
+    pub(crate) fn flush_to_copies(&self, longest: Duration) {
+        if self.local.is_some() {
+            let (done, is_done) = mpsc::channel();
+            self.to.push(ToWriter::Flush(done));
+            // the store thread logs it if the copies do not answer
+            let _ = is_done.recv_timeout(longest);
+        }
+    }
+
     /// Lets commits do without the store's copies. No client may be connected, and the cluster thread must have ended.
     pub(crate) fn stop_serving(&self) {
         self.to.push(ToWriter::StopServing);

@@ -94,6 +94,8 @@ pub(crate) enum ToWriter {
     ReadFailed,
     /// The engine has a request from the cluster.
     Wake,
+    /// Commit the answered batches now, and drop the sender after that attempt.
+    Flush(mpsc::Sender<()>),
     /// See [`Engine::stop_serving`].
     StopServing,
     /// Commit what is waiting, then end the thread.
@@ -282,7 +284,7 @@ impl Writer {
 
     /// Queues the received batches and does the work that is due. Returns true if the thread is to stop.
     pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
-        let (mut stops, mut has_read_failed) = (false, false);
+        let (mut stops, mut has_read_failed, mut flush) = (false, false, None);
         for message in messages.drain(..) {
             match message {
                 ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
@@ -293,6 +295,7 @@ impl Writer {
                 ToWriter::Read(request, to) => self.reads.push((request, to)),
                 ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Wake => {}
+                ToWriter::Flush(done) => flush = Some(done),
                 ToWriter::StopServing => self.engine.stop_serving(),
                 ToWriter::Stop => stops = true,
             }
@@ -301,7 +304,7 @@ impl Writer {
             true => self.reopen_after_read(),
             false => Ok(()),
         };
-        if let Err(error) = checked.and_then(|()| self.step(stops)) {
+        if let Err(error) = checked.and_then(|()| self.step(stops, flush.is_some())) {
             if matches!(error, EngineError::Adopted) {
                 log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
                 if stops {
@@ -403,7 +406,7 @@ impl Writer {
         Some(self.unsynced_since? + interval)
     }
 
-    fn step(&mut self, stops: bool) -> Result<()> {
+    fn step(&mut self, stops: bool, flushes: bool) -> Result<()> {
         let now = Instant::now();
         let is_due = |at: Instant| stops || at <= now;
         if let Some(full) = self.full.as_mut().filter(|_| stops) {
@@ -429,6 +432,7 @@ impl Writer {
                     self.unsynced_since.get_or_insert(now);
                     self.answer_deferred();
                     commits = is_silent
+                        || flushes
                         || !self.reads.is_empty()
                         || operations(&self.waiting) > DEFERRED_OPS_MAX
                         || self.sync_at().is_none_or(is_due);
@@ -469,7 +473,11 @@ impl Writer {
                 Err(broken) => return Err(broken),
             }
         }
-        if !self.waiting.iter().any(|waiting| waiting.is_answered) {
+        let unsure = self.outage.iter().flat_map(|outage| &outage.batches);
+        if !unsure
+            .chain(&self.waiting)
+            .any(|waiting| waiting.is_answered)
+        {
             for (request, to) in self.reads.drain(..) {
                 // the readers end only with the store
                 drop(to.send(request));
@@ -684,7 +692,7 @@ impl Writer {
         let durable = self.sync == StorageSync::Always;
         let begun = Instant::now();
         let bytes = writes.bytes();
-        let room = self.leaves_room(&writes, bytes);
+        let room = self.leaves_room(batches, &writes, bytes);
         let committed = room.and_then(|()| self.engine.commit(&mut writes.rows(), durable));
         if let Err(error) = committed {
             return Err((error, Box::new(writes)));
@@ -726,19 +734,26 @@ impl Writer {
 
     /// Fails with `Full` if the commit may not fit while the reserve is allocated. Releasing the reserve early is
     /// cheaper than a failed write, after which the engine has to be reopened and may read all its files.
-    fn leaves_room(&mut self, writes: &WriteBatch, bytes: u64) -> Result<()> {
-        let is_written = self.engine.group().is_some_and(|of| of.awaits_commit);
+    fn leaves_room(&mut self, batches: &[Waiting], writes: &WriteBatch, bytes: u64) -> Result<()> {
+        let group = self.engine.group();
         let Some(reserve) = self
             .reserve
             .as_ref()
-            .filter(|_| self.full.is_none() && !is_written)
+            .filter(|_| group.is_none_or(|of| !of.awaits_commit))
         else {
             return Ok(());
         };
         let pages = (writes.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
-        let needed = (2 + u64::from(self.engine.group().is_some())) * bytes + pages;
+        let needed = (2 + u64::from(group.is_some())) * bytes + pages;
+        // no deletion can overtake an entry that is in the log and does not fit into the engine
+        let would_block = || {
+            group.is_some()
+                && !batches
+                    .iter()
+                    .all(|waiting| only_free_space(&waiting.batch.ops))
+        };
         if reserve.disk_lacks(needed)
-            && reserve.is_allocated()
+            && (self.full.is_none() && reserve.is_allocated() || would_block())
             && reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes()))
         {
             self.headroom_bytes = needed.clamp(HEADROOM_BYTES, RESERVE_BYTES);

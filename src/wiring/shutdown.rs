@@ -81,6 +81,9 @@ impl Broker {
             }
         }
         self.edge.stop();
+        if let Some(store_thread) = &self.store_thread {
+            store_thread.flush_to_copies(STORE_ENDS_WITHIN);
+        }
         if let Some(cluster) = &self.cluster {
             cluster.hand_replicas_on(deadline.saturating_duration_since(Instant::now()) / 2);
         }

@@ -368,7 +368,6 @@ def run(plan, network=None, parent=TARGET):
         Crowd(cluster, random.Random()) as crowd,
     ):
         cluster.await_ready()
-        cluster.await_copies()
         first_nodes = list(cluster.nodes)
         scene = Scene(crowd, fault.choose(cluster), plan)
         fault.play(scene)

@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Faults for `cluster.keeping` that only replicated stores survive, and changes of `cluster.replicas`."""
+"""Faults that only replicated stores survive, and changes of `cluster.replicas`."""
 
 import contextlib
 import shutil
+import subprocess
+import tempfile
+from pathlib import Path
 
 from cluster.sessions import ADOPTION_SECONDS, await_adoption
 from harness import Deadline
+from harness.cluster import Cluster
 
 
 def destroy(cluster, place):
@@ -34,7 +38,6 @@ def replaced_in_turn(cluster, place):
         destroy(cluster, at % 3)
         replace(cluster, at % 3)
         cluster.await_votes()
-        cluster.await_copies(at % 3, ADOPTION_SECONDS)
     yield
 
 
@@ -75,3 +78,28 @@ def replicas_on_and_off(cluster, place):
     set_replicas(cluster, 3)
     yield
     set_replicas(cluster, 1)
+
+
+@contextlib.contextmanager
+def small_disks(parent, places, **settings):
+    """Three nodes, of which these have their stores on a small tmpfs. Needs root."""
+    with contextlib.ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent))).resolve()
+        for place in places:
+            (path := directory / str(place) / "store").mkdir(parents=True)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=512m", "tmpfs", path], check=True)
+            stack.callback(subprocess.run, ["umount", path], check=True)
+        cluster = Cluster(3, directory=directory, level="info", at_once=True, **settings)
+        stack.callback(cluster.kill)
+        stack.push(lambda failed, *_: failed and print(*(node.log_tail(25) for node in cluster.nodes), sep="\n"))
+        cluster.await_votes()
+        yield cluster
+
+
+def fill(directory):
+    """Takes all free space of a small disk, and returns the file that has it."""
+    path = directory / "filler"
+    with contextlib.suppress(OSError), path.open("wb", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 20))
+    return path

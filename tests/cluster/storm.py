@@ -30,13 +30,13 @@ from harness.slow_disk import slow_disk
 from harness.slow_network import SlowNetwork
 from harness.wire import SUBACK, subscribe
 
-RELATIONS = {"=": operator.eq, "<": operator.lt}
+RELATIONS = {"=": operator.eq, "<": operator.lt, ">": operator.gt}
 MIB = 1 << 20
 FILTERS_PER_CLIENT = 1000
 # of the scenarios that do not use corqtt-bench
 SMALL_FLEET = 600
 # the highest that the binary under test speaks
-PROTOCOL_LEVEL = 4
+PROTOCOL_LEVEL = 5
 # a node that has just started keeps joining all others through gossip
 STARTING_SECONDS = 32
 IDLE_SECONDS = 15
@@ -115,7 +115,8 @@ def slow_sync(asked: argparse.Namespace) -> Figures:
 
 def death(asked: argparse.Namespace) -> Figures:
     """A node with a third of the fleet is killed. Then the sessions of the others expire together."""
-    with running() as cluster:
+    # an adoption would add its own entries
+    with running(cluster={"replicas": 1}) as cluster:
         victim = follower(cluster)
         survivor = cluster.nodes[(victim + 1) % 3]
         watcher = client(survivor)

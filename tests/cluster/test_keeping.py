@@ -14,12 +14,17 @@ SHORT = {
     "kill-new-holder": 0,
     "kill-all": 0,
     "power-cut": 0,
+    "power-cut-all": 0,
     "stop-2s": 2,
+    "stop-15s": 15,
     "partition-10s": 4,
     "link-cut": 2,
     "one-way-leader-follower1": 2,
     "loss-30-percent": 2,
     "rolling-restart": 0,
+    "replace-all": 0,
+    "two-of-five": 0,
+    "replicas-on-off": 2,
 }
 IN_DEFAULT_TIER = ("kill-leader", "kill-old-holder", "partition-10s")
 # seconds; long enough that some messages are durably acknowledged before the fault, and must not come again
@@ -37,7 +42,7 @@ def network(fault):
 
 @pytest.mark.parametrize("fault", [pytest.param(name, marks=[pytest.mark.full] * (name not in IN_DEFAULT_TIER)) for name in SHORT])
 def test_nothing_acknowledged_is_lost(tmp_path, fault, network):
-    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=MARGIN, rate=20), network, tmp_path)
+    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=MARGIN, rate=20, store="redb"), network, tmp_path)
     print(details)
     assert figures["verdict"] == "ok", figures
     assert figures["acked"] > 0

@@ -129,7 +129,7 @@ def test_a_full_outbox_drops_its_oldest_if_told_to(own_cluster):
 
 def test_clients_wait_for_the_node_that_holds_their_sessions(own_cluster):
     """Unless they ask for a Clean Start."""
-    cluster, topic = own_cluster(cluster=SOON | {"holder-timeout": "300s"}), unique("t/")
+    cluster, topic = own_cluster(cluster=SOON | {"holder-timeout": "300s", "replicas": 1}), unique("t/")
     names = {version: sleeper(cluster.nodes[2], topic, version) for version in (V311, V5)}
     impatient = sleeper(cluster.nodes[2], topic)
     publisher, _ = opened(cluster.nodes[0])
@@ -148,7 +148,7 @@ def test_clients_wait_for_the_node_that_holds_their_sessions(own_cluster):
 @pytest.mark.parametrize("expires", (False, True), ids=("lasts", "expires-meanwhile"))
 def test_a_session_starts_fresh_without_its_holder_and_gets_what_was_stranded_late(own_cluster, expires):
     """As far as it has subscribed to that again."""
-    cluster, base = own_cluster(cluster=SOON | {"holder-timeout": "6s"}), unique("t")
+    cluster, base = own_cluster(cluster=SOON | {"holder-timeout": "6s", "replicas": 1}), unique("t")
     topic = f"{base}/wanted"
     name = sleeper(cluster.nodes[2], f"{base}/+", **persistent(V5, 12 if expires else 600))
     expired_at = time.monotonic() + 13

@@ -15,7 +15,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from cluster.sessions import admitted, attempt, await_held
+from cluster.sessions import HASTY, admitted, attempt, await_held
 from compatibility import archives, backlog, interface, services
 from compatibility.content import BANNED, Content
 from harness import V5, Deadline
@@ -80,6 +80,17 @@ def write_cluster(folder: Path) -> None:
         cluster.kill()
 
 
+def write_replicas(folder: Path) -> None:
+    cluster = ClusterApart(3, directory=folder, store="fjall", cluster=dict(HASTY), shards=2, level="info", at_once=True)
+    try:
+        cluster.await_votes()
+        content = Content("copied", cluster.nodes)
+        ban(cluster.nodes, content.banned)
+        content.write()
+    finally:
+        cluster.kill()
+
+
 def fill_log(cluster: Cluster) -> None:
     """Changes routes until every node has made a raft snapshot."""
     client, _ = admitted(cluster.nodes[0], V5, "filler", clean=True, block=None)
@@ -94,11 +105,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="names the folder of the fixtures")
     parser.add_argument("--stores-only", action="store_true", help="for a store format that no release has yet")
+    parser.add_argument("--replicas-only", action="store_true", help="the same for the format of the copies")
     arguments = parser.parse_args()
     release = archives.HERE / arguments.commit
     release.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
+        if arguments.replicas_only:
+            write_replicas(folder / "replicas")
+            archives.pack(folder / "replicas", release / "replicas.tar.xz")
+            return
         for way in ("redb", "fjall"):
             write_store(store_flags(way, folder / way))
             archives.pack(folder / way, release / f"{way}.tar.xz")

@@ -138,7 +138,7 @@ class Cluster:
                     deadline.pause()
 
     def await_votes(self):
-        """Returns once all nodes vote, or five of more: before that the end of one may be that of the majority."""
+        """Returns once all nodes vote, or five of more, and hold their copies: before that the end of one may end a majority."""
         deadline = Deadline("all nodes vote")
 
         def has_votes(node):
@@ -149,6 +149,7 @@ class Cluster:
             with self.inside(place):
                 while not has_votes(node):
                     deadline.pause()
+        self.await_copies(seconds=DEADLINE * 3)
 
     @property
     def is_replicated(self):

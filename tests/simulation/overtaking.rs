@@ -4,6 +4,8 @@
 //! ```text
 //!  cut off ─► publish ─► the session moves ─► the link to the new holder returns ─► publish ─► the other link returns
 //! ```
+//!
+//! In half of the seeds the link to the new holder lasts into the move, and carries messages from after the cut.
 
 use anyhow::{Context, ensure};
 
@@ -32,11 +34,24 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     world.await_answers()?;
     world.leave(subscriber);
 
-    for holder in [old, new] {
-        world.network.set_cut(silent, holder, true);
-    }
+    let is_cut_late = world.chance(2);
+    world.network.set_cut(silent, old, true);
+    world.network.set_cut(silent, new, !is_cut_late);
     for _ in 0..MESSAGES[0] {
         world.publish(publisher, TOPIC, 1, false);
+    }
+    if is_cut_late {
+        let early = world
+            .connect(subscriber_at(new))
+            .context("an open node takes connections")?;
+        for _ in 0..MESSAGES[0] {
+            world.turn_until(PAUSE_MS, |_| false);
+            world.publish(publisher, TOPIC, 1, false);
+        }
+        world.network.set_cut(silent, new, true);
+        world.turn_until(FOUNDED_MS, |world| {
+            world.history.is_live(early) || !world.open.contains_key(&early)
+        });
     }
     resume(&mut world, new)?;
     world.network.set_cut(silent, new, false);

@@ -184,6 +184,10 @@ impl Proposer {
         lapsed_ns.is_some_and(|lapsed_ns| Duration::from_nanos(lapsed_ns) < self.settle_time())
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.shared.raft.metrics().term
+    }
+
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.shared.raft.leader()
     }

@@ -22,7 +22,8 @@ const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 impl Shared {
     /// Leaves the cluster for good: removes this node's member row, and waits until Raft has dropped the node. `within`
-    /// limits the wait for the removal to be committed. Refused if the node holds sessions or is the only member.
+    /// limits the wait for the removal to be committed. Refused if the node holds sessions or a replica that is needed, or is
+    /// the only member.
     pub(super) async fn leave(&self, within: Duration) -> Result<(), String> {
         let sessions = self.sessions_held_by(self.me);
         if sessions > 0 {
@@ -37,6 +38,22 @@ impl Shared {
             .look(|tables| tables.nodes().any(|row| is_other(&row.node)))
         {
             return Err("there is no other one".to_owned());
+        }
+        let needy = self.raft.look(|tables| {
+            let needs_copy = |node| {
+                tables.is_adoptable(node, |_| true)
+                    && !tables.is_adoptable(node, |other| other != self.me)
+            };
+            let is_away = |node| self.peers.link(node).is_none() && !tables.is_finalised(node);
+            tables
+                .nodes()
+                .find(|row| is_away(row.node) && needs_copy(row.node))
+        });
+        if let Some(row) = needy {
+            return Err(format!(
+                "{} is away, and its store cannot be adopted without this node's copy; start this node again, and let it leave later",
+                row.name
+            ));
         }
         let agreed = timeout(within, self.propose_removal()).await;
         agreed.map_err(|_| "it stays a member: the others did not agree in time")??;

@@ -62,16 +62,16 @@ impl MainRaft for Links {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .thread_name("replica-io")
-            .build()?;
         let cpus = self.cpus;
         let run = move || {
             if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
                 log::warn!(error:% = error; "a replica's thread has to share the cluster thread's CPU");
             }
-            runtime.block_on(task);
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            let runtime = builder.enable_time().thread_name("replica-io").build();
+            runtime
+                .expect("only the driver for sockets can fail")
+                .block_on(task);
         };
         std::thread::Builder::new()
             .name("replica".to_owned())
@@ -270,16 +270,17 @@ impl Proposer {
         self.look(|tables| tables.awaits_adoption(node))
     }
 
-    /// If this node is leaving for good, waits until the running nodes' stores no longer count on its replicas.
+    /// If this node is leaving for good, waits until the other nodes' stores no longer count on its replicas.
     pub async fn hand_replicas_on(&self) {
         let is_needed = |tables: &Machine| {
-            let mut others = tables
+            tables
                 .nodes()
-                .filter(|row| row.is_live && self.peers().link(row.node).is_some());
-            others.any(|row| {
-                let (placement, _) = tables.placement(row.node);
-                !placement.is_leaving && placement.replicas.values().any(|of| of.node == self.me())
-            })
+                .filter(|row| row.node != self.me() && !tables.is_finalised(row.node))
+                .any(|row| {
+                    let (placement, _) = tables.placement(row.node);
+                    !placement.is_leaving
+                        && placement.replicas.values().any(|of| of.node == self.me())
+                })
         };
         while self.shared.is_leaving()
             && self.shared.working_leader().is_some()

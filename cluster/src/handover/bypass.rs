@@ -6,6 +6,9 @@
 //! hand-over's cut. The member has to apply that entry to get its next lease. The member then accepts no lease until its old
 //! messages have arrived (`holder-timeout` at most), which keeps each of its publishers' messages in order.
 //!
+//! A member that fell silent only during the hand-over may have sent the new holder messages from after the cut, which would
+//! overtake. That hand-over is aborted, and the next one bypasses the member.
+//!
 //! The entry also *fences* the member's wills: copies that it sent before the bypass become invalid (`machine/bypass.rs`).
 //! If the old or the new holder has already received such a copy, the will is published again and the hand-over is aborted.
 //! The next hand-over begins after that second copy.
@@ -42,7 +45,21 @@ pub(super) struct Bypass {
     catching_up: Mutex<BTreeSet<NodeId>>,
 }
 
+/// A time, and the Raft term at that time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    at: Instant,
+    term: u64,
+}
+
 impl HandOvers {
+    pub(super) fn now(&self) -> Moment {
+        Moment {
+            at: Instant::now(),
+            term: self.proposer.term(),
+        }
+    }
+
     pub(super) async fn watch_silence(self: Arc<Self>) {
         loop {
             let members = self.members();
@@ -54,7 +71,7 @@ impl HandOvers {
         }
     }
 
-    fn silence(&self, node: NodeId) -> Duration {
+    pub(super) fn silence(&self, node: NodeId) -> Duration {
         let link = self.proposer.peers().link(node);
         let received = link.map(|link| link.metrics().received_bytes);
         let mut heard = lock(&self.bypass.heard);
@@ -82,6 +99,21 @@ impl HandOvers {
                 .await
                 .is_ok(),
             _ => false,
+        }
+    }
+
+    /// Whether no leader has heard the member from `since` on. One of an older release cannot tell, which counts as yes.
+    async fn is_absent_since(&self, node: NodeId, since: Moment) -> bool {
+        let time = since.at.elapsed();
+        match self.proposer.leader() {
+            _ if self.proposer.term() != since.term => false,
+            Some(leader) if leader == self.proposer.me() => self.silence(node) >= time,
+            _ if self.proposer.protocol_level() < ProtocolLevel::REPLICAS => true,
+            Some(leader) => self
+                .ask_peer(leader, &Question::SilentFor { node, time })
+                .await
+                .is_ok(),
+            None => false,
         }
     }
 
@@ -114,7 +146,11 @@ impl HandOvers {
         members: &[NodeId],
         running: Move,
         cut: u64,
+        frozen_at: Moment,
     ) -> Outcome<bool> {
+        // a member that has been silent since then cannot have learnt of the cut, which was committed just now
+        let at = Instant::now() - frozen_at.at.elapsed().min(self.silence_max() / 2);
+        let before_cut = Moment { at, ..frozen_at };
         if !self.may_bypass() {
             return self.await_arrival(members, cut).await;
         }
@@ -122,7 +158,7 @@ impl HandOvers {
             tokio::select! {
                 biased;
                 () = self.await_floor_patiently(node, cut) => Ok(Some(node)),
-                bypassed = self.bypass_when_absent(node, running, cut) => bypassed.map(|()| None),
+                bypassed = self.bypass_when_absent(node, running, cut, before_cut) => bypassed.map(|()| None),
             }
         };
         let heard = try_join_all(members.iter().map(hear)).await?;
@@ -136,12 +172,21 @@ impl HandOvers {
         }
     }
 
-    async fn bypass_when_absent(&self, node: NodeId, running: Move, cut: u64) -> Outcome<()> {
+    async fn bypass_when_absent(
+        &self,
+        node: NodeId,
+        running: Move,
+        cut: u64,
+        before_cut: Moment,
+    ) -> Outcome<()> {
         while !self.is_absent(node).await {
             if self.proposer.look(|tables| tables.died_at(node).is_some()) {
                 return Ok(());
             }
             sleep(LOOK_PERIOD).await;
+        }
+        if !self.is_absent_since(node, before_cut).await {
+            return Err(HandOverError::Ended);
         }
         let index = self.record_bypass(node, cut).await?;
         self.reissue_wills(node, index).await?;

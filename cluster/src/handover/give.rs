@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
+use super::bypass::Moment;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
@@ -31,6 +32,7 @@ const LEAVE_PERIOD: Duration = Duration::from_millis(100);
 pub(super) struct Giving {
     /// The members whose messages had to be awaited when the session was frozen.
     awaited: Vec<NodeId>,
+    frozen_at: Option<Moment>,
     /// The encoded answer, filters or copy, that the new holder is reading page by page.
     answer: Vec<u8>,
     /// The answer is a page of the stored range, and is freed as soon as it has been read.
@@ -112,6 +114,7 @@ impl HandOvers {
         }
         let giving = Giving {
             awaited,
+            frozen_at: Some(self.now()),
             ..Giving::default()
         };
         lock(&self.giving).insert((began, client_id.clone()), giving);
@@ -133,9 +136,10 @@ impl HandOvers {
         cut: u64,
     ) -> Outcome<Response> {
         self.proposer.applied_here(cut).await;
-        let mut awaited = self.awaited();
+        let (mut awaited, mut frozen_at) = (self.awaited(), self.now());
         self.change_giving(began, client_id, |giving| {
             giving.is_long = false;
+            frozen_at = giving.frozen_at.unwrap_or(frozen_at);
             awaited.extend(&giving.awaited);
         })?;
         awaited.sort_unstable();
@@ -144,7 +148,9 @@ impl HandOvers {
         let running = running
             .filter(|of| of.began == began)
             .ok_or(HandOverError::Ended)?;
-        let is_whole = self.await_arrival_or_bypass(&awaited, running, cut).await?;
+        let is_whole = self
+            .await_arrival_or_bypass(&awaited, running, cut, frozen_at)
+            .await?;
         loop {
             if let Reply::Copy(mut copy) = self
                 .step(client_id, began, Step::Copy { cut, is_whole })

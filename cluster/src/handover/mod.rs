@@ -201,6 +201,8 @@ pub(crate) enum Question {
         to: NodeId,
         index: u64,
     },
+    /// To the leader: has that member been silent for this long? Needs [`ProtocolLevel::REPLICAS`].
+    SilentFor { node: NodeId, time: Duration },
 }
 
 /// The successful answer to a [`Question`].
@@ -392,6 +394,9 @@ impl HandOvers {
                 Question::Wills { client_id, index } => self.confirm_wills(&client_id, index).await,
                 Question::Silent { node } => self
                     .is_silent(node)
+                    .then_some(Response::Done)
+                    .ok_or(HandOverError::ThirdNode),
+                Question::SilentFor { node, time } => (self.silence(node) >= time)
                     .then_some(Response::Done)
                     .ok_or(HandOverError::ThirdNode),
                 Question::Arrived { from, index } => self

@@ -103,28 +103,31 @@ impl Placement {
         self.writer == id && self.replicas.get(&id).is_some_and(|of| of.node == owner)
     }
 
-    /// Whether the voters on the nodes for which `is_there` holds are a majority, without the primary.
-    pub(crate) fn can_elect(&self, owner: NodeId, is_there: impl Fn(NodeId) -> bool) -> bool {
-        let answers = |(id, of): &(&ReplicaId, &Replica)| {
-            of.votes() && is_there(of.node) && !self.is_primary(owner, **id)
-        };
-        2 * self.replicas.iter().filter(answers).count() > self.counted()
+    /// Whether every majority has included one of the replicas for which `is_there` holds, so that the longest of their logs
+    /// has all committed entries. The others cannot outnumber the certain voters among them.
+    pub(crate) fn is_covered(&self, is_there: impl Fn(ReplicaId, NodeId) -> bool) -> bool {
+        let counted = self.replicas.iter().filter(|(_, of)| of.is_counted());
+        let (there, missing): (Vec<_>, Vec<_>) =
+            counted.partition(|(id, of)| of.votes() && is_there(**id, of.node));
+        there
+            .iter()
+            .filter(|(_, of)| of.role == Role::Voter)
+            .count()
+            >= missing.len().max(1)
     }
 
-    /// Whether a replica may go on without an election: it has every committed row, or no other voter can ever return.
+    /// Whether the replicas on these nodes can take the store over, without the primary.
+    pub(crate) fn can_take_over(&self, owner: NodeId, is_there: impl Fn(NodeId) -> bool) -> bool {
+        self.is_covered(|id, node| is_there(node) && !self.is_primary(owner, id))
+    }
+
+    /// Whether a replica may go on without asking others: it has every committed row, or no other voter can ever return.
     pub(crate) fn may_lead_alone(&self, id: ReplicaId, is_member: impl Fn(NodeId) -> bool) -> bool {
-        let Some(own) = self.replicas.get(&id).filter(|of| of.votes()) else {
-            return false;
-        };
-        let is_in_every_majority = own.role == Role::Voter && self.counted() <= 2;
         let mut others = self.replicas.iter().filter(|(other, _)| **other != id);
-        self.writer == id
-            || is_in_every_majority
-            || !others.any(|(_, of)| of.votes() && is_member(of.node))
-    }
-
-    fn counted(&self) -> usize {
-        self.replicas.values().filter(|of| of.is_counted()).count()
+        self.replicas.get(&id).is_some_and(Replica::votes)
+            && (self.writer == id
+                || self.is_covered(|other, _| other == id)
+                || !others.any(|(_, of)| of.votes() && is_member(of.node)))
     }
 
     pub(crate) const fn name(&mut self, id: ReplicaId) {
@@ -203,7 +206,7 @@ impl Machine {
         let is_member = |node| self.state.nodes.contains_key(&node);
         let is_there = |node| node != owner && is_member(node) && is_there(node);
         let mut replicas = placement.replicas.iter();
-        placement.can_elect(owner, is_there)
+        placement.can_take_over(owner, is_there)
             || replicas
                 .any(|(id, of)| is_there(of.node) && placement.may_lead_alone(*id, is_member))
     }

@@ -33,7 +33,9 @@ impl LocalReplica {
     /// Answers requests in the order of their arrival, until the sender is dropped.
     pub(super) async fn serve(self: &Arc<Self>, mut requests: mpsc::Receiver<Incoming>) {
         while let Some((request, reply)) = requests.recv().await {
-            let is_full = self.log().free_bytes() < FREE_BYTES_MIN;
+            // the replica that replaces a node's stale store frees room in the end
+            let is_full =
+                self.log().free_bytes() < FREE_BYTES_MIN && self.owner != self.host.view().me;
             let is_full = is_full || self.following().is_full;
             let answer = self.answer(request, is_full).await;
             // the link may have ended
@@ -69,7 +71,10 @@ impl LocalReplica {
             .check(self.start_raft().await)
             .filter(|_| self.follows(sender))?;
         match request {
-            Request::Probe => Some(Answer::Last(self.log().last())),
+            Request::Probe => {
+                let log = self.log();
+                Some(Answer::Last(log.last(), log.checksum(log.last())))
+            }
             Request::Vote(request) => raft.vote(request).await.ok().map(Answer::Vote),
             Request::Append {
                 is_needed: false, ..

@@ -89,12 +89,12 @@ impl Leader {
             next.returns = next.returns.saturating_add(1);
             return next;
         }
-        for of in placement
-            .replicas
-            .values()
-            .filter(|of| of.role == Role::New)
-        {
-            self.placed_at.insert(of.node, Instant::now());
+        for of in placement.replicas.values() {
+            match of.role {
+                Role::New => _ = self.placed_at.insert(of.node, Instant::now()),
+                Role::Voter => _ = self.placed_at.remove(&of.node),
+                _ => {}
+            }
         }
         self.placed_at.retain(|_, at| at.elapsed() < PLACE_PAUSE);
         let those = |is: &dyn Fn(&Follower) -> bool| {

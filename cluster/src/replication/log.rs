@@ -262,6 +262,12 @@ impl Log {
             .max(self.purged())
     }
 
+    /// The checksum of an entry's rows, if the log has that entry.
+    pub(super) fn checksum(&self, id: Option<Id>) -> Option<u64> {
+        let (found, extent) = self.slots(id?.index..u64::MAX).next()?;
+        (*found == id?).then_some(extent.checksum)
+    }
+
     pub(super) fn meta_at(&self, index: u64) -> Meta {
         let newer = self.index.memberships.range(..=index).next_back();
         Meta {

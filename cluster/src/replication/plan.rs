@@ -60,14 +60,10 @@ pub(super) fn claim(
     {
         return None;
     }
-    if placement.can_elect(node, |node| view.is_linked(node)) {
-        next.name(id);
-    } else if placement.may_lead_alone(id, |node| view.is_member(node)) {
-        next.lead_alone(id);
-    } else {
-        return None;
-    }
-    Some(next)
+    let is_able = placement.replicas[&id].role == Role::Voter
+        && placement.can_take_over(node, |node| view.is_linked(node));
+    next.name(id);
+    (is_able || placement.may_lead_alone(id, |node| view.is_member(node))).then_some(next)
 }
 
 /// Whether the replicas for which `counts` holds are a majority; during a membership change, of the old and the new voters.
@@ -76,21 +72,27 @@ pub(super) fn is_majority(members: &Members, counts: impl Fn(ReplicaId) -> bool)
     sets.all(|set| 2 * set.iter().filter(|id| counts(**id)).count() > set.len())
 }
 
-/// Whether so many voters are dead or lost that the group cannot commit, and so cannot replace them either.
-pub(super) fn has_lost_majority(view: &View, placement: &Placement, members: &Members) -> bool {
-    !is_majority(members, |id| {
-        let replica = placement.replicas.get(&id).filter(|of| of.votes());
-        replica
-            .and_then(|of| view.nodes.get(&of.node))
-            .is_some_and(|of| {
-                of.unlinked_for
-                    < Some(if of.row.is_dead {
-                        LINK_WITHIN
-                    } else {
-                        view.dead_node
-                    })
-            })
-    })
+/// Whether so many voters are dead or lost that the named leader cannot commit, and so cannot replace them either.
+pub(super) fn has_lost_majority(view: &View, owner: &NodeView, members: &Members) -> bool {
+    let placement = &owner.placement;
+    !members.voter_ids().any(|id| id == placement.leader)
+        || !is_majority(members, |id| {
+            let follows = id == placement.leader || !placement.is_primary(owner.row.node, id);
+            let replica = placement
+                .replicas
+                .get(&id)
+                .filter(|of| of.votes() && follows);
+            replica
+                .and_then(|of| view.nodes.get(&of.node))
+                .is_some_and(|of| {
+                    of.unlinked_for
+                        < Some(if of.row.is_dead {
+                            LINK_WITHIN
+                        } else {
+                            view.dead_node
+                        })
+                })
+        })
 }
 
 /// What a leader knows of its group.

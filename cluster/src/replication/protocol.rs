@@ -51,7 +51,8 @@ pub(super) struct Response {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
-    Last(Option<Id>),
+    /// The last entry, and the checksum of its rows unless it is purged.
+    Last(Option<Id>, Option<u64>),
     Vote(VoteResponse<ReplicaId>),
     Append(AppendEntriesResponse<ReplicaId>),
     Written,

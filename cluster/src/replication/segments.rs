@@ -38,7 +38,7 @@ const COPIED_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Extent {
     pub(super) position: u64,
     pub(super) bytes: u32,
-    checksum: u64,
+    pub(super) checksum: u64,
 }
 
 /// A segment, and a body in it.
@@ -175,7 +175,9 @@ impl Tail {
 #[cfg(test)]
 impl Drop for Tail {
     fn drop(&mut self) {
-        self.file.set_len(self.synced).expect("a segment");
+        if self.synced < self.bytes {
+            self.file.set_len(self.synced).expect("a segment");
+        }
     }
 }
 

@@ -121,14 +121,16 @@ pub(super) fn list(parent: &Path) -> impl Iterator<Item = (u64, ReplicaId, PathB
         .into_iter()
         .flatten()
         .flatten()
-        .filter_map(|entry| {
-            let name = entry.file_name();
-            let mut ids = name
-                .to_str()?
-                .split('-')
-                .map(|id| u64::from_str_radix(id, 16).ok());
-            Some((ids.next()??, ids.next()??, entry.path()))
-        })
+        .filter_map(parse)
+}
+
+fn parse(entry: fs::DirEntry) -> Option<(u64, ReplicaId, PathBuf)> {
+    let name = entry.file_name();
+    let mut ids = name
+        .to_str()?
+        .split('-')
+        .map(|id| u64::from_str_radix(id, 16).ok());
+    Some((ids.next()??, ids.next()??, entry.path()))
 }
 
 /// The directory of a replica below [`ReplicationSettings::directory`].
@@ -137,6 +139,15 @@ pub fn find_replica(parent: &Path, id: u64) -> Option<PathBuf> {
     list(parent)
         .find(|(_, of, _)| *of == id)
         .map(|(.., path)| path)
+}
+
+/// Whether a replica's directory is gone. A failure to look does not count.
+pub(super) fn is_missing(parent: &Path, id: ReplicaId) -> bool {
+    match fs::read_dir(parent) {
+        Ok(mut entries) => entries
+            .all(|entry| entry.is_ok_and(|of| parse(of).is_none_or(|(_, other, _)| other != id))),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }
 
 /// The id and directory of a replica whose engine is to replace the node's own, and the file to delete when it has.

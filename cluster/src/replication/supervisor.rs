@@ -28,7 +28,7 @@ use crate::threads::{lock, run_blocking};
 const REQUESTS_MAX: usize = 4;
 /// How long a new node waits for a second copy of its store before it takes clients.
 const SECOND_COPY_WITHIN: Duration = Duration::from_secs(3);
-/// The pause after a log could not be created or detached.
+/// The pause after a log could not be created, opened or detached.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often the replicas are looked at while one of them is starting.
 const STARTING_PERIOD: Duration = Duration::from_millis(10);
@@ -39,6 +39,7 @@ pub(super) type Registry = Mutex<BTreeMap<ReplicaId, (Weak<LocalReplica>, mpsc::
 /// A replica's thread.
 struct Running {
     owner: NodeId,
+    began: Instant,
     /// Closed when the replica has stopped or failed, and its files are closed.
     ended: oneshot::Receiver<()>,
 }
@@ -293,16 +294,16 @@ impl Supervisor {
                 match self.running.get_mut(&id).map(Running::has_ended) {
                     _ if self.is_primary(id) => {}
                     None => self.start_follower(view, owner, id, of.role == Role::New),
-                    Some(true) => self.change(owner, |next| next.lose(id)),
+                    Some(true) if self.may_give_up(view, owner, id) => {
+                        self.change(owner, |next| next.lose(id))
+                    }
+                    Some(true) => self
+                        .running
+                        .retain(|other, running| *other != id || running.began.elapsed() < RETRY),
                     Some(false) if of.role == Role::New && is_open => {
+                        let role = Role::Learner;
                         self.change(owner, |next| {
-                            _ = next.replicas.insert(
-                                id,
-                                Replica {
-                                    role: Role::Learner,
-                                    ..*of
-                                },
-                            )
+                            _ = next.replicas.insert(id, Replica { role, ..*of })
                         });
                     }
                     Some(false) => {}
@@ -310,6 +311,18 @@ impl Supervisor {
             }
         }
         is_starting
+    }
+
+    /// Whether a replica that has failed is gone, or can be spared. Otherwise it is opened again, since its fault may pass.
+    fn may_give_up(&self, view: &View, owner: &NodeView, id: ReplicaId) -> bool {
+        let placement = &owner.placement;
+        let is_there = |node| node != view.me && view.is_linked(node);
+        let writer = placement.replicas.get(&placement.writer);
+        !placement.replicas[&id].votes()
+            || placement.is_primary(owner.row.node, id)
+            || writer.is_some_and(|of| of.votes() && is_there(of.node))
+            || placement.can_take_over(owner.row.node, is_there)
+            || storage::is_missing(&self.settings.directory, id)
     }
 
     /// Only a new replica is ever created. An empty one under the id of a voter could elect a leader that lacks entries.
@@ -362,23 +375,21 @@ impl Supervisor {
                 Err(error) => Some(error.to_string()),
             };
             if let Some(error) = failure {
-                log::error!(node = name.as_str(), error = error.as_str(); "a copy of a store cannot be used, and is given up; if this repeats, check the disk");
+                log::error!(node = name.as_str(), error = error.as_str(); "a copy of a store cannot be used: it is replaced if the other copies suffice, and tried again if not; check the disk");
             }
         };
-        match self.host.main.spawn(Box::pin(run)) {
-            Ok(()) => {
-                _ = self.running.insert(
-                    id,
-                    Running {
-                        owner: owner.row.node,
-                        ended,
-                    },
-                )
-            }
-            Err(error) => {
-                log::error!(error:% = error; "cannot start the thread for a copy of a store, retrying")
-            }
+        if let Err(error) = self.host.main.spawn(Box::pin(run)) {
+            return log::error!(error:% = error; "cannot start the thread for a copy of a store, retrying");
         }
+        let (owner, began) = (owner.row.node, Instant::now());
+        self.running.insert(
+            id,
+            Running {
+                owner,
+                began,
+                ended,
+            },
+        );
     }
 
     /// Stops and deletes the replicas that no placement lists. Those of an earlier cluster stay, for `corqtt store dump`.

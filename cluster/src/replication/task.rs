@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::follower::Incoming;
 use super::instance::ELECTION_MAX;
 use super::leader::Leader;
-use super::log::{Id, Members, index_of};
+use super::log::{Members, index_of};
 use super::plan::{self, is_majority};
 use super::protocol::{Answer, Request};
 use super::replica::LocalReplica;
@@ -28,6 +28,8 @@ use crate::raft::Types;
 /// For `BRISK_FOR` after a change of its placement, a leader also looks at its group between two views.
 const BRISK_PERIOD: Duration = Duration::from_millis(10);
 const BRISK_FOR: Duration = Duration::from_millis(500);
+/// An adopter waits at least this long for a follower that is linked and makes no progress.
+const STALL_MIN: Duration = Duration::from_secs(10);
 /// Runs a replica until it fails, or the sender of its `requests` is dropped.
 pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<Incoming>) {
     let mut task = Task {
@@ -36,7 +38,7 @@ pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<In
         epoch: (0, Instant::now()),
         version: (0, Instant::now()),
         is_named: false,
-        has_led: false,
+        stall: None,
         proposal: JoinSet::new(),
     };
     tokio::select! {
@@ -61,8 +63,8 @@ struct Task {
     version: (u64, Instant),
     /// This replica is the leader of `epoch`.
     is_named: bool,
-    /// This process has won an election.
-    has_led: bool,
+    /// The sum of the followers' indexes, and since when it has stood still.
+    stall: Option<(u64, Instant)>,
     /// The next placement, on its way to the main Raft.
     proposal: JoinSet<()>,
 }
@@ -151,21 +153,30 @@ impl Task {
             let metrics = metrics.borrow();
             (metrics.state.is_leader(), metrics.vote)
         };
-        self.has_led |= is_elected;
         self.report_room(&members);
-        if plan::has_lost_majority(view, placement, &members)
-            && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)))
+        let is_blocked = plan::has_lost_majority(view, owner, &members);
+        // a voter with a full or hung disk can elect an adopter, and must not keep the sessions from their clients for ever
+        let is_stalled = is_elected
+            && replica.engine.is_some()
+            && self.stalled_for() >= view.dead_node.max(STALL_MIN);
+        if is_stalled
+            || is_blocked
+                && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)))
         {
             next.lead_alone(id);
             return Ok(Some(next));
         }
         if !is_elected {
             replica.set_leader(None);
-            self.leader = None;
-            match self.elect(raft, &members).await {
-                None => {}
-                Some(longer) if replica.engine.is_some() => next.name(longer),
-                Some(_) => {
+            (self.leader, self.stall) = (None, None);
+            match self.canvass(placement, &members).await {
+                Ok(behind) if is_blocked && placement.is_covered(|id, _| behind.contains(&id)) => {
+                    next.lead_alone(id)
+                }
+                Ok(behind) if is_majority(&members, |id| behind.contains(&id)) => elect(raft).await,
+                Ok(_) => {}
+                Err(ahead) if replica.engine.is_some() => next.name(ahead),
+                Err(_) => {
                     log::error!(
                         "this node's store is older than its copies: it is replaced by theirs; check the disk"
                     );
@@ -209,32 +220,51 @@ impl Task {
         }
     }
 
-    /// Stands for election if a majority would vote for this replica. Returns a voter whose log is longer, if it finds one.
-    async fn elect(&self, raft: &Raft<Types>, members: &Members) -> Option<ReplicaId> {
+    /// How long entries have been uncommitted without any follower gaining on them.
+    fn stalled_for(&mut self) -> Duration {
+        let matched = self.replica.followers().values().map(|of| of.matched).sum();
+        let log = self.replica.log();
+        self.stall
+            .take_if(|(before, _)| *before != matched || log.committed() >= index_of(log.last()));
+        self.stall
+            .get_or_insert_with(|| (matched, Instant::now()))
+            .1
+            .elapsed()
+    }
+
+    /// The voters that accept this replica as their leader, and whose logs are not ahead of its own. Fails with one whose is.
+    async fn canvass(
+        &self,
+        placement: &Placement,
+        members: &Members,
+    ) -> Result<BTreeSet<ReplicaId>, ReplicaId> {
         let replica = &self.replica;
-        // what a starting store has appended must not hide that its disk has lost entries
-        let own: Option<Id> = match replica.engine.is_none() && !self.has_led {
-            true => replica.writer.opened_at(),
-            false => replica.log().last(),
-        };
-        let probe = |id| async move { (id, replica.ask(id, Request::Probe, Vec::new()).await) };
-        let others = members.voter_ids().filter(|id| *id != replica.id());
+        let probe =
+            |(&id, _)| async move { (id, replica.ask(id, Request::Probe, Vec::new()).await) };
+        let others = placement
+            .replicas
+            .iter()
+            .filter(|(id, of)| of.votes() && **id != replica.id());
         let mut probes: FuturesUnordered<_> = others.map(probe).collect();
-        let mut willing = BTreeSet::from([replica.id()]);
-        while !is_majority(members, |id| willing.contains(&id)) {
-            match timeout(ELECTION_MAX, probes.next()).await.ok()?? {
-                (id, Some(Answer::Last(last))) if last > own => return Some(id),
-                (id, Some(_)) => _ = willing.insert(id),
-                (_, None) => {}
+        let mut behind = BTreeSet::from([replica.id()]);
+        // a primary hears them all: if its disk has lost entries, its start has written others under the same ids
+        while (replica.engine.is_none() || !is_majority(members, |id| behind.contains(&id)))
+            && let Ok(Some((id, answer))) = timeout(ELECTION_MAX, probes.next()).await
+        {
+            if let Some(Answer::Last(last, checksum)) = answer {
+                let log = replica.log();
+                if last > log.last()
+                    || log
+                        .checksum(last)
+                        .zip(checksum)
+                        .is_some_and(|(own, its)| own != its)
+                {
+                    return Err(id);
+                }
+                behind.insert(id);
             }
         }
-        let mut metrics = raft.metrics();
-        let term = metrics.borrow().current_term;
-        raft.trigger().elect().await.ok()?;
-        let is_decided =
-            |of: &RaftMetrics<_, _>| of.current_term > term && !of.state.is_candidate();
-        drop(timeout(ELECTION_MAX, metrics.wait_for(is_decided)).await);
-        None
+        Ok(behind)
     }
 
     /// Purges the entries that the engine has synced, and that no replica of the store lacks.
@@ -264,5 +294,14 @@ impl Task {
         }
         // openraft purges up to each new snapshot; the next step notices if it has stopped
         drop(raft.trigger().snapshot().await);
+    }
+}
+
+async fn elect(raft: &Raft<Types>) {
+    let mut metrics = raft.metrics();
+    let term = metrics.borrow().current_term;
+    let is_decided = |of: &RaftMetrics<_, _>| of.current_term > term && !of.state.is_candidate();
+    if raft.trigger().elect().await.is_ok() {
+        drop(timeout(ELECTION_MAX, metrics.wait_for(is_decided)).await);
     }
 }

@@ -1,1 +1,427 @@
 // SPDX-License-Identifier: Apache-2.0
+//! The safety rules of docs/internals/replication.md one by one, and then random faults. `scripts/replication-mutants.py`
+//! breaks each rule to show that its test notices.
+
+mod disk;
+mod world;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::segments::SEGMENT_BYTES;
+use super::*;
+use crate::entry::Entry;
+use crate::machine::{Answer, Role};
+use crate::testing::Directory;
+use crate::threads::lock;
+use world::{OWNER, World, id, run};
+
+fn segments_of(replica: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(replica.join("log")).expect("a log").flatten();
+    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
+
+fn directory_on(world: &World, node: usize) -> PathBuf {
+    find_replica(
+        &world.nodes[node].directory,
+        world.replica_on(node).expect("a replica"),
+    )
+    .expect("a directory")
+}
+
+fn adopter(world: &World) -> Option<usize> {
+    (1..world.nodes.len()).find(|node| {
+        world
+            .replication(*node)
+            .is_some_and(|of| of.leads(id(OWNER)))
+    })
+}
+
+#[test]
+fn an_owner_with_a_link_to_one_voter_commits_nothing_once_another_leader_is_named() {
+    run(3, 1, async |world| {
+        world.shared().cut_off.insert(id(OWNER));
+        world.kill(1).await;
+        world.await_commits(3).await;
+        world.shared().declare_dead(id(OWNER));
+        world.name(1);
+        world.pass(10).await;
+        let before = world.commits();
+        world.pass(10).await;
+        assert_eq!(world.commits(), before);
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_store_is_never_with_its_adopter_while_its_owner_runs() {
+    run(3, 1, async |world| {
+        assert_ne!(world.name(1), Answer::Done);
+        world.shared().declare_dead(id(OWNER));
+        assert_eq!(world.name(1), Answer::Done);
+        assert_ne!(world.shared().announce(id(OWNER)), Answer::Done);
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn an_adopter_with_the_shorter_log_names_the_other_voter() {
+    run(3, 2, async |world| {
+        world.unlink(OWNER, [1]);
+        world.await_commits(10).await;
+        world.wipe(OWNER).await;
+        world.shared().declare_dead(id(OWNER));
+        world.name(1);
+        world
+            .until("the longer log leads", |world| adopter(world) == Some(2))
+            .await;
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn what_was_acknowledged_survives_a_power_cut_of_all_nodes() {
+    run(3, 3, async |world| {
+        world.await_commits(20).await;
+        for node in 0..3 {
+            world.kill(node).await;
+        }
+        world.pass(50).await;
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_restarted_owner_may_not_use_its_store_before_a_new_election() {
+    run(3, 4, async |world| {
+        world.await_commits(5).await;
+        world.kill(OWNER).await;
+        world.unlink(OWNER, [1, 2]);
+        world.start(OWNER);
+        world.pass(20).await;
+        let readiness = world.replication(OWNER).expect("it runs").readiness();
+        assert_eq!(*readiness.borrow(), Readiness::Unconfirmed);
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_that() {
+    run(5, 5, async |world| {
+        world.kill(OWNER).await;
+        world
+            .until("it is adopted", |world| adopter(world).is_some())
+            .await;
+        world.await_copies().await;
+        world.shared().is_busy = false;
+        world.pass(5).await;
+        let node = adopter(world).expect("an adopter");
+        let led = world.replication(node).expect("it runs").led();
+        let replica = led
+            .iter()
+            .find(|of| of.owner == id(OWNER))
+            .expect("it leads");
+        let mut writer = replica.writer.caught_up().await.expect("a majority");
+        for is_deposed in [false, true] {
+            world.unlink(node, 0..5);
+            let leader = writer.leader().await.expect("it leads");
+            let entry = writer
+                .append(leader, Bytes::from_static(&[0]))
+                .await
+                .expect("room");
+            world.shared().cut_off.insert(id(node));
+            let is_taken = |world: &World| world.placement().writer != writer.id();
+            world
+                .until("another node leads", |world| is_taken(world) == is_deposed)
+                .await;
+            world.shared().cut_off.clear();
+            world.shared().unlinked.clear();
+            world.pass(20).await;
+            assert_eq!(writer.committed(entry).await.is_err(), is_deposed);
+        }
+    });
+}
+
+#[test]
+fn followers_without_room_keep_their_replicas_and_take_commits_only_if_needed() {
+    run(3, 6, async |world| {
+        let (before, writer) = (
+            world.placement(),
+            world.nodes[OWNER].disk.writer().expect("a log"),
+        );
+        for node in [1, 2] {
+            world.nodes[node]
+                .disk
+                .is_full
+                .store(true, Ordering::Relaxed);
+            world.await_commits(50).await;
+            assert_eq!(writer.lacks_room(), node == 2);
+        }
+        world.assert_whole().await;
+        assert_eq!((world.placement(), writer.lacks_room()), (before, false));
+    });
+}
+
+#[test]
+fn a_dead_member_is_not_to_be_removed_before_its_store_is_adopted() {
+    run(3, 7, async |world| {
+        let (node, mut shared) = (id(OWNER), world.shared());
+        shared.declare_dead(node);
+        let died_at = shared.tables.died_at(node).expect("it is dead");
+        for is_wound_up in [false, true] {
+            shared.apply(Entry::Adopted {
+                node,
+                died_at,
+                is_wound_up,
+            });
+            assert_eq!(shared.tables.awaits_adoption(node), !is_wound_up);
+        }
+    });
+}
+
+#[test]
+fn a_voter_that_lost_its_copy_does_not_elect_one_that_lacks_commits() {
+    run(3, 7, async |world| {
+        world.unlink(OWNER, [1]);
+        world.await_commits(10).await;
+        world.kill(OWNER).await;
+        world.kill(2).await;
+        fs::remove_dir_all(directory_on(world, 2)).expect("a directory");
+        world.start(2);
+        world.pass(100).await;
+        assert_eq!(world.placement().leading_node(), Some(id(OWNER)));
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_node_whose_log_has_lost_its_end_is_repaired_from_the_others() {
+    for node in [OWNER, 1] {
+        run(3, 7, async |world| {
+            let last = |world: &World| {
+                segments_of(&directory_on(world, node))
+                    .pop()
+                    .expect("a segment")
+            };
+            let is_long = |world: &World| {
+                fs::read(last(world)).is_ok_and(|bytes| (2000..3500).contains(&bytes.len()))
+            };
+            world.until("the last segment has commits", is_long).await;
+            world.kill(node).await;
+            let (before, path) = (world.replica_on(node), last(world));
+            let bytes = fs::read(&path).expect("a segment");
+            fs::write(path, &bytes[..bytes.len() - 200]).expect("a segment");
+            world.assert_whole().await;
+            assert_ne!(world.replica_on(node), before);
+        });
+    }
+}
+
+#[test]
+fn the_log_is_purged_but_never_beyond_what_the_engine_has_synced() {
+    run(3, 8, async |world| {
+        for _ in 0..6 {
+            world.await_commits(130).await;
+            world.kill(OWNER).await;
+            world.start(OWNER);
+        }
+        world.assert_whole().await;
+        assert!((0..3).all(|node| segments_of(&directory_on(world, node)).len() <= 6));
+    });
+}
+
+#[test]
+fn the_log_is_kept_for_an_absent_voter_up_to_a_bound_and_for_its_snapshot_beyond() {
+    run(3, 8, async |world| {
+        let first = world.replica_on(1);
+        world.unlink(OWNER, [1]);
+        world.await_commits(400).await;
+        world.assert_whole().await;
+        assert_eq!(world.replica_on(1), first);
+
+        world.unlink(OWNER, [1]);
+        world
+            .until("the log is cut", |world| {
+                world.replica_on(1).is_none() && segments_of(&directory_on(world, OWNER)).len() <= 6
+            })
+            .await;
+        world.shared().unlinked.clear();
+        world
+            .until("it gets a new replica", |world| {
+                world.replica_on(1).is_some()
+            })
+            .await;
+        let second = world.replica_on(1);
+        world.assert_whole().await;
+        assert_eq!(world.replica_on(1), second);
+    });
+}
+
+#[test]
+fn an_owner_without_followers_goes_on_alone_and_they_catch_up_from_its_log() {
+    run(3, 9, async |world| {
+        let before = world.placement().replicas;
+        world.unlink(OWNER, [1, 2]);
+        world.await_commits(10).await;
+        assert_eq!(
+            world
+                .placement()
+                .replicas
+                .values()
+                .filter(|of| of.role == Role::Learner)
+                .count(),
+            2
+        );
+        world.assert_whole().await;
+        assert_eq!(world.placement().replicas, before);
+    });
+}
+
+#[test]
+fn the_last_voter_goes_on_when_the_adopter_is_lost_too() {
+    run(3, 10, async |world| {
+        world.wipe(OWNER).await;
+        world.await_commits(10).await;
+        world.wipe(adopter(world).expect("an adopter")).await;
+        world.await_commits(10).await;
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_store_is_adopted_if_its_owner_dies_just_before_it_promotes_a_learner() {
+    run(3, 12, async |world| {
+        world.shared().after_proposal = |shared| {
+            let (placement, _) = shared.tables.placement(id(OWNER));
+            if placement
+                .replicas
+                .values()
+                .any(|of| of.role == Role::Joining)
+            {
+                shared.cut_off.insert(id(OWNER));
+                shared.after_proposal = |_| ();
+            }
+        };
+        world.kill(2).await;
+        fs::remove_dir_all(directory_on(world, 2)).expect("a directory");
+        world.start(2);
+        world
+            .until("a new replica has caught up", |world| {
+                !world.shared().cut_off.is_empty()
+            })
+            .await;
+        world.wipe(OWNER).await;
+        world.await_commits(5).await;
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_replica_that_cannot_be_opened_is_kept_while_its_store_needs_it() {
+    run(3, 10, async |world| {
+        world.wipe(OWNER).await;
+        world.kill(1).await;
+        let engines = std::mem::take(&mut *lock(&world.nodes[1].disk.followers));
+        world.start(1);
+        world.pass(100).await;
+        lock(&world.nodes[1].disk.followers).extend(engines);
+        world.await_commits(5).await;
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn replicas_move_to_other_zones_and_away_from_a_node_that_leaves() {
+    run(3, 11, async |world| {
+        let holders =
+            |world: &World| Vec::from_iter((0..5).filter(|node| world.replica_on(*node).is_some()));
+        world.add(Some("b"));
+        world.add(Some("c"));
+        world
+            .until("three zones have one each", |world| {
+                holders(world) == [0, 3, 4]
+            })
+            .await;
+        world.nodes[4].is_leaving = true;
+        world
+            .until("the node has handed it on", |world| {
+                assert!(
+                    world
+                        .placement()
+                        .replicas
+                        .values()
+                        .filter(|of| of.votes())
+                        .count()
+                        >= 3
+                );
+                world.replica_on(4).is_none()
+            })
+            .await;
+        world.assert_whole().await;
+    });
+}
+
+/// `REPLICATION_SEEDS` names more seeds. A seed fixes the faults and delays, but not the ids or the order of threads.
+#[test]
+fn nothing_acknowledged_is_lost_through_random_faults() {
+    let seeds = std::env::var("REPLICATION_SEEDS").map_or(4, |of| of.parse().expect("a number"));
+    for seed in 0..seeds {
+        let nodes = 3 + seed as usize % 3;
+        println!("seed {seed}");
+        run(nodes, seed, async |world| {
+            let draw = |world: &World, below: usize| world.shared().dice.roll() as usize % below;
+            for _ in 0..2 {
+                // one disk may be lost while the copies are complete
+                let lost = draw(world, 2 * nodes);
+                if lost < nodes {
+                    world.wipe(lost).await;
+                }
+                for _ in 0..20 {
+                    let node = draw(world, nodes + 1) % nodes;
+                    match draw(world, 9) {
+                        0 | 1 => world.kill(node).await,
+                        2..=4 => world.start(node),
+                        5 => world.unlink(node, [draw(world, nodes)]),
+                        6 => _ = world.shared().cut_off.insert(id(node)),
+                        7 => world.shared().cut_off.clear(),
+                        _ => world.shared().unlinked.clear(),
+                    }
+                    world.pass(1 << draw(world, 7)).await;
+                }
+                world.assert_whole().await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_torn_end_of_the_log_is_cut_off_and_other_damage_is_an_error() -> std::io::Result<()> {
+    let directory = Directory::new();
+    let (path, rows) = (
+        directory.path(),
+        Bytes::from(vec![7; SEGMENT_BYTES as usize / 2]),
+    );
+    let mut writer = LogWriter::new(1, ReplicaLog::create(path, Some(1))?);
+    for _ in 2..=5 {
+        writer.append_locally(rows.clone()).expect("room");
+    }
+    let flip = |segment: usize, at: fn(usize) -> usize| {
+        let path = &segments_of(path)[segment];
+        let mut bytes = fs::read(path)?;
+        let at = at(bytes.len());
+        bytes[at] ^= 1;
+        fs::write(path, bytes)
+    };
+    flip(1, |length| length - 100)?;
+    assert_eq!(ReplicaLog::open(path)?.read(2..9, u64::MAX)?, vec![rows; 3]);
+    flip(0, |length| length - 100)?;
+    assert!(ReplicaLog::open(path)?.read(2..9, u64::MAX).is_err());
+    flip(0, |_| 20)?;
+    assert!(ReplicaLog::open(path).is_err());
+    Ok(())
+}

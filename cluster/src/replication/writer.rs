@@ -80,7 +80,7 @@ pub struct LogWriter {
     id: ReplicaId,
     log: ReplicaLog,
     progress: Arc<watch::Sender<Progress>>,
-    /// The last entry that an earlier process has written.
+    /// The last entry when this writer was made.
     opened_at: Option<Id>,
     /// The last entry with rows that this writer knows of.
     last_rows: Option<Id>,
@@ -119,10 +119,6 @@ impl LogWriter {
     #[must_use]
     pub const fn log(&self) -> &ReplicaLog {
         &self.log
-    }
-
-    pub(super) const fn opened_at(&self) -> Option<Id> {
-        self.opened_at
     }
 
     pub(super) fn progress(&self) -> &watch::Sender<Progress> {

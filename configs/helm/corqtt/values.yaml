@@ -137,6 +137,8 @@ cluster:
   # UDP: the links between nodes.
   grpcPort: 17946
   queueDepth: 10240
+  # 1 or 3 copies of each pod's store. Default: 3 for a new cluster; an upgraded one keeps what it has.
+  replicas: null
   # A Secret with the key `secret`. Default: one is generated at installation. Name one if you use `helm template` or Argo CD.
   existingSecret: ""
   domain: cluster.local
@@ -147,7 +149,7 @@ cluster:
   # Accepted without effect, as are discoveryWay, grpcEnable, raftImpl and the pool settings.
   raftPort: 8946
 
-# The volume at /data. A cluster needs it.
+# The volume at /data. A cluster needs it, with room for copies of two other pods' stores.
 persistence:
   enabled: true
   storageClass: ""

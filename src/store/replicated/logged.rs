@@ -225,12 +225,7 @@ impl Engine for Logged {
     }
 
     fn free_bytes(&self) -> u64 {
-        // the log cannot use the free space in the engine's files
-        if self.writer.is_some() {
-            0
-        } else {
-            self.engine().free_bytes()
-        }
+        self.engine().free_bytes()
     }
 
     fn has_garbage(&self) -> bool {

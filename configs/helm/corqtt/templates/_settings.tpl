@@ -77,6 +77,7 @@
     "roster-file" "/etc/comqtt/roster"
     "bootstrap-majority" true
     "replace-dead" true) }}
+  {{- with .Values.cluster.replicas }}{{ $_ := set $added.cluster "replicas" (int .) }}{{ end }}
 {{- end }}
 {{- mergeOverwrite $config $added | toYaml }}
 {{- end }}

@@ -1,0 +1,66 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Breaks the safety rules of replicated stores, one at a time: the test of each rule has to fail.
+
+    scripts/replication-mutants.py [--log=FILE] [NAME...]
+    scripts/replication-mutants.py --check   only whether each line is where it was
+
+A name begins with the number of its rule in docs/internals/replication.md. Works on a copy of the tree in target/mutants.
+"""
+
+import argparse
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+from mutants import broken, judge_all, run
+
+GROUP = "cluster/src/replication/"
+UNIT = GROUP + "tests.rs::"
+BROKERS = "tests/cluster/test_replicas.py::"
+
+# name: (file, what stands there once, what takes its place, the test)
+MUTANTS = {
+    "1-no-fence": (GROUP + "follower.rs", "placement.leader == sender", "sender > 0", UNIT + "with_a_link_to_one_voter"),
+    "2-shorter-log-stays": (GROUP + "task.rs", "next.name(ahead)", "_ = ahead", UNIT + "with_the_shorter_log"),
+    "3-log-not-synced": (
+        GROUP + "log.rs",
+        "Some((id, rows));\n        }\n        self.segments.sync()",
+        "Some((id, rows));\n        }\n        Ok(())",
+        UNIT + "survives_a_power_cut",
+    ),
+    "4-old-vote-resumed": (GROUP + "raft_storage.rs", "committed: false,", "", UNIT + "before_a_new_election"),
+    "5-any-entry-counts": (GROUP + "writer.rs", "log.id_at(id.index) == Some(id)", "true", UNIT + "waits_for_its_own_entry"),
+    "6-full-is-fatal": (GROUP + "follower.rs", "StorageFull | QuotaExceeded", "QuotaExceeded", UNIT + "followers_without_room"),
+    "7-removed-early": (
+        "cluster/src/core/replacement.rs",
+        "tables.awaits_adoption(row.node)",
+        "tables.applied() == 0",
+        BROKERS + "test_an_empty_node_replaces",
+    ),
+    "7-empty-voter": (
+        GROUP + "supervisor.rs",
+        "if is_new {",
+        "if is_new || find_replica(&parent, id).is_none() {",
+        UNIT + "a_voter_that_lost_its_copy",
+    ),
+    "8-purged-before-sync": (GROUP + "task.rs", "replica.source().synced().min(needed)", "needed", UNIT + "the_log_is_purged"),
+    "8-purged-while-needed": (GROUP + "task.rs", "synced().min(needed)", "synced()", UNIT + "the_log_is_kept"),
+    "9-retained-replaced": (
+        "src/store/replicated/start.rs",
+        "if own.exists() {",
+        "if stale.exists() {",
+        BROKERS + "test_an_adopted_node_gets_its_store_back and redb",
+    ),
+}
+
+
+def judge(name: str, _: argparse.Namespace) -> tuple[bool, str]:
+    *change, test = MUTANTS[name]
+    with broken(name, *change):
+        passed, last = run(test, late=False)
+    return passed, f"{name}\t{'SURVIVED' if passed else 'fails'}\t{last.strip('= ')}"
+
+
+if __name__ == "__main__":
+    judge_all(__doc__.splitlines()[0], MUTANTS, judge, "of the tests passed although their rule was broken")

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each node's store has copies on two other nodes."""
+
+import json
+import shutil
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from cluster.faults import stopped
+from cluster.keeping import READY_SECONDS, Plan, run
+from cluster.losses import destroy, fill, replace, small_disks
+from cluster.sessions import HASTY, admitted, await_adoption, is_logged, leave, payloads_so_far, resumed, sleeper
+from harness import DEADLINE, V5, Deadline, unique
+from harness.broker import binary
+from harness.cluster import get
+from harness.redis import store_flags
+
+NO_SUBSCRIBERS, QUOTA_EXCEEDED = 0x10, 0x97
+
+
+def queued_at(node, publisher_node):
+    """A new session with one queued message."""
+    name = sleeper(node, topic := unique("t/"))
+    publisher, _ = admitted(publisher_node, V5, unique("c"))
+    assert publisher.publish(topic, b"queued", qos=2).reason == 0
+    leave(publisher)
+    return name, topic
+
+
+def assert_whole(node, name, topic):
+    client = resumed(node, V5, name)
+    assert client.expect_message().payload == b"queued"
+    assert payloads_so_far(client, admitted(node, V5, unique("c"))[0], topic, 2) == []
+
+
+def store_command(cluster, path, *words):
+    command = [binary(), "store", *words, *store_flags(cluster.store, path)]
+    return subprocess.run(command, input="", capture_output=True, text=True, timeout=DEADLINE, check=False)
+
+
+def dumped(cluster, path):
+    """The keys of a store, by table."""
+    done = store_command(cluster, path, "dump")
+    assert done.returncode == 0, done.stderr
+    tables = {}
+    for row in map(json.loads, done.stdout.splitlines()[1:-1]):
+        tables.setdefault(row["table"], set()).add(bytes.fromhex(row["key"]))
+    return tables
+
+
+def test_nothing_acknowledged_is_lost_with_the_founder_and_its_disk(tmp_path):
+    plan = Plan("kill-leader", seconds=0, margin=1.5, rate=20, for_good=True, dead_node_timeout=3, holder_timeout=3)
+    figures, details = run(plan, parent=tmp_path)
+    print(details)
+    assert figures["verdict"] == "ok", figures
+    assert figures["acked"] > 0
+
+
+def test_an_empty_node_replaces_its_namesake_after_the_adoption_and_the_operator_sees_it(own_cluster):
+    cluster = own_cluster(cluster=dict(HASTY))
+    first = cluster.nodes[0]
+    assert [copy["node"] for copy in cluster.stores()["node3"]["copies"] if copy["voter"]] == ["node1", "node2", "node3"]
+    session = queued_at(cluster.nodes[2], first)
+    destroy(cluster, 2)
+    status, answer = get(first, "/readyz?copies=complete")
+    assert status == 503, answer
+    with ThreadPoolExecutor() as pool:
+        replacing = pool.submit(replace, cluster, 2)
+        deadline = Deadline("the first store is at risk", READY_SECONDS)
+        while first.metric("corqtt_replication_survives_loss", store="node1"):
+            deadline.pause()
+        replacing.result()
+    cluster.await_copies(seconds=READY_SECONDS)
+    assert first.metric("corqtt_replication_voters", store="node1") == 3
+    assert_whole(cluster.nodes[2], *session)
+
+
+@pytest.mark.parametrize("store", ["redb", pytest.param("fjall", marks=pytest.mark.full)])
+def test_an_adopted_node_gets_its_store_back_and_keeps_its_retained_messages(own_cluster, store):
+    cluster = own_cluster(store=store, cluster=dict(HASTY))
+    first, _, third = cluster.nodes
+    session = queued_at(third, first)
+    assert admitted(third, V5, unique("c"))[0].publish("state", b"on", qos=1, retain=True).reason == NO_SUBSCRIBERS
+    mark = third.log_mark()
+    with stopped(cluster, 2, 0):
+        await_adoption(cluster, 2)
+    third.await_lines(lambda _: third.starts == 2, "node3 begins anew", READY_SECONDS)
+    assert " retained=1 " in third.await_line("store is restored", since=mark)
+    cluster.await_copies(2, READY_SECONDS)
+    assert_whole(third, *session)
+
+
+def test_the_store_commands_know_of_copies_and_a_missing_store_comes_back_from_them(own_cluster):
+    cluster = own_cluster()
+    first, second, third = cluster.nodes
+    # with the second node down, the first one has every commit
+    second.kill()
+    assert admitted(third, V5, unique("c"))[0].publish("state", b"on", qos=1, retain=True).reason == NO_SUBSCRIBERS
+    name, topic = queued_at(third, first)
+    cluster.kill()
+    own, (copy,) = cluster.directory / "2/store", (cluster.directory / "0/store/replicas").glob("*-node3")
+    copy = shutil.copytree(copy, cluster.directory / "copy")
+    own_rows, copied_rows = dumped(cluster, own), dumped(cluster, copy)
+    assert name.encode() in own_rows["sessions"] & copied_rows["sessions"]
+    assert own_rows["chunks"] == copied_rows["chunks"]
+    assert (own_rows["retained"], copied_rows.get("retained")) == ({b"state"}, None)
+    assert b"applied" not in own_rows["meta"]
+    assert store_command(cluster, copy, "check").returncode == 0
+
+    shutil.rmtree(own)
+    refused = store_command(cluster, own, "load", "-", f"--raft-dir={cluster.directory / '2/raft'}")
+    assert refused.returncode == 1
+    assert "has copies" in refused.stderr
+    cluster.bring_back(0, 1, 2)
+    assert_whole(cluster.nodes[2], name, topic)
+
+
+@pytest.mark.full
+def test_a_clean_stop_replicates_what_a_relaxed_sync_has_acknowledged(own_cluster):
+    cluster = own_cluster(cluster=dict(HASTY), more={"storage-sync": "never"})
+    session = queued_at(cluster.nodes[2], cluster.nodes[2])
+    cluster.nodes[2].stop()
+    await_adoption(cluster, 2)
+    assert_whole(cluster.nodes[0], *session)
+
+
+@pytest.mark.full
+def test_two_nodes_that_die_together_are_both_adopted_to_the_end(own_cluster):
+    cluster = own_cluster(count=7, cluster=dict(HASTY))
+    holders = [{copy["node"] for copy in store["copies"]} for store in cluster.stores().values()]
+    pairs = [(one, other) for one in range(7) for other in range(one)]
+    dead = next((a, b) for a, b in pairs if f"node{a + 1}" not in holders[b] and f"node{b + 1}" not in holders[a])
+    holder, sender = (cluster.nodes[place] for place in dead)
+    name, (publisher, _) = sleeper(holder, topic := unique("t/")), admitted(sender, V5, unique("c"))
+    destroy(cluster, dead[0])
+    assert publisher.publish(topic, b"queued", qos=2).reason == 0
+    destroy(cluster, dead[1])
+    witness, deadline = min(set(range(7)) - set(dead)), Deadline("both are adopted", READY_SECONDS)
+    while sum(store["adopted"] for store in cluster.stores(witness).values()) < 2:
+        deadline.pause()
+    assert_whole(cluster.nodes[witness], name, topic)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", ["redb", "fjall"])
+@pytest.mark.parametrize("full", [(0,), (1, 2), (0, 1, 2)], ids=["own", "followers", "all"])
+def test_full_disks_refuse_publishers_and_let_queues_drain(tmp_path, store, full):
+    with small_disks(tmp_path, range(3), store=store) as cluster:
+        first, topic = cluster.nodes[0], unique("t/")
+        name, (publisher, _) = sleeper(first, topic), admitted(first, V5, unique("c"), clean=True, block=None)
+        assert publisher.publish(topic, b"0", qos=1).reason == 0
+        fillers = [fill(cluster.directory / str(place) / "store") for place in full]
+        count, deadline = 1, Deadline("a publish is refused", READY_SECONDS)
+        while (reason := publisher.publish(topic, b"%-10000d" % count, qos=1).reason) == 0:
+            count += 1
+            deadline.left()
+        assert reason == QUOTA_EXCEEDED
+        client = resumed(first, V5, name)
+        assert [int(client.expect_message().payload) for _ in range(count)] == list(range(count))
+        for filler in fillers:
+            filler.unlink()
+        cluster.await_copies(seconds=READY_SECONDS)
+        while publisher.publish(topic, b"again", qos=1).reason:
+            deadline.pause()
+        assert client.expect_message().payload == b"again"
+        assert not is_logged(cluster, "a copy of a store cannot be used")
