@@ -290,7 +290,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT"),
     key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit"),
     key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit"),
-    key("mqtt.limits.queued-bytes", SIZE, Derived("half of the free disk space and the store's size together, and at least what is queued at start; with redis, memory-max"),
+    key("mqtt.limits.queued-bytes", SIZE, Derived("half of the free disk space and the store's size together, divided by cluster.replicas, and at least what is queued at start; with redis, memory-max"),
         "bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0 = no limit"),
     key("mqtt.limits.queue-full", Kind::Choice(QueueFull::CHOICES), Is("drop-oldest"),
         "what happens to a message for a full queue"),
@@ -404,7 +404,8 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.link-stall", seconds(LINK_STALL_MIN_SECS, 3600), Is("3s"),
         "time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions then go to its outbox"),
     key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"),
-        "time after which the client of an unreachable holder gets a new session; the leader's value applies, so set it equally on every node"),
+        "time after which the client of an unreachable holder gets a new session, unless the holder's store can be adopted from its \
+         copies; the leader's value applies, so set it equally on every node"),
     key("cluster.outbox-bytes", bytes(MIB, ANY), Is("1GiB"), "bytes kept for each peer that is down"),
     key("cluster.outbox-full", Kind::Choice(OutboxFull::CHOICES), Is("refuse"), "what happens to messages for a full outbox"),
     key("cluster.minority-publish", Kind::Choice(MinorityPublish::CHOICES), Is("hold"),

@@ -560,11 +560,8 @@ impl Opened {
     pub(crate) fn limit_queues(&mut self, limits: StoredQueueLimits, replicas: Option<u8>) {
         // the cluster's own value is not known yet: only a store that has run without copies is likely to stay so
         let stores = self.local.as_ref().map_or(1, |local| {
-            replicas.unwrap_or(if local.was_replicated() || self.start == 0 {
-                DEFAULT_REPLICAS
-            } else {
-                1
-            })
+            let is_single = !local.was_replicated() && self.start > 0;
+            replicas.unwrap_or(if is_single { 1 } else { DEFAULT_REPLICAS })
         });
         // the node holds the commits of all those stores in memory, and their queues on its disk
         self.limits.unwritten_bytes_max = self

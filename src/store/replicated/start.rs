@@ -46,12 +46,15 @@ fn own_log(applier: &mut Applier, path: &Path, id: u64) -> anyhow::Result<Replic
     Ok(log)
 }
 
+/// A node's own engine, and what replication needs of it.
+type OwnStore = (Box<dyn Engine>, Option<Arc<Local>>);
+
 /// Prepares the embedded store of a starting broker. One that `may_replicate` keeps its log; any other gives it up.
 pub(crate) fn open(
     engine: Box<dyn Engine>,
     location: &Location<'_>,
     may_replicate: bool,
-) -> anyhow::Result<(Box<dyn Engine>, Option<Arc<Local>>)> {
+) -> anyhow::Result<OwnStore> {
     let (mut applier, mut writer) = (Applier::new(engine)?, None);
     let own = applier.own();
     if let Some(id) = own {
