@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Starts a cluster of three nodes on this machine, each with copies of the others' stores, shows their logs, and stops them on Ctrl-C.
+# Starts a cluster of three nodes on this machine, with three copies of each store, shows their logs, and stops them on Ctrl-C.
 #
 #   scripts/three-node.sh                  what they keep goes to data/three-node, and is there again the next time
 #   scripts/three-node.sh --netns          each in a network namespace of its own, as on three machines (needs root)

@@ -1097,6 +1097,11 @@ fn a_cluster_is_checked_as_a_whole() {
         ),
         (
             &[],
+            "{cluster: {replicas: 2}}",
+            "c.yml:1: cluster.replicas: two copies have no majority once one is lost; use 1 or 3",
+        ),
+        (
+            &[],
             "{cluster: {node-forget-timeout: 0}}",
             "c.yml:1: cluster.node-forget-timeout: it is below cluster.dead-node-timeout, 10s",
         ),

@@ -17,6 +17,7 @@ from pathlib import Path
 from backlog.generator import Generator
 from backlog.memory import Sampler
 from backlog.scenarios import require
+
 from cluster.figures import running
 from cluster.fleet import highest
 from cluster.losses import destroy, fill, replace, small_disks
@@ -32,8 +33,8 @@ STEADY = ("--away", "--pairs=20", "--rate=2000")
 
 def p2p(cluster: Cluster, *words: str) -> dict[str, float]:
     """QoS 1 traffic at the first node."""
-    node = cluster.nodes[0]
-    return medians(*bench(cluster.directory, "p2p", "--qos=1", "--cpu=none", *words, f"--target=node={node.host}:{node.port}"))["node"]
+    target = f"--target=node={cluster.nodes[0].host}:{cluster.nodes[0].port}"
+    return medians(*bench(cluster.directory, "p2p", "--qos=1", "--cpu=none", *words, target))["node"]
 
 
 def compare(asked: argparse.Namespace, what: str, measure: Callable[[Cluster], float], relation: str, limit: float) -> Figures:

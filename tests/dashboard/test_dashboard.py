@@ -191,6 +191,7 @@ def test_an_operator_works_on_a_cluster(cluster, page, device):
     add_user_and_rule(page, home, device(home, username=MARKUP, password="its password"))
 
     visit(page, home, "nodes")
+    expect(row(page, "Copies of the stores", "survived")).to_have_count(3)
     confirm(page, row(page, "Members", other_name), "Drain")
     expect(row(page, "Members", other_name)).to_contain_text("draining")
     assert not is_ready(other)
