@@ -2,13 +2,16 @@
 """Nodes that stand still, or are gone."""
 
 import contextlib
+import re
 import signal
+import time
 
 import pytest
 
 from cluster.faults import follower
 from cluster.figures import running
 from cluster.sessions import HASTY, is_logged, namespaces, throughout
+from cluster.tally import LEASE_SECONDS
 from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, free_ports, get
 from harness.namespaces import run
@@ -22,6 +25,10 @@ def opened(node):
     return wire
 
 
+def lease_end(node):
+    return time.monotonic() + float(re.search(r"^corqtt_lease_seconds (.+)$", node.metrics_page(), re.M)[1])
+
+
 def test_a_node_that_was_killed_comes_back_at_another_address(tmp_path):
     cluster = Cluster(3, directory=tmp_path)
     topic = unique("t/")
@@ -30,9 +37,10 @@ def test_a_node_that_was_killed_comes_back_at_another_address(tmp_path):
     # the others' seed is where it was, and it has none
     cluster.cluster["members"] = []
     cluster.nodes[0] = cluster.spawn(0)
-    for node in cluster.nodes:
-        # without one, SUBACK promises nothing of other nodes
-        await_node(node, 200, "it has a lease")
+    started, deadline = time.monotonic(), Deadline("every node has a new lease")
+    # without a lease, SUBACK promises nothing of other nodes; one from the killed leader may end before it is renewed
+    while any(lease_end(node) < max(started + LEASE_SECONDS, time.monotonic()) for node in cluster.nodes):
+        deadline.pause()
     for node in cluster.nodes:
         watcher, publisher = opened(node), opened(cluster.nodes[0])
         watcher.subscribe(topic, 1)
