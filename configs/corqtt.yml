@@ -176,7 +176,8 @@ mqtt:
     # bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0
     # = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: half of the free disk space and
-    # the store's size together, and at least what is queued at start; with redis, memory-max
+    # the store's size together, divided by cluster.replicas, and at least what is queued at start; with
+    # redis, memory-max
     #queued-bytes:
     # what happens to a message for a full queue
     # takes drop-oldest, drop-new, reject, disconnect
@@ -334,10 +335,17 @@ mqtt:
   # every node in members, this one too
   # takes true or false; flag --bootstrap-majority
   #bootstrap-majority: false
-  # a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that
-  # member had is given up
+  # a node with an empty raft-dir removes a dead member of its own name and joins in its place; it waits until
+  # that member's store is adopted from its copies, and gives up a store without any
   # takes true or false; flag --replace-dead
   #replace-dead: false
+  # 1 or 3: how many nodes have a copy of each node's redb or fjall store; the leader's value applies
+  # takes a whole number from 1 to 3; flag --replicas; default: the cluster's present value: 3 if it is new, 1
+  # after an upgrade
+  #replicas:
+  # the rack or availability zone of this node; the copies of a store go to different zones
+  # takes a text; flag --zone; default: none
+  #zone:
   # file with the names of the nodes that the cluster is meant to have, one per line, read again while the
   # node runs; a stopping node hands over all its sessions, and is removed once the file no longer names it; a
   # removed node that the file names joins again as a new member
@@ -375,8 +383,8 @@ mqtt:
   # then go to its outbox
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #link-stall: 3s
-  # time after which the client of an unreachable holder gets a new session; the leader's value applies, so
-  # set it equally on every node
+  # time after which the client of an unreachable holder gets a new session, unless the holder's store can be
+  # adopted from its copies; the leader's value applies, so set it equally on every node
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
   #holder-timeout: 30s
   # bytes kept for each peer that is down

@@ -46,7 +46,7 @@ def full_only(full: bool) -> list[str]:
 
 
 @stage
-def lint(_full: bool) -> Iterator[Job]:
+def lint(full: bool) -> Iterator[Job]:
     """formatting, linters, licences, the specification table, the systemd unit"""
     yield Job("statements", ["scripts/statements.py"], Load.BACKGROUND)
     for script in MUTANTS:
@@ -60,9 +60,10 @@ def lint(_full: bool) -> Iterator[Job]:
     yield Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.BACKGROUND)
     no_warnings = ["--", "-D", "warnings"]
     yield Job("clippy", ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", *no_warnings], Load.COMPILER)
-    # Without the features that only tests have.
-    as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
-    yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
+    if full:
+        # Without the features that only tests have, so many dependencies are checked a second time.
+        as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
+        yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
     yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
     skip = None if tools.has_program("cargo-deny") else "cargo-deny is not installed, so licences and bans are not checked"
     yield Job("cargo-deny", ["cargo", "deny", "--all-features", "check", "licenses", "bans", "sources"], Load.BACKGROUND, skip=skip)
