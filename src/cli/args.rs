@@ -75,7 +75,7 @@ flags! {
     conf comqtt_api shards cpus runtime leave storage_way storage_path storage_sync auth_way auth_ds auth_path
     tcp ws http quic tls wss unix forwarded_from
     node_name bind_ip gossip_port advertise_ip raft_port peer_port members raft_dir raft_bootstrap
-    bootstrap_majority replace_dead roster_file raft_log_level
+    bootstrap_majority replace_dead replicas roster_file zone raft_log_level
     cluster_secret_file server_reference grpc_enable grpc_port nodes_file_dir
     redis redis_user redis_pass redis_db
     log_enable level env log_file info_file error_file
