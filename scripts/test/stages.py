@@ -248,8 +248,8 @@ def docs(_full: bool) -> Iterator[Job]:
 
 @stage
 def deploy(full: bool) -> Iterator[Job]:
-    """the Dockerfile, the compose file and the Helm chart, with their containers as processes"""
-    needs = [tools.HELM_AND_COMPOSE, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    """the Dockerfile, the compose file and the Helm chart, with their containers as processes; HAProxy"""
+    needs = [tools.HELM_AND_COMPOSE, tools.HAPROXY, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
     job = pytest("deploy", Variant(), needs=needs, without=full_only(full), workers=4)
     yield dataclasses.replace(job, env={**job.env, "PATH": f"{DEPLOY_TOOLS}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"})
 
