@@ -22,12 +22,12 @@ usage: corqtt dashboard passwd FILE USER [--role=ROLE] [--must-change] [--keep-p
 
 passwd adds USER to a users file, or resets the user's password. The password is asked for at a terminal; otherwise it
 is the first line of standard input. It needs at least 8 characters. FILE is dashboard.users-file, by default
-data/<node name>/dashboard/users.json.
+dashboard/users.json below storage-path, which is data/<node name> in the broker's working directory.
 
 token prints a new lasting token, and stores its SHA-256 in FILE, which is dashboard.tokens-file. It replaces an earlier
 token of the same NAME.
 
-FILE is created if it is missing. A running broker reads it again within a few seconds.
+A missing FILE is created, with a warning. A broker that uses FILE reads it again within a few seconds.
 
   --role admin|viewer|metrics
         default: admin for a new user, metrics for a token
@@ -100,6 +100,11 @@ pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
+fn warn(text: &str) {
+    // ignore write errors, such as a closed pipe
+    let _ = writeln!(io::stderr(), "corqtt: warning: {text}");
+}
+
 impl Command {
     /// Returns what to print.
     fn run(&self) -> anyhow::Result<String> {
@@ -141,8 +146,21 @@ impl Command {
         if !self.delete {
             all.insert(index.unwrap_or(all.len()), user);
         }
+        let is_new = !self.file.exists();
         users::write(&self.file, &all, Durability::Synced)
             .with_context(|| format!("cannot write {file}"))?;
+        // A broker keeps its state beside its default users file.
+        let is_stray = self.file.ends_with("dashboard/users.json")
+            && !self.file.with_file_name("state.json").exists();
+        // This is no error, because users may be added before a broker's first start.
+        if is_new || is_stray {
+            warn(&format!(
+                "no broker seems to use {file} yet; a broker reads dashboard.users-file, by default \
+                 dashboard/users.json below its storage-path"
+            ));
+            let verb = if is_new { "created" } else { "wrote" };
+            return Ok(format!("{verb} {file}"));
+        }
         Ok(format!(
             "wrote {file}; a running broker reads it within a few seconds"
         ))
@@ -155,7 +173,8 @@ impl Command {
             "a token's name must not be blank, hold a colon or begin with #"
         );
         let mut old = String::new();
-        if self.file.exists() {
+        let existed = self.file.exists();
+        if existed {
             // refuses a file of another kind
             ApiTokens::read(&self.file)?;
             old = read_text(&self.file)?;
@@ -179,6 +198,11 @@ impl Command {
         };
         users::write_private(&self.file, lines.concat().as_bytes(), Durability::Synced)
             .with_context(|| format!("cannot write {file}"))?;
+        if !existed {
+            warn(&format!(
+                "created {file}; the token works once a broker starts with that file as dashboard.tokens-file"
+            ));
+        }
         Ok(output)
     }
 }
