@@ -32,6 +32,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is near its limit of connections"
+      - alert: CorqttCertificateExpires
+        expr: corqtt_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days, or has expired"
+      - alert: CorqttStoreUnreachable
+        expr: corqtt_store_unreachable == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach its store, so acknowledgements wait"
+      # A backlog that has stopped growing and does not shrink counts too.
+      - alert: CorqttStoreBacklogGrows
+        expr: min_over_time(corqtt_store_backlog_operations[2m]) >= max_over_time(corqtt_store_backlog_operations[2m] offset 2m) > 100
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.instance }} does not keep up"
       - alert: CorqttStoreFull
         expr: corqtt_store_full == 1
         for: 1m
@@ -84,6 +103,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reaches no majority of its cluster"
+      - alert: CorqttNoLease
+        expr: corqtt_lease_seconds == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is cut off from its cluster"
+      # Compares only tables that are at rest. If one job scrapes several clusters, add their label to each "by".
+      - alert: CorqttTablesDiffer
+        expr: >-
+          max by (job, table) (corqtt_table_digest) != min by (job, table) (corqtt_table_digest)
+          and sum by (job, table) (changes(corqtt_table_digest[5m])) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes disagree about the table {{ $labels.table }}"
       - alert: CorqttStoreLacksCopies
         expr: corqtt_replication_complete == 0
         for: 5m

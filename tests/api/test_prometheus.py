@@ -15,13 +15,14 @@ from harness import Deadline
 from harness.broker import ROOT
 from harness.cluster import Cluster, free_ports
 from harness.login import bearer, dashboard_command
+from harness.transport import listener
 
 RULES, GRAFANA = ROOT / "configs/prometheus-alerts.yml", ROOT / "configs/grafana-dashboard.json"
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A node with a peer, a store, an auth source and a bridge, and a token for it."""
+    """A node with a peer, a store, a certificate, an auth source and a bridge, and a token for it."""
     directory = tmp_path_factory.mktemp("scraped")
     token = dashboard_command("token", directory / "tokens", "prometheus")
     (directory / "users.yml").write_text("users: {}\n")
@@ -33,7 +34,7 @@ def node(tmp_path_factory):
         "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
         "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
     }
-    cluster = Cluster(2, directory=directory, at_once=True, more=more)
+    cluster = Cluster(2, directory=directory, at_once=True, more=more, listeners=[("tls", listener("tls"))])
     try:
         cluster.await_ready()
         yield cluster.nodes[0], token
@@ -54,6 +55,39 @@ def test_promtool_accepts_the_rules_and_the_queries_of_the_dashboard(tmp_path):
     rules = [{"record": f"panel{at}", "expr": query.replace("$__rate_interval", "1m")} for at, query in enumerate(queries)]
     (tmp_path / "panels.yml").write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))
     subprocess.run(["promtool", "check", "rules", RULES, tmp_path / "panels.yml"], check=True)
+
+
+def test_every_alert_that_the_manual_recommends_is_shipped():
+    section = (ROOT / "docs/monitoring.md").read_text().split("### What to alert on")[1].split("\n#")[0]
+    assert set(re.findall(r"corqtt_\w+", section)) == set(re.findall(r"corqtt_\w+", RULES.read_text()))
+
+
+@pytest.mark.parametrize(
+    ("alert", "metric", "bad", "good"),
+    [
+        ("CorqttCertificateExpires", "certificate_expiry_timestamp_seconds", [f"{29 * 86400}x20"], [f"{31 * 86400}x20"]),
+        ("CorqttStoreUnreachable", "store_unreachable", ["1x20"], ["0x20"]),
+        ("CorqttStoreBacklogGrows", "store_backlog_operations", ["0+500x20"], ["0x20", "900 5000 " * 11]),
+        ("CorqttNoLease", "lease_seconds", ["0x20"], ["1.5x20"]),
+        ("CorqttTablesDiffer", "table_digest", ["1x20", "2x20"], ["1+2x20", "2+2x20"]),
+        ("CorqttTablesDiffer", "table_digest", ["0x20", "2x20"], ["2x20", "2x20"]),
+    ],
+)
+def test_an_alert_fires_on_bad_values_only(tmp_path, alert, metric, bad, good):
+    """`bad` and `good` have a series for each node, in promtool's notation, with one sample a minute."""
+
+    def case(series, expected):
+        query = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
+        inputs = [{"series": f'corqtt_{metric}{{instance="{at}"}}', "values": each.strip()} for at, each in enumerate(series)]
+        return {
+            "interval": "1m",
+            "input_series": inputs,
+            "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
+        }
+
+    cases = [case(bad, [{"labels": "{}", "value": 1}]), case(good, [])]
+    (tmp_path / "cases.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": cases}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "cases.yml"], check=True)
 
 
 def test_prometheus_scrapes_with_a_token(node, tmp_path):
