@@ -70,13 +70,13 @@ auth:
   #certificate-user: off
 
 mqtt:
-  # MQTT over TCP; :PORT is all interfaces; if not named, it is loopback only unless logins are checked
+  # MQTT over TCP; if not named, 127.0.0.1:1883 without authentication, and :1883 (all interfaces) with it
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --tcp
   #tcp: ":1883"
-  # MQTT over WebSocket; if not named, it is loopback only unless logins are checked
+  # MQTT over WebSocket; if not named, 127.0.0.1:1882 without authentication, and :1882 with it
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --ws
   #ws: ":1882"
-  # HTTP interface; if not named, it is loopback only
+  # HTTP interface; if not named, 127.0.0.1:8080; naming :8080 opens all interfaces
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --http
   #http: ":8080"
   # MQTT over QUIC
@@ -575,7 +575,7 @@ dashboard:
   # file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX
   # takes a path; default: none
   #tokens-file:
-  # whether callers on loopback need a login too
+  # whether callers on loopback need a login too; the Debian package may override it, see docs/install.md
   # takes true or false
   #require-login: false
   # whether /metrics needs no login

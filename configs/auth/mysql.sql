@@ -1,4 +1,5 @@
 -- The tables that mysql.yml names, for MySQL and MariaDB. The broker needs SELECT on them.
+-- To edit users and rules through the dashboard or the HTTP API, it also needs INSERT, UPDATE and DELETE.
 -- To change users through the HTTP API, it also needs INSERT, UPDATE and DELETE.
 -- User names are binary: a text column would let "ANN" and "ann " log in as "ann".
 

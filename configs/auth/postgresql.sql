@@ -1,4 +1,5 @@
 -- The tables that postgresql.yml names. The broker needs SELECT on them.
+-- To edit users and rules through the dashboard or the HTTP API, it also needs INSERT, UPDATE and DELETE.
 -- To change users through the HTTP API, it also needs INSERT, UPDATE and DELETE.
 
 CREATE TABLE auth (

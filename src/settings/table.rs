@@ -242,11 +242,12 @@ pub(super) const ROWS: &[Row] = &[
         "a verified client certificate gives the user name and replaces the password: its common name, or its first DNS name"),
 
     key("mqtt.tcp", Kind::Listen, Is(":1883"),
-        "MQTT over TCP; :PORT is all interfaces; if not named, it is loopback only unless logins are checked").flag("tcp"),
+        "MQTT over TCP; if not named, 127.0.0.1:1883 without authentication, and :1883 (all interfaces) with it").flag("tcp"),
     key("mqtt.ws", Kind::Listen, Is(":1882"),
-        "MQTT over WebSocket; if not named, it is loopback only unless logins are checked")
+        "MQTT over WebSocket; if not named, 127.0.0.1:1882 without authentication, and :1882 with it")
         .flag("ws"),
-    key("mqtt.http", Kind::Listen, Is(":8080"), "HTTP interface; if not named, it is loopback only")
+    key("mqtt.http", Kind::Listen, Is(":8080"),
+        "HTTP interface; if not named, 127.0.0.1:8080; naming :8080 opens all interfaces")
         .flag("http"),
     key("mqtt.quic", Kind::Listen, Preset::None, "MQTT over QUIC").flag("quic"),
     flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls"),
@@ -480,7 +481,8 @@ pub(super) const ROWS: &[Row] = &[
     key("dashboard.users-file", Kind::Path, Preset::None, 
         "JSON file with the users; if not named, config/dashboard-users.json if it exists, else one below storage-path"),
     key("dashboard.tokens-file", Kind::Path, Preset::None, "file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX"),
-    key("dashboard.require-login", Kind::Bool, Is("false"), "whether callers on loopback need a login too"),
+    key("dashboard.require-login", Kind::Bool, Is("false"),
+        "whether callers on loopback need a login too; the Debian package may override it, see docs/install.md"),
     key("dashboard.public-metrics", Kind::Bool, Is("false"), "whether /metrics needs no login"),
     key("dashboard.allowed-origins", Kind::Texts, Preset::None, "Origins of web pages that may call the HTTP API (CORS)"),
     key("dashboard.tls.server-cert", Kind::Path, Preset::None, "PEM file with the certificate chain; makes the interface HTTPS"),
