@@ -28,6 +28,7 @@ mod route;
 mod shard;
 mod slot;
 
+pub use access::ban_table::{Ban, BanTarget};
 pub use config::{
     Capabilities, Certificates, Compatibilities, Config, Limits, Listener, Network, Runtime,
 };
@@ -40,10 +41,16 @@ pub use net::listener::{
 };
 
 pub use observe::metrics::Clients;
+pub use observe::probe::{
+    ClientReport, Measure, Probe, Purged, QueuePage, Ranking, ReplyTo, Subscriber, Tapped,
+};
+pub use observe::problems::{Problem, ProblemKind};
+pub use observe::topic_rates::TopicRate;
+pub use observe::trace::{Trace, TraceEvent, TraceOptions};
 pub use persist::commit_delay::COMMIT_HOLD_MAX;
 pub use persist::restore::Restored;
 pub use shard::driver::{
-    Driven, StartError, Starting, glommio_available, locked_memory_kib, start,
+    Driven, StartError, Starting, glommio_available, locked_memory_kib, start, start_with_probes,
 };
 pub use shard::message::{DrainStep, HandOff, Relayed, ToShard};
 pub use shard::{Ports, Shard};

@@ -187,8 +187,7 @@ pub struct ClientDetails {
     pub inflight: usize,
     /// Messages in the session's queue.
     pub queued: usize,
-    /// New or queued messages that the session dropped when a message arrived. Drops by ACL rules, by a full store, or while
-    /// the queue is being sent do not count.
+    /// Messages for this client that were dropped.
     pub dropped: u64,
     /// Unix time in milliseconds; 0 if the client has not connected since the session was restored or moved here.
     pub connected_at_ms: u64,
@@ -206,7 +205,7 @@ pub struct ClientDetails {
 #[derive(Debug)]
 pub struct Disconnect {
     pub id: Box<str>,
-    /// Empty if the client gave no user name, or was refused before it had a session.
+    /// Empty if the client gave no user name.
     pub username: Box<str>,
     /// The client's `ip:port`, or `unix`.
     pub remote: String,

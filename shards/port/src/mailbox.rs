@@ -144,6 +144,16 @@ impl<T> Receiver<T> {
         empty
     }
 
+    /// Takes all messages, and leaves the mailbox armed. Its receiver then needs to look at it only when it is woken.
+    #[must_use]
+    pub fn take_and_arm(&self) -> Vec<T> {
+        let mut taken = Vec::new();
+        while !self.arm() {
+            self.drain(&mut taken);
+        }
+        taken
+    }
+
     /// The receiver is awake: pushes need not wake it.
     pub fn disarm(&self) {
         self.0.armed.store(false, Ordering::SeqCst);

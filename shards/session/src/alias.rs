@@ -7,8 +7,8 @@ use compact_str::CompactString;
 use corqtt_codec::ReasonCode;
 use hashbrown::HashMap;
 
-use crate::Violation;
 use crate::held::Counted;
+use crate::{Session, Violation};
 
 /// Aliases up to this number are stored in a vector. Higher aliases go into a hash map, so that one high alias cannot force
 /// a large vector.
@@ -105,5 +105,24 @@ impl OutboundAliases {
     pub(crate) fn learn(&mut self, topic: &str, alias: u16) {
         self.held = Counted::new(self.held.bytes() + ALIAS_BYTES + topic.len());
         self.topics.insert(CompactString::new(topic), alias);
+    }
+}
+
+impl Session {
+    /// The topic of an alias that the broker (`is_outbound`) or the client has set. Too slow for the message path.
+    #[must_use]
+    pub fn topic_of_alias(&self, alias: u16, is_outbound: bool) -> Option<&str> {
+        if is_outbound {
+            let mut topics = self.outbound_aliases.as_ref()?.topics.iter();
+            topics
+                .find(|(_, of)| **of == alias)
+                .map(|(topic, _)| topic.as_str())
+        } else {
+            self.inbound_aliases
+                .as_ref()
+                .filter(|_| alias > 0)?
+                .topic(alias)
+                .map(|topic| &**topic)
+        }
     }
 }

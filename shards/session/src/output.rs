@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
+use corqtt_codec::{Frame, any_frame_len};
 
 /// An output holds a reference-counted payload of at least this many bytes by reference, instead of copying it.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
@@ -33,6 +34,8 @@ pub struct Output {
     pub stalled_since_ms: Option<u64>,
     /// Packets added since the last [`Self::take_packets`].
     packets: u64,
+    /// The unwritten part of `bytes` at the last [`Self::mark_offered`].
+    offered_bytes: usize,
 }
 
 impl Output {
@@ -77,6 +80,35 @@ impl Output {
     #[inline]
     pub fn take_packets(&mut self) -> u64 {
         std::mem::take(&mut self.packets)
+    }
+
+    /// Declares that all packets so far were offered to the socket. Must follow each write that is not followed by a reset.
+    pub const fn mark_offered(&mut self) {
+        self.offered_bytes = self.bytes.len() - self.written;
+    }
+
+    /// The packets added since [`Self::mark_offered`]. A shared payload comes beside its frame, whose body then lacks it.
+    pub fn new_packets(&self) -> impl Iterator<Item = (Frame<'_>, Option<&[u8]>)> {
+        let mut start = self.written + self.offered_bytes;
+        let offered = self.large.partition_point(|(at, _)| *at <= start);
+        let mut large = self.large.range(offered..).peekable();
+        std::iter::from_fn(move || {
+            let whole_end = start + any_frame_len(self.bytes.get(start..)?)?;
+            let shared = large.next_if(|(at, _)| *at < whole_end);
+            let end = shared.map_or(whole_end, |(at, _)| *at);
+            let (&first, rest) = self
+                .bytes
+                .get(std::mem::replace(&mut start, end)..end)?
+                .split_first()?;
+            let length_bytes = 1 + rest.iter().position(|byte| byte & 0x80 == 0)?;
+            Some((
+                Frame {
+                    first,
+                    body: &rest[length_bytes..],
+                },
+                shared.map(|(_, payload)| &payload[..]),
+            ))
+        })
     }
 
     /// Bytes not yet written.
@@ -180,6 +212,7 @@ impl Output {
         self.large_bytes = 0;
         self.messages = 0;
         self.packets = 0;
+        self.offered_bytes = 0;
         self.bytes.shrink_to(bytes_max);
         self.large.shrink_to(LARGE_CAPACITY_MIN);
     }

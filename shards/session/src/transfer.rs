@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Exports and imports a session's messages and packet ids when the session moves to another node.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, PacketId, QoS};
@@ -32,9 +33,26 @@ impl TransferredMessage {
 impl Session {
     /// The session's messages in delivery order: those in flight, then the queue without its stored range.
     pub fn transferred_messages(&self) -> impl Iterator<Item = TransferredMessage> {
-        let flights = self.outbound.iter();
-        let flights = flights.map(|(id, flight)| flight.to_transferred(id));
-        flights.chain(self.queue.iter().map(Queued::to_transferred))
+        self.messages_in(0..u64::MAX)
+    }
+
+    /// Those of the [`Self::transferred_messages`] with these sequence numbers.
+    pub fn messages_in(
+        &self,
+        Range { start, end }: Range<u64>,
+    ) -> impl Iterator<Item = TransferredMessage> {
+        let is_wanted = move |seq| (start..end).contains(&seq);
+        let flights = self
+            .outbound
+            .iter()
+            .filter(move |(_, flight)| is_wanted(flight.seq));
+        let queued = self
+            .queue
+            .iter()
+            .filter(move |queued| is_wanted(queued.seq));
+        flights
+            .map(|(id, flight)| flight.to_transferred(id))
+            .chain(queued.map(Queued::to_transferred))
     }
 
     /// Packet ids of the client's QoS 2 messages that wait for PUBREL.

@@ -12,13 +12,17 @@ use corqtt_port::store::Op;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::slot::ConnectionSlot;
+use crate::shard::job::Job;
+use crate::slot::{ConnectionSlot, SessionSlot};
+
+/// The session slots that one step checks against the bans.
+const STEP_SESSIONS: usize = 512;
 
 impl Shard {
     /// Restores a stored ban. A cluster node ignores it, because the cluster state has the current bans.
     pub(crate) fn restore_ban(&mut self, client_id: Arc<str>) {
         if !self.cluster.is_on() {
-            self.access.bans_mut().set(&client_id, true);
+            self.change_ban(&client_id, true);
         }
     }
 
@@ -57,6 +61,7 @@ impl Shard {
 
     fn change_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         self.access.bans_mut().set(client_id, banned);
+        self.limits.admission().bans.set(client_id, banned);
         if banned {
             self.disconnect(client_id, "its client id was banned");
         }
@@ -69,6 +74,37 @@ impl Shard {
             self.change_ban(client_id, banned);
         }
         self.access.bans_mut().handle_agreed(client_id, banned);
+    }
+
+    /// Checks the connected clients if any shard has added to the node's ban table.
+    pub(crate) fn enforce_new_bans(&mut self) {
+        if self
+            .access
+            .bans_mut()
+            .has_new(self.limits.admission().bans.added())
+        {
+            self.jobs.push(Job::Bans(0));
+        }
+    }
+
+    pub(crate) fn disconnect_banned(&mut self, from: usize) {
+        let end = self.sessions.slot_count().min(from + STEP_SESSIONS);
+        for session in (from..end).map(SessionSlot::new) {
+            let slot = &self.sessions[session];
+            let (id, username) = (slot.session.client_id(), slot.session.username());
+            if let Some(connection) = self.connections.get(slot.connection)
+                && let Some(why) =
+                    self.limits
+                        .admission()
+                        .bans
+                        .refusal(Some(id), username, connection.peer.ip())
+            {
+                self.violation(slot.connection, ReasonCode::ADMINISTRATIVE_ACTION, why);
+            }
+        }
+        if end < self.sessions.slot_count() {
+            self.jobs.push(Job::Bans(end));
+        }
     }
 
     /// Closes a client's connection with 0x98 Administrative action. Returns false if the client has no session here.

@@ -21,6 +21,8 @@ pub(crate) struct Bans {
     waiting: VecDeque<(u64, Sender<Reply>)>,
     /// The orders that wait for the cluster.
     agreeing: Vec<Order>,
+    /// How many additions to the node's ban table the connected clients were checked against.
+    enforced: u64,
 }
 
 /// An operator's order to ban or unban, which the cluster has yet to agree on.
@@ -33,6 +35,11 @@ struct Order {
 }
 
 impl Bans {
+    /// Whether the node's ban table has grown since the last call.
+    pub(crate) const fn has_new(&mut self, added: u64) -> bool {
+        std::mem::replace(&mut self.enforced, added) != added
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.client_ids.len() >= BANS_MAX
     }

@@ -8,6 +8,7 @@ use corqtt_session::{DropReason, Session};
 use corqtt_topics::acl::{Action, Decision, Names};
 
 use crate::access::table::{Judged, Reading, Rules};
+use crate::observe::problems::ProblemKind;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -22,6 +23,57 @@ const COMPARISONS_MAX: usize = 4096;
 pub(crate) enum Ruling<'a> {
     Of(Decision<'a>),
     Lapsed,
+}
+
+impl<'a> Ruling<'a> {
+    pub(crate) const fn allows(self) -> bool {
+        matches!(self, Self::Of(decision) if decision.allowed)
+    }
+
+    /// The parts of a description for the API, such as `plant/# (deny)`.
+    pub(crate) fn words(self) -> [&'a str; 3] {
+        match self {
+            Self::Of(Decision {
+                rule: Some(rule),
+                by_list,
+                ..
+            }) => [
+                rule.filter(),
+                [" (deny)", " (read)", " (write)", " (read and write)"][rule.permission() as usize],
+                if by_list {
+                    " in the black and white list"
+                } else {
+                    ""
+                },
+            ],
+            Self::Of(_) => ["no rule matches", "", ""],
+            Self::Lapsed => [
+                "the rules have lapsed, since the auth source is failing",
+                "",
+                "",
+            ],
+        }
+    }
+}
+
+/// What decides about a topic, or about the valid filter of a subscription. `None`: there are no rules.
+pub(crate) fn ruling<'a>(
+    rules: &'a Rules,
+    judged: Judged,
+    subject: &str,
+    names: Names<'_>,
+) -> Option<Ruling<'a>> {
+    Some(Ruling::Of(match (rules, judged) {
+        (Rules::Unknown | Rules::Unrestricted, _) => return None,
+        (Rules::Lapsed(_), _) => return Some(Ruling::Lapsed),
+        (Rules::Acl(acl), Judged::Publish | Judged::Will) => {
+            acl.judge(Action::Write, subject, names)
+        }
+        (Rules::Acl(acl), Judged::Deliver) => acl.judge(Action::Read, subject, names),
+        (Rules::Acl(acl), Judged::Subscribe) => {
+            acl.judge_subscription(TopicFilter::trusted(subject).filter(), names)
+        }
+    }))
 }
 
 impl fmt::Display for Ruling<'_> {
@@ -92,7 +144,7 @@ impl Shard {
         if self.access.count(Judged::Deliver, is_allowed) {
             return Reading::Allowed;
         }
-        self.metrics.count_drop(DropReason::NotAuthorized);
+        self.count_client_drops(session, DropReason::NotAuthorized, 1, topic);
         Reading::Denied
     }
 
@@ -123,6 +175,13 @@ impl Shard {
         for filter in &forbidden {
             self.access.count(Judged::Subscribe, false);
             self.subscription_refused(session, filter, ReasonCode::NOT_AUTHORIZED);
+            self.count_problem(
+                session,
+                ProblemKind::SubscriptionRefused,
+                ReasonCode::NOT_AUTHORIZED.name(),
+                1,
+                filter,
+            );
             self.end_subscription(session, TopicFilter::trusted(filter));
         }
         self.spread_interest();
@@ -132,18 +191,10 @@ impl Shard {
     pub(crate) fn ruling(
         &self,
         session: SessionSlot,
-        action: Action,
+        judged: Judged,
         subject: &str,
     ) -> Option<Ruling<'_>> {
         let names = names_of(&self.sessions[session].session);
-        let decision = match (self.access.rules(session), action) {
-            (Rules::Unknown | Rules::Unrestricted, _) => return None,
-            (Rules::Lapsed(_), _) => return Some(Ruling::Lapsed),
-            (Rules::Acl(acl), Action::Write) => acl.judge(action, subject, names),
-            (Rules::Acl(acl), Action::Read) => {
-                acl.judge_subscription(TopicFilter::trusted(subject).filter(), names)
-            }
-        };
-        (!decision.allowed).then_some(Ruling::Of(decision))
+        ruling(self.access.rules(session), judged, subject, names).filter(|ruling| !ruling.allows())
     }
 }

@@ -182,7 +182,7 @@ impl Shard {
         reason: ReasonCode,
         cause: Box<str>,
     ) {
-        let refused = Pending::Refused(connect.client_id.into());
+        let refused = Pending::Refused(connect.client_id.into(), username.map(Into::into));
         self.connections[slot].pending = Some(Box::new(refused));
         let username = username.map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));

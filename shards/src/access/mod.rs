@@ -8,6 +8,7 @@
 pub(crate) mod auth_exchange;
 pub(crate) mod ban;
 pub(crate) mod ban_list;
+pub(crate) mod ban_table;
 pub(crate) mod deleted_owner;
 pub(crate) mod judge;
 pub(crate) mod login;

@@ -16,6 +16,7 @@ use hashbrown::hash_map::Entry;
 
 use corqtt_transport::websocket::ReverseProxies;
 
+use crate::access::ban_table::BanTable;
 use crate::config::{Config, Network};
 use crate::limits::limited::Limited;
 use crate::limits::log_rate::Lines;
@@ -42,6 +43,7 @@ pub struct Admission {
     pub(crate) packet_bytes_max_before_login: u32,
     /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
+    pub(crate) bans: BanTable,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
     pub(crate) holders: Holders,
@@ -200,6 +202,7 @@ impl Admission {
             connect_number: AtomicU32::new(1),
             packet_bytes_max_before_login: u32::MAX,
             reverse_proxies: Vec::new(),
+            bans: BanTable::default(),
             lines: Lines::default(),
             shares: Shares::new(config.shards),
             holders: Holders::new(config.shards, config.hash_seed),

@@ -80,9 +80,8 @@ impl Shard {
             if bytes > 0 && bytes >= longest - longest / PEER_PART {
                 let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));
                 if trimmed > 0 {
-                    let before = self.metrics.dropped();
-                    state.drop_oldest_bytes(trimmed as usize, self.metrics.drops_mut());
-                    self.count_client_drops(session, before);
+                    state.drop_oldest_bytes(trimmed as usize, self.metrics.session_drops_mut());
+                    self.count_session_drops(session, "");
                     self.record_changes(session);
                     self.ask_for_page(session);
                 }

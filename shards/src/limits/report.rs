@@ -5,12 +5,13 @@ use std::fmt::Display;
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::auth::Identity;
-use corqtt_topics::acl::Action;
 
+use crate::access::table::Judged;
 use crate::limits::limited::Limited;
 use crate::net::decode::MISDIRECTED;
 use crate::net::listener::Peer;
 use crate::net::reason::{Close, Why};
+use crate::observe::problems::ProblemKind;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -41,6 +42,13 @@ impl Shard {
         reason: ReasonCode,
     ) {
         self.metrics.publish_refused(reason.name());
+        self.count_problem(
+            session,
+            ProblemKind::PublishRefused,
+            reason.name(),
+            1,
+            topic,
+        );
         self.limits.admission().lines.publishes.count();
         if let Some(times) = self
             .limits
@@ -51,7 +59,7 @@ impl Shard {
         {
             let (client, user, remote) = self.named(session);
             let rule = self
-                .ruling(session, Action::Write, topic)
+                .ruling(session, Judged::Publish, topic)
                 .map(|rule| rule.to_string());
             log::info!(client = client, user = user, remote:% = remote, topic = topic, reason:% = reason, rule = rule.as_deref(), times = times; "publish refused");
         }
@@ -76,7 +84,7 @@ impl Shard {
         {
             let (client, user, remote) = self.named(session);
             let rule = self
-                .ruling(session, Action::Read, filter)
+                .ruling(session, Judged::Subscribe, filter)
                 .map(|rule| rule.to_string());
             log::info!(client = client, user = user, remote:% = remote, filter = filter, reason:% = reason, rule = rule.as_deref(), times = times; "subscription refused");
         }

@@ -117,7 +117,7 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        match self.refusal(connect, &admitted) {
+        match self.refusal(slot, connect, &admitted) {
             Some(refused) if refused.why == OTHER_USER => {
                 self.meet_other_user(slot, connect, packet, admitted);
             }
@@ -130,7 +130,12 @@ impl Shard {
     }
 
     /// Why the client may not connect now, if there is a reason.
-    fn refusal(&self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Refused> {
+    fn refusal(
+        &self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        admitted: &Admitted,
+    ) -> Option<Refused> {
         let refused = |reason, why| Some(Refused { reason, why });
         // the wills have been published already, so this client's will never would be
         if self.lifecycle.is_draining() {
@@ -143,6 +148,18 @@ impl Shard {
         let client_id = admitted.client_id(connect);
         if self.access.bans().contains(client_id) {
             return refused(ReasonCode::BANNED, "its client id is banned");
+        }
+        let (username, address) = (
+            admitted.owner(connect).username,
+            self.connections[slot].peer.ip(),
+        );
+        if let Some(why) = self
+            .limits
+            .admission()
+            .bans
+            .refusal(Some(client_id), username, address)
+        {
+            return refused(ReasonCode::BANNED, why);
         }
         if self.access.is_on()
             && let Some(existing) = self.sessions.find(client_id)
@@ -179,7 +196,7 @@ impl Shard {
         connect: &Connect<'_>,
         admitted: Admitted,
     ) -> bool {
-        if let Some(refused) = self.refusal(connect, &admitted) {
+        if let Some(refused) = self.refusal(slot, connect, &admitted) {
             self.refuse(slot, connect, refused.reason, refused.why);
             return false;
         }

@@ -58,7 +58,7 @@ impl Shard {
         reason: ReasonCode,
     ) -> Result<(), Violation> {
         let state = &mut self.sessions[session].session;
-        let receipt = state.handle_puback(id, reason, self.metrics.drops_mut())?;
+        let receipt = state.handle_puback(id, reason, self.metrics.session_drops_mut())?;
         if let Some(receipt) = receipt
             && receipt != Receipt::default()
         {
@@ -77,7 +77,11 @@ impl Shard {
         before: usize,
         may_pump: bool,
     ) {
-        let state = &mut self.sessions[session].session;
+        let entry = &mut self.sessions[session];
+        if may_pump {
+            entry.activity.note_ack();
+        }
+        let state = &mut entry.session;
         self.metrics.inflight_changed(before, state.inflight_len());
         if may_pump && state.wants_pump(&self.config.session) {
             self.pump(session);
@@ -112,7 +116,8 @@ impl Shard {
             }
             PUBREC => {
                 let out = self.connections.output(slot);
-                if let Err(broken) = state.handle_pubrec(id, reason, out, self.metrics.drops_mut())
+                if let Err(broken) =
+                    state.handle_pubrec(id, reason, out, self.metrics.session_drops_mut())
                 {
                     return self.violation(slot, broken.reason, broken.text);
                 }
@@ -130,6 +135,7 @@ impl Shard {
             }
         }
         self.record_changes(session);
+        self.count_session_drops(session, "");
         // PUBCOMP waits for the commit that frees the packet id, which was recorded just above
         if let Some(key) = waits {
             self.persistence.wait(self.sessions.waiter(session, key));

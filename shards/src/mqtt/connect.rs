@@ -102,6 +102,15 @@ impl Shard {
                 return self.refuse_limited(slot, &connect, limit, reason);
             }
         }
+        // before the login, so that a banned address costs no password hash
+        if let Some(why) =
+            self.limits
+                .admission()
+                .bans
+                .refusal(None, None, self.connections[slot].peer.ip())
+        {
+            return self.refuse(slot, &connect, ReasonCode::BANNED, why);
+        }
         let assigned = match self.check_connect(&connect) {
             Ok(assigned) => assigned,
             Err(refused) => {
@@ -298,7 +307,7 @@ impl Shard {
         reason: ReasonCode,
         why: &'static str,
     ) {
-        let refused = Pending::Refused(connect.client_id.into());
+        let refused = Pending::Refused(connect.client_id.into(), connect.username.map(Into::into));
         self.connections[slot].pending = Some(Box::new(refused));
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
@@ -312,6 +321,8 @@ impl Shard {
         reason: ReasonCode,
     ) {
         self.limited_client(limit, slot);
+        let refused = Pending::Refused(connect.client_id.into(), connect.username.map(Into::into));
+        self.connections[slot].pending = Some(Box::new(refused));
         self.refuse_why(slot, Some(connect), reason, Why::Limit(limit));
     }
 

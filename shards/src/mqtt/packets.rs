@@ -220,7 +220,7 @@ impl Shard {
             | Pending::Claim(_)
             | Pending::LookUp { .. }
             | Pending::Held(_)
-            | Pending::Refused(_)) => {
+            | Pending::Refused(..)) => {
                 // the connection waits for something other than a verdict
                 connection.pending = Some(Box::new(other));
                 connection.asking = true;

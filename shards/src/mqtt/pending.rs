@@ -40,15 +40,15 @@ pub(crate) enum Pending {
     LookUp { packet: Bytes, topic: Box<str> },
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
-    /// CONNECT is refused, and the connection is about to close. The client id is for the log.
-    Refused(Box<str>),
+    /// CONNECT is refused, and the connection is about to close. The client id and user name are for operators.
+    Refused(Box<str>, Option<Box<str>>),
 }
 
 impl Pending {
-    /// The client id in a CONNECT that waits or is refused.
-    pub(crate) fn client_id(&self) -> Option<&str> {
+    /// The client id and user name in a CONNECT that waits or is refused.
+    pub(crate) fn names(&self) -> Option<(&str, Option<&str>)> {
         let packet = match self {
-            Self::Refused(client_id) => return Some(client_id),
+            Self::Refused(client_id, username) => return Some((client_id, username.as_deref())),
             Self::Connect { packet, .. } | Self::Behind { packet, .. } => packet,
             Self::Owner(claiming) | Self::Claim(claiming) => claiming.packet(),
             Self::Open(_)
@@ -58,7 +58,7 @@ impl Pending {
             | Self::LookUp { .. }
             | Self::Held(_) => return None,
         };
-        connect_of(packet).map(|connect| connect.client_id)
+        connect_of(packet).map(|connect| (connect.client_id, connect.username))
     }
 }
 

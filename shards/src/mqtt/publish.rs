@@ -96,6 +96,7 @@ impl Shard {
                 return self.violation(slot, violation.reason, violation.text);
             }
         };
+        self.count_published(session, topic.name().as_str(), publish.payload.len(), 1);
         if self.access.is_on() {
             if !self.rules_allow_publish(session, topic.name().as_str()) {
                 return self.deny_publish(slot, publish, topic.name());
@@ -259,6 +260,7 @@ impl Shard {
             return self.route_observed(slot, publish, message, publisher);
         }
         let routed = self.route(message, publisher, source, None, || Next::Nothing);
+        self.trace_routed(session, topic, &routed);
         match run {
             Some(run) if self.may_run(&message, &routed) => {
                 self.continue_run(slot, publish, &message, publisher, routed, run);
@@ -313,6 +315,9 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
+        if routed.refused {
+            self.count_quota_refusal(session);
+        }
         // a receipt lets the subscribers' acknowledgements stand in for the commit; it is not needed if the connection
         // closes, or no stored session has taken the message
         if (is_closed || !routed.stored)

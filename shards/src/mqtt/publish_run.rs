@@ -51,6 +51,7 @@ impl Shard {
         let session = self.connections[slot].session;
         let work = 1 + (topic.as_str().len() / NAME_BYTES_PER_WORK) as i64;
         let work_left_min = (self.budget.left() - WORK_PER_LOOK).max(0);
+        let mut count = 0;
         while self.budget.left() > work_left_min
             && !self.connections[slot].closing
             && let Some(packet) = packets.peek()
@@ -76,7 +77,7 @@ impl Shard {
                 }
             }
             packets.consume(&packet);
-            self.metrics.count_packets(1);
+            count += 1;
             self.metrics.count_received(qos);
             if self.access.is_on() {
                 // only counts the decision: the rules are still those that allowed the first packet
@@ -110,6 +111,8 @@ impl Shard {
                 break;
             }
         }
+        self.metrics.count_packets(count as usize);
+        self.count_published(session, topic.as_str(), first.payload.len(), count);
         self.end_run(run);
     }
 }

@@ -134,6 +134,9 @@ impl Shard {
 
     /// As [`Shard::end_session`], without telling the cluster.
     pub(crate) fn drop_session(&mut self, session: SessionSlot) {
+        self.trace_decision(session, "session-ended", "", |shard| {
+            format!("queued={}", shard.sessions[session].session.queue_len())
+        });
         self.report_session_ended(session);
         self.remove_session(session);
     }
@@ -178,6 +181,10 @@ impl Shard {
         self.pages.remove_parked(session);
         self.hand_overs.forget(session);
         self.access.set_login(session, None);
+        let slot = &mut self.sessions[session];
+        self.operators
+            .ended_mut()
+            .insert(slot.hash, std::mem::take(&mut slot.activity));
         self.sessions.retire(session);
         self.end_subscriptions(session);
         self.redispatch(unsent, FormerOwner::Ended { is_one_commit });

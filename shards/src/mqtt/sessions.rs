@@ -45,6 +45,11 @@ pub(crate) struct SessionEntry {
 }
 
 impl SessionEntry {
+    pub(crate) fn sample_activity(&mut self, mono_ms: u64) {
+        let awaits_acks = self.session.is_connected() && self.session.inflight_len() > 0;
+        self.activity.sample(awaits_acks, mono_ms);
+    }
+
     /// The client id as an `Arc`, for operations of the store and messages to the cluster.
     pub(crate) fn client_id(&mut self) -> Arc<str> {
         self.name

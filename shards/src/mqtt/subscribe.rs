@@ -16,9 +16,11 @@ use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
 use corqtt_topics::Subscription;
 
+use crate::access::table::Judged;
 use crate::limits::limited::Limited;
 use crate::mqtt::filters::{Filters, Subscribing, Wanted, filter_work, part, wanting};
 use crate::mqtt::pending::Pending;
+use crate::observe::problems::ProblemKind;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -261,6 +263,13 @@ impl Shard {
             let filter = match checked {
                 Ok(filter) => filter,
                 Err(reason) => {
+                    self.count_problem(
+                        session,
+                        ProblemKind::SubscriptionRefused,
+                        reason.name(),
+                        1,
+                        filter,
+                    );
                     // a limit has been logged already
                     if reason != ReasonCode::QUOTA_EXCEEDED {
                         self.subscription_refused(session, filter, reason);
@@ -290,6 +299,7 @@ impl Shard {
                 id: under_way.subscription_id.and_then(NonZeroU32::new),
             };
             let is_new = self.router.subscribe(session, filter, sub);
+            self.trace_allowed(session, "subscribed", Judged::Subscribe, filter.full());
             let wants_retained = match options.retain_handling {
                 // [MQTT-3.3.1-6] [MQTT-3.8.4-3] [MQTT5-3.3.1-9] [MQTT5-3.8.4-4]
                 RetainHandling::Send => true,

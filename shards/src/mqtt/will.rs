@@ -76,6 +76,7 @@ impl Shard {
             self.wills.begin(identity.client_id.clone());
         }
         if !self.access.is_on() || rules == Rules::Unrestricted {
+            self.trace_will(&identity, &will, None);
             return self.release_will(identity.client_id, will);
         }
         let topic = will.message.topic.as_str();
@@ -117,6 +118,7 @@ impl Shard {
     }
 
     fn decide_will(&mut self, owner: Identity, will: Will, refusal: Option<&dyn Display>) {
+        self.trace_will(&owner, &will, refusal);
         self.access.count(Judged::Will, refusal.is_none());
         let Some(rule) = refusal else {
             return self.release_will(owner.client_id, will);

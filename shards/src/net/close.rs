@@ -144,6 +144,7 @@ impl Shard {
         }
         // a client whose unread output has to make room in memory does not linger, so that the output is freed at once
         goodbye &= !matches!(close.why, Why::Limit(Limited::MemoryWrites));
+        self.trace_close(slot, &close.why, goodbye);
         self.linger_or_forget(slot, goodbye);
         if session != SessionSlot::NONE {
             self.leave_session(session, slot, was_live, close.keep_will);
@@ -158,7 +159,7 @@ impl Shard {
         let connection = &self.connections[slot];
         match self.sessions.get(connection.session) {
             Some(of_session) => Some(of_session.session.client_id()),
-            None => connection.pending.as_ref()?.client_id(),
+            None => Some(connection.pending.as_ref()?.names()?.0),
         }
     }
 

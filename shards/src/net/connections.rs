@@ -293,6 +293,13 @@ impl Connections {
         self.partial_reads.pop_last()
     }
 
+    /// Called after a flush that has left output behind, which a trace must not record again.
+    pub(crate) fn mark_offered(&mut self, slot: ConnectionSlot) {
+        if let Some(out) = &mut self[slot].out {
+            out.mark_offered();
+        }
+    }
+
     /// Counts the output that the kernel did not take against `memory-max`, and tracks stalls. `is_moving`: the kernel took
     /// a part.
     pub(crate) fn count_output(&mut self, slot: ConnectionSlot, is_moving: bool, mono_ms: u64) {

@@ -76,7 +76,8 @@ impl Shard {
         // One check of the node's lease covers all of `bytes`. The client sent them before the check, so routes that are
         // current at the check have every subscription that these messages must reach.
         let mut has_lease = false;
-        let mut seeks_run = true;
+        let is_traced = self.is_traced(slot);
+        let mut seeks_run = !is_traced;
         loop {
             if self.budget.is_spent() {
                 return Decoded::Stopped(used);
@@ -95,7 +96,10 @@ impl Shard {
             if connection.stage == Stage::Live && self.has_enough_waiting(connection.session) {
                 return Decoded::Stopped(used);
             }
-            if connection.stage == Stage::Live && bytes.get(used) == Some(&PUBACK_FIRST) {
+            if connection.stage == Stage::Live
+                && bytes.get(used) == Some(&PUBACK_FIRST)
+                && !is_traced
+            {
                 let taken = self.handle_pubacks(slot, &bytes[used..]);
                 used += taken;
                 if taken > 0 {
@@ -173,6 +177,9 @@ impl Shard {
             }
             self.metrics.count_packets(1);
             self.budget.spend(1);
+            if is_traced {
+                self.trace_received(slot, packet);
+            }
             let rest = &bytes[used..];
             if is_publish && self.connections[slot].stage == Stage::Live {
                 used += self.handle_publishes(slot, packet, rest, size, whole, &mut seeks_run);

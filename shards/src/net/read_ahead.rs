@@ -84,6 +84,9 @@ impl Shard {
                 PUBACK | PUBREC | PUBCOMP | PINGREQ => {
                     self.metrics.count_packets(1);
                     self.budget.spend(1);
+                    if self.is_traced(slot) {
+                        self.trace_received(slot, packet);
+                    }
                     self.handle_packet(slot, packet, &bytes[next..], size, None);
                 }
                 _ => {

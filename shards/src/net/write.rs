@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Writes output to the sockets, and refills it from the sessions' queues.
 
+use std::cell::Cell;
+
+use compact_str::CompactString;
 use corqtt_topics::acl::Action;
 
 use crate::access::judge::names_of;
@@ -46,6 +49,7 @@ impl Shard {
         if is_refused || self.is_fenced(slot) {
             return;
         }
+        self.trace_output(slot);
         let before = self.connections.bytes_sent();
         let flushed = self.connections.flush(slot);
         let is_moving = self.connections.bytes_sent() > before;
@@ -76,10 +80,13 @@ impl Shard {
                     }
                 }
             }
-            Flushed::Blocked => self
-                .connections
-                .count_output(slot, is_moving, self.now.mono_ms),
+            Flushed::Blocked => {
+                self.connections.mark_offered(slot);
+                self.connections
+                    .count_output(slot, is_moving, self.now.mono_ms);
+            }
             Flushed::Broken(why) => {
+                self.connections.mark_offered(slot);
                 let stage = self.connections[slot].stage;
                 if stage == Stage::Lingering {
                     self.forget(slot);
@@ -130,18 +137,26 @@ impl Shard {
         let out = self.connections.output(connection);
         let limits = self.limits.session();
         let before = slot.session.inflight_len();
+        let last_denied = Cell::new(CompactString::const_new(""));
         let sent = slot.session.pump_allowed(
             |session, topic| {
-                acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
+                let is_allowed =
+                    acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed);
+                if !is_allowed {
+                    last_denied.set(topic.into());
+                }
+                is_allowed
             },
             out,
             self.router.frame_mut(),
             limits,
-            self.metrics.drops_mut(),
+            self.metrics.session_drops_mut(),
             PUMP_MAX,
             self.now,
         );
         let after = slot.session.inflight_len();
+        slot.activity.sent.add(sent as u64);
+        self.count_session_drops(session, &last_denied.into_inner());
         self.metrics.inflight_changed(before, after);
         self.metrics.count_sent(sent);
         self.budget.spend(sent as i64);

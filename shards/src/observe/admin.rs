@@ -30,7 +30,7 @@ impl Shard {
             Ask::Inspect(request) => {
                 return self.inspect(
                     request,
-                    Caller {
+                    Caller::Query {
                         id: query.id,
                         reply: query.reply,
                     },

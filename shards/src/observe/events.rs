@@ -78,6 +78,7 @@ impl Shard {
             let source = Source::Client(self.connections.key(slot));
             self.route(message, publisher, source, None, || Next::Nothing)
         };
+        self.trace_routed(session, message.topic, &routed);
         // QoS 0 has no refusal: a subscriber's full queue loses its own copy only
         if routed.refused && id.is_some() {
             return self.acknowledge(slot, qos, id, routed);

@@ -4,38 +4,46 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
-use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
+use corqtt_port::inspect::{Refusal, Request, Response, Scanned, TreeCursor};
 use corqtt_topics::{Publisher, Subscription};
 
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
-use crate::observe::activity::shortened;
-use crate::observe::listing::{self, COPY_COST, Cost, TreeStep, is_wanted};
+use crate::observe::listing::{self, COPY_COST, Cost, TreeStep};
 use crate::observe::operators::{Caller, Waiting};
+use crate::observe::problems::shortened;
+use crate::observe::tracing::subject;
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The most subscriptions, and bytes of their filters, in the description of one client.
-const SUBSCRIPTIONS_MAX: usize = 1000;
-const FILTER_BYTES_MAX: usize = 256 << 10;
 /// The most disconnects in one response.
 const DISCONNECTS_MAX: usize = 200;
-/// The cost of describing a client without its subscriptions, in the unit of [`Cost`].
-const CLIENT_COST: usize = 64;
 
 impl Shard {
     pub(crate) fn inspect(&mut self, request: Request, caller: Caller) {
         let (mut cost, now_ms) = (Cost::default(), self.now.wall_ms);
         let response = match request {
-            Request::Clients(scan) => Response::Clients(self.scan_clients(&scan, &mut cost)),
+            Request::Clients(scan) => {
+                let Scanned {
+                    rows,
+                    matched,
+                    next,
+                } = self.scan_clients(&scan, &mut cost);
+                let rows = rows.into_iter().map(|report| report.details).collect();
+                Response::Clients(Scanned {
+                    rows,
+                    matched,
+                    next,
+                })
+            }
             Request::Client(id) => self
                 .sessions
                 .find(&id)
                 .map_or(Response::NotHere, |session| {
-                    let rows = vec![self.describe_client(session, &mut cost)];
+                    let rows = vec![self.describe_client(session, &mut cost).details];
                     Response::Clients(Scanned {
                         rows,
                         matched: 1,
@@ -74,7 +82,19 @@ impl Shard {
             }
             Request::IsBanned(id) if self.access.bans().contains(&id) => Response::Done,
             Request::IsBanned(_) => Response::NotHere,
-            Request::ReadTap(tap) => self.operators.read_tap(tap),
+            Request::ReadTap(tap) => {
+                self.operators
+                    .read_tap(tap)
+                    .map_or(Response::NotHere, |(messages, dropped)| {
+                        Response::Tapped(
+                            messages
+                                .into_iter()
+                                .map(|of| (of.message, of.at_ms))
+                                .collect(),
+                            dropped,
+                        )
+                    })
+            }
             Request::CloseTap(tap) => {
                 if let Some(slot) = self.operators.close_tap(tap) {
                     self.end_subscriptions(slot);
@@ -94,104 +114,32 @@ impl Shard {
         caller.respond(response);
     }
 
-    fn scan_clients(&self, scan: &Scan, cost: &mut Cost) -> Scanned<ClientDetails> {
-        let mut scanned = Scanned {
-            rows: Vec::new(),
-            matched: 0,
-            next: None,
-        };
-        let mut scratch = String::new();
-        for (at, slot) in self.sessions.iter_from(scan.from as usize) {
-            if cost.is_spent() {
-                scanned.next = Some(at.index() as u64);
-                break;
-            }
-            let names = [
-                slot.session.client_id(),
-                slot.session.username().unwrap_or_default(),
-            ];
-            cost.add(2, names[0].len() + names[1].len());
-            if slot.used
-                && names
-                    .iter()
-                    .any(|name| scan.search.finds(name, &mut scratch))
-                && is_wanted(&mut scanned, scan)
-            {
-                scanned.rows.push(self.describe_client(at, cost));
-            }
-        }
-        scanned
-    }
-
-    fn describe_client(&self, session: SessionSlot, cost: &mut Cost) -> ClientDetails {
-        let slot = &self.sessions[session];
-        let (state, activity) = (&slot.session, &slot.activity);
-        let past = activity.past.as_deref();
-        let peer = self
-            .connections
-            .get(slot.connection)
-            .map(|connection| connection.peer)
-            .or_else(|| past?.peer);
-        let traffic = self
-            .connections
-            .traffic(slot.connection)
-            .or_else(|| Some(past?.traffic))
-            .unwrap_or_default();
-        let mut bytes = 0;
-        let subscriptions = self
-            .router
-            .topics()
-            .subscriptions(session.key())
-            .take(SUBSCRIPTIONS_MAX);
-        let subscriptions = subscriptions.take_while(|(filter, _)| {
-            bytes += filter.len();
-            bytes <= FILTER_BYTES_MAX
-        });
-        let subscriptions: Vec<_> = subscriptions
-            .map(|(filter, options)| (filter.into(), options.qos))
-            .collect();
-        cost.add(CLIENT_COST + subscriptions.len() * COPY_COST, bytes);
-        ClientDetails {
-            id: state.client_id().into(),
-            username: state.username().unwrap_or_default().into(),
-            shard: self.me.0,
-            online: state.is_connected(),
-            remote: peer.map(|peer| peer.to_string()).unwrap_or_default(),
-            subscriptions,
-            subscription_count: self.router.topics().subscription_count(session.key()),
-            protocol_version: state.version() as u8,
-            is_clean: activity.is_clean,
-            will: state.will().map(|will| will.message.clone()),
-            inflight: state.inflight_len(),
-            queued: state.queue_len(),
-            dropped: past.map_or(0, |past| past.dropped),
-            connected_at_ms: activity.connected_at_ms,
-            bytes_received: traffic.received,
-            bytes_sent: traffic.sent,
-            keep_alive_secs: activity.keep_alive_secs,
-            last_disconnect: self.operators.disconnects().last_of(state.client_id()),
-        }
-    }
-
     /// Records for operators that the connection in `slot` has got its CONNACK.
     pub(crate) fn record_connect(&mut self, slot: ConnectionSlot, is_clean: bool) {
         let connection = &self.connections[slot];
-        let activity = &mut self.sessions[connection.session].activity;
-        activity.connected_at_ms = self.now.wall_ms;
+        let entry = &mut self.sessions[connection.session];
+        let activity = &mut entry.activity;
+        activity.connect(
+            self.operators.ended_mut().remove(entry.hash),
+            self.now.wall_ms,
+            self.now.mono_ms,
+        );
         activity.keep_alive_secs = connection.keep_alive_secs;
         activity.is_clean = is_clean;
     }
 
-    /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check or a
-    /// CONNECT that `connect-rate` refuses.
+    /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check.
     pub(crate) fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why) {
-        let Some(id) = self.client_of(slot).map(shortened) else {
+        if self.client_of(slot).is_none() {
             return;
-        };
+        }
         let connection = &self.connections[slot];
-        let mut username = Box::default();
+        let client = subject(connection, &self.sessions);
+        let (id, username) = (
+            shortened(client.id).into(),
+            shortened(client.username).into(),
+        );
         if let Some(owner) = self.sessions.get_mut(connection.session) {
-            username = shortened(owner.session.username().unwrap_or_default());
             // a clean session ends with its connection
             if owner.session.is_persistent() {
                 let past = owner.activity.past.get_or_insert_default();
@@ -250,6 +198,10 @@ impl Shard {
         if let Some(session) = self.sessions.find(client_id) {
             self.end_session(session);
         }
+        self.respond_when_durable(caller);
+    }
+
+    pub(super) fn respond_when_durable(&mut self, caller: Caller) {
         let stored = self.persistence.has_store() && self.persistence.lags();
         let ticket = self.begin_order(caller, None);
         self.await_order(
@@ -272,6 +224,9 @@ impl Shard {
             Ok(is_bridged) => is_bridged,
             Err(refusal) => return caller.respond(Response::Refused(refusal)),
         };
+        if source == Source::Operator && self.operators.topics_mut().count(1) {
+            self.sample_topic(SessionSlot::NONE, &message.topic, message.payload.len());
+        }
         let ticket = self.begin_order(caller, is_bridged.then(|| message.clone()));
         let now_ms = self.now.wall_ms;
         let latest_ms = self

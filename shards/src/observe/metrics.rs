@@ -118,6 +118,9 @@ pub(crate) struct Metrics {
     /// Sessions that other nodes handed over.
     sessions_adopted: u64,
     drops: Drops,
+    /// What a session has just dropped, until it is counted for its client and in `drops`.
+    session_drops: Drops,
+    purged: u64,
     /// Copies of messages for a shard or peer that were dropped because its stream had no room.
     stream_full: u64,
     limited: LimitCounts,
@@ -149,6 +152,8 @@ impl Metrics {
             messages_relayed: 0,
             sessions_adopted: 0,
             drops: Drops::default(),
+            session_drops: Drops::default(),
+            purged: 0,
             stream_full: 0,
             limited: LimitCounts::default(),
         }
@@ -240,15 +245,23 @@ impl Metrics {
         self.drops.count(reason);
     }
 
-    /// For sessions, which count their own drops.
     #[inline]
     pub(crate) const fn drops_mut(&mut self) -> &mut Drops {
         &mut self.drops
     }
 
     #[inline]
-    pub(crate) fn dropped(&self) -> u64 {
-        self.drops.total()
+    pub(crate) const fn session_drops_mut(&mut self) -> &mut Drops {
+        &mut self.session_drops
+    }
+
+    #[inline]
+    pub(crate) const fn has_session_drops(&self) -> bool {
+        self.session_drops.total() > 0
+    }
+
+    pub(crate) const fn count_purged(&mut self, messages: u64) {
+        self.purged += messages;
     }
 
     pub(crate) fn count_limited(&mut self, limit: Limited) {
@@ -311,7 +324,9 @@ impl Metrics {
             messages_sent: self.messages_sent,
             messages_relayed: self.messages_relayed,
             sessions_adopted: self.sessions_adopted,
-            dropped: dropped.chain([("lane-full", self.stream_full)]).collect(),
+            dropped: dropped
+                .chain([("lane-full", self.stream_full), ("purged", self.purged)])
+                .collect(),
             limited: self.limited.all().collect(),
             refused: self.refused.0.clone(),
             closed: self.closed.0.clone(),
@@ -331,6 +346,10 @@ impl Metrics {
     }
 
     pub(crate) fn assert_invariants(&self) {
+        assert!(
+            !self.has_session_drops(),
+            "drops were not counted for their client"
+        );
         assert!(self.connected <= self.clients.maximum());
     }
 }

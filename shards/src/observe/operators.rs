@@ -1,16 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What operators have open on a shard: requests that wait for the store, other shards or other nodes, and subscriptions
-//! (taps).
+//! What a shard keeps for operators: their waiting requests, subscriptions (taps) and traces, and its recent history.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_codec::Message;
 use corqtt_port::admin::{Answer, Reply};
 use corqtt_port::inspect::Response;
-use corqtt_port::mailbox::Sender;
+use corqtt_port::mailbox::{Receiver, Sender};
 use foldhash::HashMap;
 
-use crate::observe::activity::Disconnects;
+use crate::observe::activity::Activity;
+use crate::observe::disconnects::Disconnects;
+use crate::observe::probe::{Probe, ReplyTo, Tapped};
+use crate::observe::recent::Recent;
+use crate::observe::topic_rates::TopicRates;
+use crate::observe::tracer::Tracer;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
@@ -23,17 +28,20 @@ const TAP_BYTES_MAX: usize = 1 << 20;
 
 /// Where the response to a request goes.
 #[derive(Debug)]
-pub(crate) struct Caller {
-    pub(crate) id: u64,
-    pub(crate) reply: Sender<Reply>,
+pub(crate) enum Caller {
+    Query { id: u64, reply: Sender<Reply> },
+    Probe(ReplyTo<Response>),
 }
 
 impl Caller {
     pub(crate) fn respond(self, response: Response) {
-        self.reply.push(Reply {
-            id: self.id,
-            answer: Answer::Inspected(response),
-        });
+        match self {
+            Self::Query { id, reply } => reply.push(Reply {
+                id,
+                answer: Answer::Inspected(response),
+            }),
+            Self::Probe(reply_to) => drop(reply_to.send(response)),
+        }
     }
 }
 
@@ -52,20 +60,29 @@ pub(crate) struct Waiting {
 pub(crate) struct Tap {
     id: u64,
     slot: SessionSlot,
-    messages: Vec<(Arc<Message>, u64)>,
+    messages: Vec<Tapped>,
     bytes: usize,
     dropped: u64,
 }
 
 impl Tap {
-    pub(crate) fn push(&mut self, message: impl FnOnce() -> Arc<Message>, at_ms: u64) {
+    pub(crate) fn push(
+        &mut self,
+        message: impl FnOnce() -> Arc<Message>,
+        publisher: u64,
+        at_ms: u64,
+    ) {
         if self.messages.len() == TAP_MESSAGES_MAX || self.bytes >= TAP_BYTES_MAX {
             self.dropped += 1;
             return;
         }
         let message = message();
         self.bytes += message.size();
-        self.messages.push((message, at_ms));
+        self.messages.push(Tapped {
+            message,
+            at_ms,
+            publisher,
+        });
     }
 }
 
@@ -76,9 +93,57 @@ pub(crate) struct Operators {
     tickets: u64,
     taps: Vec<Tap>,
     disconnects: Disconnects,
+    /// By the hash of its client id, the activity of a session that has ended. The client's next session continues it.
+    ended: Recent<Activity>,
+    topics: TopicRates,
+    tracer: Tracer,
+    mailbox: Option<Receiver<Probe>>,
+    probes: VecDeque<Probe>,
 }
 
 impl Operators {
+    pub(crate) fn attach(&mut self, mailbox: Receiver<Probe>) {
+        self.mailbox = Some(mailbox);
+        self.fetch_probes();
+    }
+
+    pub(crate) fn fetch_probes(&mut self) {
+        self.probes
+            .extend(self.mailbox.iter().flat_map(Receiver::take_and_arm));
+    }
+
+    #[inline]
+    pub(crate) fn has_probes(&self) -> bool {
+        !self.probes.is_empty()
+    }
+
+    pub(crate) fn pop_probe(&mut self) -> Option<Probe> {
+        self.probes.pop_front()
+    }
+
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        self.topics.tick(now_ms);
+        self.tracer.remove_ended(now_ms);
+    }
+
+    pub(crate) const fn ended_mut(&mut self) -> &mut Recent<Activity> {
+        &mut self.ended
+    }
+
+    #[inline]
+    pub(crate) const fn topics_mut(&mut self) -> &mut TopicRates {
+        &mut self.topics
+    }
+
+    #[inline]
+    pub(crate) const fn tracer(&self) -> &Tracer {
+        &self.tracer
+    }
+
+    pub(crate) const fn tracer_mut(&mut self) -> &mut Tracer {
+        &mut self.tracer
+    }
+
     pub(crate) const fn disconnects(&self) -> &Disconnects {
         &self.disconnects
     }
@@ -134,15 +199,14 @@ impl Operators {
         self.taps.iter_mut().find(|tap| tap.slot == slot)
     }
 
-    pub(crate) fn read_tap(&mut self, id: u64) -> Response {
-        let Some(tap) = self.taps.iter_mut().find(|tap| tap.id == id) else {
-            return Response::NotHere;
-        };
+    /// Takes a tap's messages, and the number of those that it has dropped.
+    pub(crate) fn read_tap(&mut self, id: u64) -> Option<(Vec<Tapped>, u64)> {
+        let tap = self.taps.iter_mut().find(|tap| tap.id == id)?;
         tap.bytes = 0;
-        Response::Tapped(
+        Some((
             std::mem::take(&mut tap.messages),
             std::mem::take(&mut tap.dropped),
-        )
+        ))
     }
 
     /// Removes a tap, and returns its session slot.

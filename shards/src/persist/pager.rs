@@ -17,6 +17,7 @@ use corqtt_port::paging::{MoveReply, Paging, PagingLimits, QueueUsage, Read, ToP
 use corqtt_port::store::Token;
 use corqtt_session::{WantedPage, message_bytes};
 
+use crate::observe::probe::{self, Purged, QueuePage};
 use crate::persist::open_batch::Awaited;
 use crate::slot::SessionSlot;
 
@@ -42,6 +43,25 @@ pub(crate) enum Reader {
     /// The outbox for the peer with this Raft id.
     Outbox(u64),
     Move(Box<MoveRead>),
+    Operator(Box<OperatorRead>),
+}
+
+/// A read of a session's queue for an operator.
+#[derive(Debug)]
+pub(crate) struct OperatorRead {
+    pub(crate) client_id: Arc<str>,
+    pub(crate) session: SessionSlot,
+    pub(crate) generation: u32,
+    /// The page's first sequence number.
+    pub(crate) from: u64,
+    pub(crate) purpose: Purpose,
+}
+
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    List(probe::ReplyTo<Option<QueuePage>>),
+    /// Up to this sequence number.
+    Purge(u64, probe::ReplyTo<Option<Purged>>),
 }
 
 /// A read for the node that a session moves to.
@@ -146,11 +166,7 @@ impl Pager {
     /// Takes what is in the mailbox. The mailbox stays armed, so that a turn need not look at it unasked.
     pub(crate) fn fetch(&mut self) {
         let Some(port) = &self.port else { return };
-        let mut taken = Vec::new();
-        while !port.inbox.arm() {
-            port.inbox.drain(&mut taken);
-        }
-        self.arrived.extend(taken);
+        self.arrived.extend(port.inbox.take_and_arm());
     }
 
     pub(crate) fn pop_arrived(&mut self) -> Option<ToPager> {

@@ -85,6 +85,7 @@ impl Shard {
                 Reader::Ended(id) => self.read_ended_queue(id),
                 Reader::Outbox(peer) => self.read_outbox(peer),
                 Reader::Move(read) => self.read_for_move(read),
+                Reader::Operator(read) => self.repeat_operator_read(*read),
             }
             if self.budget.is_spent() {
                 break;
@@ -154,6 +155,7 @@ impl Shard {
             Reader::Ended(id) => self.pass_on_page(id, page),
             Reader::Outbox(peer) => self.page_outbox_in(peer, page),
             Reader::Move(read) => self.give_page(&read, page),
+            Reader::Operator(read) => self.handle_operator_page(*read, page),
         }
     }
 
@@ -221,9 +223,12 @@ impl Shard {
             if missing > 0 {
                 log::error!(client = state.client_id(), messages = missing; "the store has lost messages of this client's queue");
             }
-            let before = self.metrics.dropped();
-            state.drop_overdue(self.limits.paged(), self.metrics.drops_mut(), self.now);
-            self.count_client_drops(session, before);
+            state.drop_overdue(
+                self.limits.paged(),
+                self.metrics.session_drops_mut(),
+                self.now,
+            );
+            self.count_session_drops(session, "");
         }
         self.record_changes(session);
         let connection = self.sessions[session].connection;
@@ -236,17 +241,8 @@ impl Shard {
         self.ask_for_page(session);
     }
 
-    /// Adds the drops since the shard had counted `before` to a client's own count.
-    pub(crate) fn count_client_drops(&mut self, session: SessionSlot, before: u64) {
-        let dropped = self.metrics.dropped() - before;
-        if dropped > 0 {
-            let activity = &mut self.sessions[session].activity;
-            activity.past.get_or_insert_default().dropped += dropped;
-        }
-    }
-
     /// A page's messages, counted against this shard's memory.
-    pub(super) fn held_messages(
+    pub(crate) fn held_messages(
         &self,
         messages: Vec<(u64, Arc<Message>, Delivery)>,
     ) -> Vec<(u64, Held, Delivery)> {

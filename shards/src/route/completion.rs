@@ -157,6 +157,11 @@ impl Shard {
                     } else {
                         Some(self.connections.output(connection))
                     };
+                    let is_first_refusal = refused
+                        && slot
+                            .session
+                            .waiting_ack(key)
+                            .is_some_and(|(_, reason)| !reason.is_error());
                     let error = refused.then_some(ReasonCode::QUOTA_EXCEEDED);
                     crate::crash_point(match slot.session.awaited(key) {
                         Some(4) => "puback",
@@ -166,6 +171,9 @@ impl Shard {
                     });
                     let frees = slot.session.release(key, error, out);
                     self.freed_by_refusal(session, frees, waiter);
+                    if is_first_refusal {
+                        self.count_quota_refusal(session);
+                    }
                     self.report_answer(session);
                     if connection != ConnectionSlot::NONE {
                         self.connections.resume(connection);

@@ -30,6 +30,7 @@ impl Shard {
         next: impl FnOnce() -> Next,
         routed: &mut Routed,
     ) {
+        routed.publisher = publisher.client_id_hash;
         let retained = outgoing.message().retain;
         let step = fan_out_step(outgoing.message().size());
         let now = matches.hits.len().min(step);
@@ -70,7 +71,7 @@ impl Shard {
             // a tap (an operator's subscription) skips a message that is relayed for a moved session, because that is only a
             // second copy for one client
             if routed.only().is_none() {
-                tap.push(|| outgoing.share(), self.now.wall_ms);
+                tap.push(|| outgoing.share(), routed.publisher, self.now.wall_ms);
             }
             return;
         }
@@ -97,7 +98,7 @@ impl Shard {
             // not count there
             let move_receipt = Some(routed.move_receipt).filter(|_| qos == QoS::AtLeastOnce);
             outgoing.set_receipt(move_receipt.unwrap_or_default());
-        } else if !self.may_store(qos, outgoing, routed) {
+        } else if !self.may_store(session, qos, outgoing, routed) {
             return;
         }
         let connection = self.sessions[session].connection;
@@ -112,7 +113,6 @@ impl Shard {
         };
         let slot = &mut self.sessions[session];
         let before = slot.session.inflight_len();
-        let dropped = self.metrics.dropped();
         let limits = if is_stored {
             self.limits.of_queue(&slot.session)
         } else {
@@ -123,12 +123,9 @@ impl Shard {
             grant,
             out,
             limits,
-            self.metrics.drops_mut(),
+            self.metrics.session_drops_mut(),
             self.now,
         );
-        if delivered != Delivered::Sent && self.metrics.dropped() > dropped {
-            slot.activity.past.get_or_insert_default().dropped += self.metrics.dropped() - dropped;
-        }
         // a queued message counts as in flight if it has its packet id and waits for the store
         self.metrics
             .inflight_changed(before, slot.session.inflight_len());
@@ -144,6 +141,7 @@ impl Shard {
         match delivered {
             Delivered::Sent => {
                 self.metrics.count_sent(1);
+                slot.activity.sent.add(1);
                 if self
                     .connections
                     .is_early(connection, self.config.session.writes_pending_max)
@@ -171,6 +169,21 @@ impl Shard {
                 {
                     self.connections.close_soon(connection, close);
                 }
+            }
+        }
+        if delivered != Delivered::Sent {
+            let topic = outgoing.message().topic.as_str();
+            self.count_session_drops(session, topic);
+            if reached {
+                self.trace_decision(session, "queued", topic, |shard| {
+                    let state = &shard.sessions[session].session;
+                    format!(
+                        "queued={} inflight={} online={}",
+                        state.queue_len(),
+                        state.inflight_len(),
+                        state.is_connected()
+                    )
+                });
             }
         }
         if is_stored {
@@ -211,12 +224,23 @@ impl Shard {
 
     /// Prepares a delivery to a stored session by setting the receipt, if any, that counts its PUBACK. Returns false, and
     /// refuses the message, if the store is full and the message is not exempt from that limit.
-    fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
+    fn may_store(
+        &mut self,
+        session: SessionSlot,
+        qos: QoS,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) -> bool {
         // a message that was accepted earlier only moves within the store, so it is exempt unless the open batch is overfull
         let ignores_full_store = routed.ignores_full_store
             || outgoing.is_accepted() && !self.persistence.batch().is_overfull();
         if self.persistence.is_full() && !ignores_full_store {
-            self.metrics.count_drop(DropReason::StoreFull);
+            self.count_client_drops(
+                session,
+                DropReason::StoreFull,
+                1,
+                outgoing.message().topic.as_str(),
+            );
             routed.refused = true;
             return false;
         }

@@ -90,6 +90,7 @@ impl Shard {
                 ignores_full_store: routed.ignores_full_store
                     || is_stored_session && is_exactly_once,
                 retained: routed.retained,
+                publisher: routed.publisher,
                 index: routed.index,
                 label: routed.label.clone(),
                 is_broadcast: routed.is_broadcast,

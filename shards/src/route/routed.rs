@@ -55,6 +55,8 @@ pub(crate) struct NamedWill {
 /// The options with which a message is routed, and what its routing has caused so far.
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
+    /// The hash of the publisher's client id, for taps.
+    pub(crate) publisher: u64,
     /// (stream, item) of each stream item whose cumulative ack the publisher waits for.
     pub(crate) awaited: SmallVec<[(u8, u64); 2]>,
     /// The streams whose first item in `awaited` is awaited only as a copy of a retained message.

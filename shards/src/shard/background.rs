@@ -33,6 +33,7 @@ impl Shard {
                 Job::End(session) => self.end_subscriptions(session),
                 Job::Redispatch { left, from } => self.redispatch(left, from),
                 Job::Wills(from) => self.publish_wills(from),
+                Job::Bans(from) => self.disconnect_banned(from),
                 Job::Repair(repair) => self.continue_repair(repair),
             }
             if self.budget.left() <= end || boottime_ns() >= ends_ns {

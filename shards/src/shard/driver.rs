@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use corqtt_port::mailbox::Receiver;
 use corqtt_topics::ShardId;
 use glommio::io::PollableFd;
 use glommio::{LocalExecutorBuilder, Placement};
@@ -14,6 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::CapabilitySet;
 
 use crate::config::{Config, Runtime};
+use crate::observe::probe::Probe;
 use crate::shard::{Ports, Shard};
 
 /// Registered buffers of an executor (bytes): the shard does its own I/O, and the default is 10 MiB.
@@ -135,14 +137,32 @@ pub fn glommio_available(shards: u8) -> Result<(), String> {
 /// # Errors
 /// When the thread cannot be started.
 pub fn start(me: ShardId, config: &Arc<Config>, ports: Ports) -> Result<Starting, StartError> {
+    start_with_probes(me, config, ports, None)
+}
+
+/// As [`start`], with a [polled](corqtt_port::mailbox::polled) mailbox for probes.
+///
+/// # Errors
+/// When the thread cannot be started.
+pub fn start_with_probes(
+    me: ShardId,
+    config: &Arc<Config>,
+    ports: Ports,
+    probes: Option<Receiver<Probe>>,
+) -> Result<Starting, StartError> {
     let error = |cause: String| StartError { shard: me.0, cause };
     let cpu = config.cpus.get(usize::from(me.0)).copied();
     let (ready, started) = mpsc::sync_channel(1);
     let config = config.clone();
     let runtime = config.runtime;
+    let new = move || {
+        let mut shard = Shard::new(me, config, ports)?;
+        probes.map_or(Ok(()), |probes| shard.take_probes_from(probes))?;
+        Ok(shard)
+    };
     let run = move || match runtime {
-        Runtime::Epoll => run_epoll(me, config, ports, cpu, &ready),
-        Runtime::Glommio => run_glommio(me, config, ports, cpu, &ready),
+        Runtime::Epoll => run_epoll(new, cpu, &ready),
+        Runtime::Glommio => run_glommio(new, cpu, &ready),
     };
     let thread = std::thread::Builder::new()
         .name(format!("shard-{}", me.0))
@@ -157,8 +177,8 @@ pub fn start(me: ShardId, config: &Arc<Config>, ports: Ports) -> Result<Starting
 
 type Ready = mpsc::SyncSender<Result<(), String>>;
 
-fn build(me: ShardId, config: Arc<Config>, ports: Ports, ready: &Ready) -> Option<Shard> {
-    let (shard, result) = match Shard::new(me, config, ports) {
+fn build(new: impl FnOnce() -> rustix::io::Result<Shard>, ready: &Ready) -> Option<Shard> {
+    let (shard, result) = match new() {
         Ok(shard) => (Some(shard), Ok(())),
         Err(errno) => (None, Err(errno.to_string())),
     };
@@ -167,7 +187,7 @@ fn build(me: ShardId, config: Arc<Config>, ports: Ports, ready: &Ready) -> Optio
     shard
 }
 
-fn run_epoll(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize>, ready: &Ready) {
+fn run_epoll(new: impl FnOnce() -> rustix::io::Result<Shard>, cpu: Option<usize>, ready: &Ready) {
     if let Some(cpu) = cpu {
         let mut set = rustix::thread::CpuSet::new();
         set.set(cpu);
@@ -175,7 +195,7 @@ fn run_epoll(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize>,
             return drop(ready.send(Err(format!("it cannot be pinned to CPU {cpu}: {errno}"))));
         }
     }
-    let Some(mut shard) = build(me, config, ports, ready) else {
+    let Some(mut shard) = build(new, ready) else {
         return;
     };
     while !shard.is_finished() {
@@ -202,7 +222,7 @@ impl From<BorrowedFd<'_>> for EpollFd {
     }
 }
 
-fn run_glommio(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize>, ready: &Ready) {
+fn run_glommio(new: impl FnOnce() -> rustix::io::Result<Shard>, cpu: Option<usize>, ready: &Ready) {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
     let executor = LocalExecutorBuilder::new(placement)
         .io_memory(EXECUTOR_MEMORY_BYTES)
@@ -219,7 +239,7 @@ fn run_glommio(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize
         }
     };
     executor.run(async {
-        let Some(mut shard) = build(me, config, ports, ready) else {
+        let Some(mut shard) = build(new, ready) else {
             return;
         };
         let epoll =

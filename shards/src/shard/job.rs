@@ -45,6 +45,8 @@ pub(crate) enum Job {
     Redispatch { left: Leftover, from: FormerOwner },
     /// Publishes the wills of the sessions from this slot on, during shutdown.
     Wills(usize),
+    /// Disconnects the banned clients from this session slot on.
+    Bans(usize),
     /// Sends a peer the retained messages that it may lack.
     Repair(Repair),
 }

@@ -30,6 +30,7 @@ const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
 const KEY_TIMER: u64 = u64::MAX - 1;
 const KEY_PAGES: u64 = u64::MAX - 2;
+const KEY_PROBES: u64 = u64::MAX - 3;
 const KEY_LISTENER: u64 = u64::MAX - 1024;
 
 /// The source of an epoll event.
@@ -39,6 +40,8 @@ pub(crate) enum Ready {
     Wakeup,
     /// The mailbox for pages of stored queues.
     Pages,
+    /// The mailbox for probes.
+    Probes,
     /// A listener has connections waiting. The number is its index for [`Poller::accept`].
     Listener(usize),
     Connection(ConnectionKey),
@@ -111,8 +114,20 @@ impl Poller {
     }
 
     pub(crate) fn watch_pages(&self, mailbox: BorrowedFd<'_>) -> rustix::io::Result<()> {
-        let flags = EventFlags::IN | EventFlags::ET;
-        epoll::add(&self.epoll, mailbox, EventData::new_u64(KEY_PAGES), flags)
+        self.watch_mailbox(mailbox, KEY_PAGES)
+    }
+
+    pub(crate) fn watch_probes(&self, mailbox: BorrowedFd<'_>) -> rustix::io::Result<()> {
+        self.watch_mailbox(mailbox, KEY_PROBES)
+    }
+
+    fn watch_mailbox(&self, mailbox: BorrowedFd<'_>, key: u64) -> rustix::io::Result<()> {
+        epoll::add(
+            &self.epoll,
+            mailbox,
+            EventData::new_u64(key),
+            EventFlags::IN | EventFlags::ET,
+        )
     }
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
@@ -175,6 +190,7 @@ impl Poller {
         let ready = match event.data.u64() {
             KEY_INBOX => Ready::Wakeup,
             KEY_PAGES => Ready::Pages,
+            KEY_PROBES => Ready::Probes,
             KEY_TIMER => {
                 self.timer_ms = u64::MAX;
                 Ready::Wakeup

@@ -35,6 +35,8 @@ impl Shard {
         }
         self.drop_expired();
         self.persistence.pager_mut().resume_postponed();
+        self.operators.tick(self.now.mono_ms);
+        self.enforce_new_bans();
         self.outbound.shrink();
         self.check_memory();
         self.log_limits();
@@ -43,7 +45,7 @@ impl Shard {
     }
 
     /// Drops expired messages from session queues, so that they do not fill the queues of offline clients. Each call
-    /// continues with the session after the last one examined.
+    /// continues with the session after the last one examined, and updates the sessions' rates.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
         for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {
@@ -52,10 +54,12 @@ impl Shard {
             if !slot.used {
                 continue;
             }
-            let dropped = slot
-                .session
-                .drop_expired(left, self.metrics.drops_mut(), self.now);
+            slot.sample_activity(self.now.mono_ms);
+            let dropped =
+                slot.session
+                    .drop_expired(left, self.metrics.session_drops_mut(), self.now);
             if dropped > 0 {
+                self.count_session_drops(session, "");
                 self.record_changes(session);
             }
             // a stored range is read for its expired messages, and for a client whose page was postponed

@@ -63,6 +63,7 @@ impl Shard {
         let may_read = self.connections.has_ready() || self.has_due_publishers();
         (may_read && !self.outbound.is_local_stream_full())
             || self.inbox.has_messages()
+            || self.operators.has_probes()
             || self.inbound.has_runnable()
             || self.connections.has_dirty()
             || self.fan_outs.has_work()
@@ -108,11 +109,15 @@ impl Shard {
             match self.poller.take_event(index) {
                 (Ready::Wakeup, _) => {}
                 (Ready::Pages, _) => self.persistence.pager_mut().fetch(),
+                (Ready::Probes, _) => self.operators.fetch_probes(),
                 (Ready::Listener(index), _) => self.accept(index),
                 (Ready::Connection(key), flags) => self.connections.handle_event(key, flags),
             }
         }
         self.take_messages();
+        if self.operators.has_probes() {
+            self.answer_probe();
+        }
         self.continue_durable();
         let has_fired = self.fire_timers();
         self.continue_fan_outs();

@@ -424,6 +424,27 @@ impl Session {
         self.end_used_range()
     }
 
+    /// As [`Self::page_in`], for a page that was read after a commit of all the session's changes, without the session asking.
+    pub fn page_in_unasked(
+        &mut self,
+        from: u64,
+        upto: u64,
+        messages: impl Iterator<Item = (u64, Held, Delivery)>,
+    ) {
+        let wait = self.paged_mut().map_or(Wait::Nothing, |paged| paged.wait);
+        let wanted = WantedPage {
+            from,
+            upto,
+            is_committed: true,
+            previous_bytes: 0,
+            is_for_groups: false,
+            makes_room: false,
+        };
+        self.page_in(wanted, upto, messages);
+        // the session's own read is still answered
+        self.set_wait(wait);
+    }
+
     /// Joins head and tail if nothing lies between them any more. Returns the messages that the range still counted.
     fn end_used_range(&mut self) -> u64 {
         let is_used = |paged: &mut Box<Paged>| {

@@ -269,6 +269,22 @@ impl Session {
         max
     }
 
+    /// Drops up to `max` messages from the front of the queue, as far as they are in memory and their sequence numbers are at
+    /// most `upto`. Returns how many were dropped.
+    pub fn purge(&mut self, upto: u64, max: usize) -> usize {
+        let count = self
+            .queue
+            .head
+            .iter()
+            .take(max)
+            .take_while(|queued| queued.seq <= upto)
+            .count();
+        for _ in 0..count {
+            self.drop_oldest();
+        }
+        count
+    }
+
     /// Whether the queue must not grow, because memory is full and the queue would grow there.
     const fn lacks_memory(&self, limits: &Limits) -> bool {
         limits.memory_full && !self.is_paged

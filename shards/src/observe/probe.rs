@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Probes: an operator's requests to a shard, each with a channel for its answer.
+//!
+//! Each probe is a bounded amount of work, and its sender waits for the answer before it sends the next.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, QoS};
+use corqtt_port::inspect::{ClientDetails, Disconnect, Response, Scan, Scanned, Search};
+use corqtt_session::TransferredMessage;
+use futures_channel::oneshot;
+
+use crate::access::ban_table::Ban;
+use crate::config::Network;
+use crate::observe::problems::Problem;
+use crate::observe::topic_rates::TopicRate;
+use crate::observe::trace::Trace;
+
+/// Takes the answer to a [`Probe`].
+pub type ReplyTo<T> = oneshot::Sender<T>;
+
+/// Operator to shard. A probe for one client id may go to all shards; those without the session answer `None`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Probe {
+    /// Scans the sessions by client id and user name.
+    Clients(Scan, ReplyTo<Scanned<ClientReport>>),
+    Client(Arc<str>, ReplyTo<Option<ClientReport>>),
+    /// A client's drops and refusals, also if its session has ended recently, and its last disconnects.
+    History(Arc<str>, ReplyTo<(Vec<Problem>, Vec<Arc<Disconnect>>)>),
+    /// Scans the sessions for client ids, each with its measure.
+    Rank(Ranking, ReplyTo<Scanned<(f64, Box<str>)>>),
+    /// Scans the sessions for subscriptions that match a valid topic name.
+    Subscribers(Arc<str>, Scan, ReplyTo<Scanned<Subscriber>>),
+    /// The topics that this shard's clients publish to. With `true`, the shard samples more messages for a while.
+    Topics(bool, ReplyTo<Vec<TopicRate>>),
+    /// Reads a client's messages from a sequence number on.
+    ReadQueue(Arc<str>, u64, ReplyTo<Option<QueuePage>>),
+    /// Drops the next of a client's queued messages, up to a sequence number.
+    Purge(Arc<str>, u64, ReplyTo<Option<Purged>>),
+    /// The node's bans, apart from bare client ids. Any shard knows all of them, also the expired ones.
+    Bans(ReplyTo<Vec<Ban>>),
+    /// Answers when the shard's changes so far are durable.
+    Commit(ReplyTo<Response>),
+    /// Records into a trace until that ends.
+    Trace(Arc<Trace>, ReplyTo<()>),
+    /// Takes a tap's messages, and the number of those that it dropped behind them.
+    ReadTap(u64, ReplyTo<Option<(Vec<Tapped>, u64)>>),
+    /// Remembers for a while who publishes to a valid filter, and names those of these [`Tapped::publisher`]s that it knows.
+    Publishers(Arc<str>, Arc<[u64]>, ReplyTo<Vec<(u64, Box<str>)>>),
+}
+
+/// A session with its counters. They begin when the session begins on this node.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ClientReport {
+    pub details: ClientDetails,
+    pub messages_received: u64,
+    pub messages_sent: u64,
+    pub received_per_sec: f32,
+    pub sent_per_sec: f32,
+    pub queued_bytes: usize,
+    /// Refused publishes and subscriptions.
+    pub refused: u64,
+    pub reconnects: u16,
+    /// For at least so long, the client has had messages in flight and has acknowledged none.
+    pub unacknowledged_secs: u8,
+}
+
+/// What clients are ranked by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Measure {
+    ReceivedRate,
+    SentRate,
+    Bytes,
+    Queued,
+    Inflight,
+    Dropped,
+    Refused,
+    Reconnects,
+}
+
+/// One step of a ranking.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Ranking {
+    /// 0, or the `next` of the previous step.
+    pub from: u64,
+    pub search: Search,
+    pub is_online: Option<bool>,
+    pub network: Option<Network>,
+    /// `None`: every client measures 0.
+    pub measure: Option<Measure>,
+    /// Matches that measure no more than this are only counted.
+    pub floor: Option<f64>,
+}
+
+/// A subscription that matches a topic.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Subscriber {
+    pub client_id: Box<str>,
+    pub username: Box<str>,
+    pub filter: Box<str>,
+    pub qos: QoS,
+    pub is_online: bool,
+    pub queued: usize,
+    /// Whether the client may read the topic, and the deciding rule. `None`: the shard has no rules for the client.
+    pub ruling: Option<(bool, String)>,
+}
+
+/// Messages in flight or queued, oldest first.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct QueuePage {
+    pub messages: Vec<TransferredMessage>,
+    /// The sequence number at which the next page begins; `None` at the end.
+    pub next: Option<u64>,
+}
+
+/// One step of a purge.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Purged {
+    pub messages: u64,
+    /// The sequence number for the next step, which spares newer messages; `None` at the end.
+    pub next: Option<u64>,
+    /// The session is moving, or its node has no lease.
+    pub is_refused: bool,
+}
+
+/// A message that a tap has collected.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Tapped {
+    pub message: Arc<Message>,
+    /// Unix time.
+    pub at_ms: u64,
+    /// The hash of the publisher's client id; 0 for a message of the broker or an operator.
+    pub publisher: u64,
+}

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers probes.
+
+use corqtt_codec::TopicName;
+use corqtt_port::mailbox::Receiver;
+
+use crate::observe::listing::{COPY_COST, Cost};
+use crate::observe::operators::Caller;
+use crate::observe::probe::{Probe, ReplyTo};
+use crate::shard::Shard;
+
+/// The most disconnects in a client's history.
+const DISCONNECTS_MAX: usize = 20;
+
+/// Answers, unless the operator has stopped waiting.
+pub(super) fn reply<T>(reply_to: ReplyTo<T>, answer: T) {
+    drop(reply_to.send(answer));
+}
+
+impl Shard {
+    /// `mailbox` must be a polled one.
+    pub(crate) fn take_probes_from(&mut self, mailbox: Receiver<Probe>) -> rustix::io::Result<()> {
+        self.poller
+            .watch_probes(mailbox.fd().ok_or(rustix::io::Errno::INVAL)?)?;
+        self.operators.attach(mailbox);
+        Ok(())
+    }
+
+    /// Answers one probe, so that many operators do not make a turn long.
+    #[cold]
+    pub(crate) fn answer_probe(&mut self) {
+        let Some(probe) = self.operators.pop_probe() else {
+            return;
+        };
+        let (mut cost, now_ms) = (Cost::default(), self.now.mono_ms);
+        match probe {
+            Probe::Clients(scan, to) => reply(to, self.scan_clients(&scan, &mut cost)),
+            Probe::Client(id, to) => reply(
+                to,
+                self.sessions
+                    .find(&id)
+                    .map(|session| self.describe_client(session, &mut cost)),
+            ),
+            Probe::History(id, to) => {
+                let activity = self
+                    .sessions
+                    .find(&id)
+                    .map(|session| &self.sessions[session].activity);
+                let activity =
+                    activity.or_else(|| self.operators.ended_mut().get(self.sessions.hash(&id)));
+                let problems = activity
+                    .map(|of| of.problems().to_vec())
+                    .unwrap_or_default();
+                reply(
+                    to,
+                    (
+                        problems,
+                        self.operators
+                            .disconnects()
+                            .of(&id)
+                            .take(DISCONNECTS_MAX)
+                            .collect(),
+                    ),
+                );
+            }
+            Probe::Rank(ranking, to) => reply(to, self.rank_clients(&ranking, &mut cost)),
+            Probe::Subscribers(topic, scan, to) => reply(
+                to,
+                self.scan_subscribers(TopicName::trusted(&topic), &scan, &mut cost),
+            ),
+            Probe::Topics(is_watched, to) => {
+                let topics = self.operators.topics_mut();
+                if is_watched {
+                    topics.watch(now_ms);
+                }
+                let rates = topics.all(now_ms);
+                cost.add(rates.len() * COPY_COST, 0);
+                reply(to, rates);
+            }
+            Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
+            Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
+            Probe::Bans(to) => reply(to, self.limits.admission().bans.all()),
+            Probe::Commit(to) => self.respond_when_durable(Caller::Probe(to)),
+            Probe::Trace(trace, to) => {
+                self.operators.tracer_mut().add(trace);
+                reply(to, ());
+            }
+            Probe::ReadTap(tap, to) => reply(to, self.operators.read_tap(tap)),
+            Probe::Publishers(filter, hashes, to) => {
+                let tracer = self.operators.tracer_mut();
+                tracer.watch(filter, now_ms);
+                reply(
+                    to,
+                    hashes
+                        .iter()
+                        .filter_map(|hash| Some((*hash, tracer.publisher(*hash)?)))
+                        .collect(),
+                );
+            }
+        }
+        self.budget.spend(cost.work());
+    }
+}

@@ -1,0 +1,212 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A trace: the packets and decisions that concern some clients or topics, on one node.
+//!
+//! All shards append to one buffer, which gives the node's events one order and one limit. Only a traced event takes its lock.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use corqtt_codec::SHARE_PREFIX;
+use corqtt_port::kernel::wall_ms;
+
+use crate::config::Network;
+
+/// What a trace records. An event must meet every condition that is given.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TraceOptions {
+    pub client_id: Option<String>,
+    pub username: Option<String>,
+    pub network: Option<Network>,
+    /// A topic filter that is not shared.
+    pub filter: Option<String>,
+    /// Longer payloads are cut.
+    pub payload_bytes_max: usize,
+    /// The trace ends when its events take this much memory.
+    pub bytes_max: usize,
+}
+
+/// A packet or a decision.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TraceEvent {
+    /// Unix time. No two events of a trace have the same.
+    pub at_us: u64,
+    pub client_id: Box<str>,
+    pub username: Box<str>,
+    /// The address of the current or last connection, if there was one on this node.
+    pub remote: Box<str>,
+    /// `received`, `sent` or `decision`.
+    pub kind: &'static str,
+    /// The packet's type, or what was decided.
+    pub name: &'static str,
+    pub topic: Box<str>,
+    pub detail: Box<str>,
+    /// The beginning of a PUBLISH's payload, and the size of all of it.
+    pub payload: Option<(Box<[u8]>, usize)>,
+}
+
+impl TraceEvent {
+    fn memory_bytes(&self) -> usize {
+        let texts = [
+            &self.client_id,
+            &self.username,
+            &self.remote,
+            &self.topic,
+            &self.detail,
+        ];
+        size_of::<Self>()
+            + texts.iter().map(|text| text.len()).sum::<usize>()
+            + self.payload.as_ref().map_or(0, |(bytes, _)| bytes.len())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    events: Vec<TraceEvent>,
+    bytes: usize,
+}
+
+/// Shared by the shards of a node and the operator's thread.
+#[derive(Debug)]
+pub struct Trace {
+    options: TraceOptions,
+    /// Unix time; 0 once the trace is stopped or full.
+    ends_at_ms: AtomicU64,
+    buffer: Mutex<Buffer>,
+}
+
+impl Trace {
+    #[must_use]
+    pub fn new(options: TraceOptions, ends_at_ms: u64) -> Self {
+        Self {
+            options,
+            ends_at_ms: ends_at_ms.into(),
+            buffer: Mutex::default(),
+        }
+    }
+
+    pub fn stop(&self) {
+        self.ends_at_ms.store(0, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        wall_ms() < self.ends_at_ms.load(Ordering::Relaxed)
+    }
+
+    /// Whether the trace has ended early, because of [`TraceOptions::bytes_max`].
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.buffer().bytes >= self.options.bytes_max
+    }
+
+    #[must_use]
+    pub fn event_count(&self) -> usize {
+        self.buffer().events.len()
+    }
+
+    /// The events behind the one at `after_us`, until they take `bytes_max`.
+    #[must_use]
+    pub fn read(&self, after_us: u64, bytes_max: usize) -> Vec<TraceEvent> {
+        let (buffer, mut bytes) = (self.buffer(), 0);
+        let first = buffer
+            .events
+            .partition_point(|event| event.at_us <= after_us);
+        let fits = |event: &&TraceEvent| {
+            let before = bytes;
+            bytes += event.memory_bytes();
+            before < bytes_max
+        };
+        buffer.events[first..]
+            .iter()
+            .take_while(fits)
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn selects_client(&self, id: &str, username: &str, address: Option<IpAddr>) -> bool {
+        let options = &self.options;
+        self.ends_at_ms.load(Ordering::Relaxed) > 0
+            && options.client_id.as_ref().is_none_or(|wanted| wanted == id)
+            && options
+                .username
+                .as_ref()
+                .is_none_or(|wanted| wanted == username)
+            && options
+                .network
+                .is_none_or(|network| address.is_some_and(|address| network.contains(address)))
+    }
+
+    /// `topic` is a topic name or filter, or empty for an event without one.
+    pub(crate) fn selects_topic(&self, topic: &str) -> bool {
+        self.options
+            .filter
+            .as_ref()
+            .is_none_or(|filter| !topic.is_empty() && overlap(filter, topic))
+    }
+
+    pub(crate) fn push(&self, mut event: TraceEvent, payload: Option<&[u8]>) {
+        event.payload = payload.map(|whole| {
+            (
+                whole[..whole.len().min(self.options.payload_bytes_max)].into(),
+                whole.len(),
+            )
+        });
+        let now_us = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_micros() as u64;
+        let mut buffer = self.buffer();
+        if now_us / 1000 >= self.ends_at_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        event.at_us = now_us.max(buffer.events.last().map_or(0, |last| last.at_us + 1));
+        buffer.bytes += event.memory_bytes();
+        buffer.events.push(event);
+        if buffer.bytes >= self.options.bytes_max {
+            self.stop();
+        }
+    }
+
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether some topic name matches both `filter` and `other`, which is a filter or a name.
+fn overlap(filter: &str, other: &str) -> bool {
+    let shared = other
+        .strip_prefix(SHARE_PREFIX)
+        .and_then(|rest| rest.split_once('/'));
+    let other = shared.map_or(other, |(_, filter)| filter);
+    if filter.starts_with('$') != other.starts_with('$') {
+        return false;
+    }
+    let (mut ours, mut theirs) = (filter.split('/'), other.split('/'));
+    loop {
+        match (ours.next(), theirs.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+            _ => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::overlap;
+
+    #[test]
+    fn filters_overlap_if_a_name_matches_both() {
+        for other in ["a/b", "a/b/c/d", "+/b", "#", "$share/g/a/#"] {
+            assert!(overlap("a/+/#", other), "{other}");
+        }
+        for other in ["a", "b/#", "+", "$share/a/b/c"] {
+            assert!(!overlap("a/+/#", other), "{other}");
+        }
+        assert!(!overlap("#", "$SYS/broker/uptime"));
+    }
+}
