@@ -83,13 +83,32 @@ impl Admin {
         }
     }
 
+    /// The rules that every user has beside its own.
+    pub(crate) async fn common_rules(&self) -> Result<Vec<(String, i64)>, EditError> {
+        self.ask(Request::CommonRules).await
+    }
+
+    /// What and where the source is, without secrets.
+    pub(crate) async fn place(&self) -> Result<String, EditError> {
+        self.ask(Request::Place).await
+    }
+
     pub(crate) async fn explain(
         &self,
-        client: Identity,
+        client_id: &str,
+        username: &str,
         action: Action,
-        topic: String,
+        topic: &str,
     ) -> Result<Explanation, EditError> {
-        self.ask(|reply| Request::Explain(client, action, topic, reply))
+        let client = Identity {
+            client_id: client_id.into(),
+            username: (!username.is_empty()).then(|| username.into()),
+            remote: "".into(),
+            listener: None,
+            certificate: None,
+            login: None,
+        };
+        self.ask(|reply| Request::Explain(client, action, topic.to_owned(), reply))
             .await
     }
 

@@ -47,6 +47,10 @@ pub(super) trait Source: Send {
     fn logins(&self) -> Logins<'_>;
     /// All rules of `key`.
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>>;
+    /// The rules that every key has beside its own.
+    fn common_rules(&self) -> Option<&Rules> {
+        None
+    }
     /// `Some` for a server that the HTTP API can change.
     fn editable(&self) -> Option<&dyn Editable> {
         None

@@ -38,6 +38,8 @@ const CAUSES: [&str; 7] = [
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub(super) backlog: Arc<Backlog>,
+    /// The brokers and the default topic.
+    place: String,
     pub(super) sent: AtomicU64,
     pub(super) retried: AtomicU64,
     pub(super) rejected: AtomicU64,
@@ -49,15 +51,24 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(backlog: Arc<Backlog>) -> Self {
+    pub(super) fn new(backlog: Arc<Backlog>, place: String) -> Self {
         Self {
             backlog,
+            place,
             ..Self::default()
         }
     }
 
     pub(super) fn count_error(&self, cause: Cause) {
         self.errors[cause as usize].fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn place(&self) -> &str {
+        &self.place
+    }
+
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.backlog.total_bytes()
     }
 
     /// Records since start, by outcome.
@@ -86,7 +97,7 @@ impl Metrics {
         };
         [
             ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.is_up.load(Relaxed).into()),
-            ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.backlog.total_bytes()),
+            ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.waiting_bytes()),
             ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.disk_bytes.load(Relaxed)),
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", age_ms / 1000),
         ]

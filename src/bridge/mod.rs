@@ -66,7 +66,12 @@ impl Bridge {
         let config = Arc::new(config);
         let refuses_above = (config.buffer.full == Full::Refuse).then(|| config.capacity_bytes());
         let backlog = Arc::new(Backlog::new(refuses_above));
-        let metrics = Arc::new(Metrics::new(backlog.clone()));
+        let place = format!(
+            "topic {} at {}",
+            config.routes.default_topic(),
+            config.kafka.brokers.join(", ")
+        );
+        let metrics = Arc::new(Metrics::new(backlog.clone(), place));
         let reserve = Arc::new(Reserve::new(config.clone(), backlog.clone()));
         let (to_buffer, inbox) = mailbox::blocking();
         let (stopping, is_stopping) = watch::channel(false);

@@ -6,6 +6,7 @@
 
 mod guard;
 pub(crate) mod http;
+mod shard_probes;
 pub(crate) mod shard_queries;
 mod shard_requests;
 mod sys_topics;
@@ -26,7 +27,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::bridge;
 use crate::edge::guard::Guard;
 use crate::edge::http::ApiState;
-use crate::edge::http::api::peers;
+use crate::edge::http::api::{peers, traces};
 use crate::edge::http::{Access, Login, LoginTask, Maxima, Sources};
 use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;
@@ -47,7 +48,7 @@ pub(crate) struct Parts {
     pub(crate) inboxes: Vec<Sender<ToShard>>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) sys_topic_interval: Duration,
-    pub(crate) comqtt_api: bool,
+    pub(crate) api: ApiState,
     pub(crate) has_dashboard: bool,
     pub(crate) http: Option<Http>,
     /// Answers health checks until the edge thread takes HTTP over.
@@ -374,12 +375,13 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         cluster: parts.cluster,
         auth: parts.auth,
         has_dashboard: parts.has_dashboard,
-        api: ApiState::new(parts.comqtt_api),
+        api: parts.api,
         auth_admin: parts.auth_admin,
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),
         settings: parts.settings,
         maxima: parts.maxima,
     });
+    tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {
         tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));

@@ -12,7 +12,8 @@ use corqtt_port::mailbox::{self, Receiver, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Answer;
 use corqtt_shards::{
-    Admission, Clients, Config, Driven, Ports, Restored, Starting, ToShard, start,
+    Admission, Clients, Config, Driven, Ports, Probe, Restored, Starting, ToShard,
+    start_with_probes,
 };
 use corqtt_topics::ShardId;
 
@@ -24,7 +25,7 @@ use super::placement::spare_cpu;
 use crate::auth::{self, Authority};
 use crate::bridge::{self, Bridge};
 use crate::cluster::{self, Cluster, ClusterMailboxes};
-use crate::edge::http::Maxima;
+use crate::edge::http::{ApiState, ListenerInfo, Maxima};
 use crate::edge::shard_queries::Phase;
 use crate::edge::{self, Edge, Http, StartupServer};
 use crate::logging::LogHandle;
@@ -163,6 +164,7 @@ struct Node<'a> {
     edges: Edges,
     config: Arc<Config>,
     inboxes: Vec<Sender<ToShard>>,
+    probes: Vec<Sender<Probe>>,
     replica: Arc<ReplicaState>,
     clients: Arc<Clients>,
     cluster: Option<Cluster>,
@@ -207,6 +209,7 @@ impl<'a> Node<'a> {
             config,
             inboxes,
             replica,
+            probes: Vec::new(),
             clients: Arc::default(),
             cluster: None,
             authority: None,
@@ -218,7 +221,7 @@ impl<'a> Node<'a> {
 
     /// Starts a thread for each shard, and waits until all of them run.
     fn start_shards(
-        &self,
+        &mut self,
         receivers: Vec<Receiver<ToShard>>,
         restored: Vec<Option<Restored>>,
         mailboxes: Option<&ClusterMailboxes>,
@@ -261,7 +264,15 @@ impl<'a> Node<'a> {
                 clients: self.clients.clone(),
                 restored,
             };
-            starting.push(start(ShardId(number), config, ports)?);
+            let (sender, probes) =
+                mailbox::polled().context("no file descriptor for a shard's probes")?;
+            self.probes.push(sender);
+            starting.push(start_with_probes(
+                ShardId(number),
+                config,
+                ports,
+                Some(probes),
+            )?);
         }
         let shards = starting.into_iter().map(Starting::wait);
         Ok(shards.collect::<Result<_, _>>()?)
@@ -328,12 +339,26 @@ impl<'a> Node<'a> {
             bridge,
             ..
         } = self;
+        let mqtt = config
+            .listeners
+            .iter()
+            .map(|of| ListenerInfo::new(&of.id, settings.protocol_of(&of.id), &of.bound.place));
+        let scheme = if settings.login.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        let api = http
+            .iter()
+            .flat_map(Http::addresses)
+            .map(|address| ListenerInfo::new("http", scheme, &address));
+        let listeners = mqtt.chain(api).collect();
         Edge::start(edge::Parts {
             edges: self.edges,
             inboxes: self.inboxes.clone(),
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
-            comqtt_api: settings.comqtt_api,
+            api: ApiState::new(settings.comqtt_api, self.probes.clone(), listeners),
             has_dashboard: settings.dashboard.is_some(),
             http,
             startup_server,

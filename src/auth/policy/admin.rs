@@ -22,6 +22,8 @@ pub(in crate::auth) enum Request {
     Scheme(Reply<Scheme>),
     Users(Reply<Vec<(String, bool)>>),
     Rules(String, Reply<Vec<(String, i64)>>),
+    CommonRules(Reply<Vec<(String, i64)>>),
+    Place(Reply<String>),
     Edit(String, Edit, Reply<()>),
     Explain(Identity, Action, String, Reply<Explanation>),
 }
@@ -55,6 +57,18 @@ impl Policy {
             Request::Rules(key, reply) => {
                 drop(reply.send(self.with_server(|server| server.own_rules(&key)).await))
             }
+            Request::CommonRules(reply) => {
+                let rules = self
+                    .file
+                    .source
+                    .common_rules()
+                    .map_or(&[][..], |common| common.rules());
+                let rules = rules
+                    .iter()
+                    .map(|rule| (rule.filter().to_owned(), rule.permission() as i64));
+                drop(reply.send(Ok(rules.collect())));
+            }
+            Request::Place(reply) => drop(reply.send(Ok(self.file.source.place()))),
             Request::Edit(key, edit, reply) => drop(reply.send(self.edit(&key, &edit).await)),
             Request::Explain(client, action, topic, reply) => {
                 drop(reply.send(self.explain(&client, action, &topic).await))

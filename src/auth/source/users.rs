@@ -124,6 +124,10 @@ impl Source for Users {
         Logins::Stored(self)
     }
 
+    fn common_rules(&self) -> Option<&Rules> {
+        Some(&self.common)
+    }
+
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
         Box::pin(async { Ok(self.rules.get(key).unwrap_or(&self.common).clone()) })
     }

@@ -27,7 +27,7 @@ impl Rig {
             directory.path().display()
         ));
         let config = Arc::new(config.expect("valid settings"));
-        let metrics = Arc::new(Metrics::new(Arc::new(Backlog::new(None))));
+        let metrics = Arc::new(Metrics::new(Arc::new(Backlog::new(None)), String::new()));
         let (inbox, shard) = mailbox::blocking();
         Self {
             buffer: Buffer::open(config, metrics, vec![inbox]).expect("a buffer"),

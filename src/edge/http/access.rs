@@ -7,14 +7,17 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
+use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
-use axum::http::header::{CONTENT_LENGTH, LOCATION, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, ORIGIN, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
 
 use super::caller::{self, Credential, Remote};
 use super::cors::Cors;
@@ -27,6 +30,8 @@ use crate::settings::{Host, HttpSettings, LoginSettings};
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The body limit of the routes that take passwords.
 const ACCOUNT_BODY_BYTES_MAX: usize = 8 << 10;
+/// How often the token of a stream of events is checked again.
+const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// The settings that decide who needs a login.
 #[derive(Clone, Debug)]
@@ -173,7 +178,7 @@ pub(super) async fn check(
     response
 }
 
-async fn pass(access: &Access, sources: &Sources, request: Request, next: Next) -> Response {
+async fn pass(access: &Access, sources: &Arc<Sources>, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     let remote = Remote::of(&parts);
     let pattern = parts.extensions.get::<MatchedPath>().cloned();
@@ -225,7 +230,22 @@ async fn pass(access: &Access, sources: &Sources, request: Request, next: Next) 
     let mut request = Request::from_parts(parts, body);
     DefaultBodyLimit::max(bytes_max).apply(&mut request);
     if !is_change {
-        return next.run(request).await;
+        let credential = Credential::of(request.headers());
+        let response = next.run(request).await;
+        let is_endless = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|of| of == "text/event-stream");
+        return match credential.filter(|_| is_endless) {
+            Some(credential) => response.map(|body| {
+                Body::from_stream(body.into_data_stream().take_until(revoked(
+                    sources.clone(),
+                    credential,
+                    need,
+                )))
+            }),
+            None => response,
+        };
     }
     let mut line = ChangeLine {
         user,
@@ -237,6 +257,20 @@ async fn pass(access: &Access, sources: &Sources, request: Request, next: Next) 
     let response = next.run(request).await;
     line.status = Some(response.status());
     response
+}
+
+/// Returns when a token no longer meets `need`.
+async fn revoked(sources: Arc<Sources>, credential: Credential, need: Need) {
+    loop {
+        tokio::time::sleep(RECHECK_PERIOD).await;
+        let identity = sources
+            .login
+            .identify(credential.token(), sources.cluster.as_ref())
+            .await;
+        if identity.is_none_or(|identity| need.check(&identity).is_err()) {
+            return;
+        }
+    }
 }
 
 /// The log line of a change. It is written on drop, because a caller who hangs up may still have changed something.

@@ -3,9 +3,15 @@
 
 use std::sync::Arc;
 
+use corqtt_port::mailbox::Sender;
+use corqtt_shards::Probe;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
+use utoipa::ToSchema;
 
 use super::scan_cache::ScanCache;
+use super::trace_table::TraceTable;
+use crate::edge::shard_probes::ShardProbes;
 
 /// Live subscriptions that may be open at a time.
 pub(super) const STREAMS_MAX: usize = 32;
@@ -16,14 +22,42 @@ pub(crate) struct ApiState {
     pub(super) is_comqtt: bool,
     pub(super) scans: ScanCache,
     pub(super) streams: Arc<Semaphore>,
+    pub(super) probes: ShardProbes,
+    pub(super) traces: TraceTable,
+    pub(super) listeners: Vec<ListenerInfo>,
 }
 
 impl ApiState {
-    pub(crate) fn new(is_comqtt: bool) -> Self {
+    pub(crate) fn new(
+        is_comqtt: bool,
+        probes: Vec<Sender<Probe>>,
+        listeners: Vec<ListenerInfo>,
+    ) -> Self {
         Self {
             is_comqtt,
             scans: ScanCache::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            probes: ShardProbes(probes),
+            traces: TraceTable::default(),
+            listeners,
+        }
+    }
+}
+
+/// An address that a node listens on.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ListenerInfo {
+    id: String,
+    protocol: String,
+    address: String,
+}
+
+impl ListenerInfo {
+    pub(crate) fn new(id: &str, protocol: &str, address: &dyn ToString) -> Self {
+        Self {
+            id: id.to_owned(),
+            protocol: protocol.to_owned(),
+            address: address.to_string(),
         }
     }
 }

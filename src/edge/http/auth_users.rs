@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use corqtt_codec::TopicFilter;
-use corqtt_port::auth::Identity;
 use corqtt_topics::acl::Action;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -24,6 +23,7 @@ type Answer<T> = Result<Json<T>, Failure>;
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
         .routes(routes!(source))
+        .routes(routes!(common_rules))
         .routes(routes!(check_by_query, check_by_body))
         .routes(routes!(users, put_user))
         .routes(routes!(update_user, delete_user))
@@ -243,14 +243,23 @@ async fn delete_user(
 #[utoipa::path(get, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), responses((status = OK, body = Vec<AclRule>)))]
 async fn rules(State(sources): Shared, PathParts(key): PathParts<String>) -> Answer<Vec<AclRule>> {
     check_text("username", &key)?;
-    let mut rules = admin(&sources)?.rules(key).await?;
+    Ok(sorted(admin(&sources)?.rules(key).await?))
+}
+
+/// The rules that every user has beside its own: the top-level `acl` of a users file, and mosquitto's patterns.
+#[utoipa::path(get, path = "/api/v1/auth/acl", tag = "auth", responses((status = OK, body = Vec<AclRule>)))]
+async fn common_rules(State(sources): Shared) -> Answer<Vec<AclRule>> {
+    Ok(sorted(admin(&sources)?.common_rules().await?))
+}
+
+fn sorted(mut rules: Vec<(String, i64)>) -> Json<Vec<AclRule>> {
     rules.sort_unstable();
-    Ok(Json(
+    Json(
         rules
             .into_iter()
             .map(|(topic, access)| AclRule { topic, access })
             .collect(),
-    ))
+    )
 }
 
 /// Adds or replaces a rule.
@@ -356,16 +365,8 @@ async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> 
             ));
         }
     };
-    let client = Identity {
-        client_id: client_id.into(),
-        username: (!username.is_empty()).then(|| username.into()),
-        remote: "".into(),
-        listener: None,
-        certificate: None,
-        login: None,
-    };
     let explained = match &sources.auth_admin {
-        Some(admin) => admin.explain(client, action, topic.to_owned()).await?,
+        Some(admin) => admin.explain(&client_id, &username, action, topic).await?,
         None => Explanation::without_rule(true, "authentication is off"),
     };
     Ok(Json(AclDecision {

@@ -23,6 +23,7 @@ mod permissions;
 mod scan_cache;
 mod serve;
 mod sources;
+mod trace_table;
 
 #[cfg(test)]
 mod tests;
@@ -40,7 +41,7 @@ use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
-pub(crate) use api_state::ApiState;
+pub(crate) use api_state::{ApiState, ListenerInfo};
 use error::Failure;
 pub(crate) use history::History;
 pub(crate) use login::command::main as dashboard_command;

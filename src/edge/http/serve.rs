@@ -2,25 +2,29 @@
 //! Connections of the HTTP interface: how many, how large their requests, and how long each may last.
 //!
 //! Idle connections cannot lock others out: at the connection limit, the oldest connection is closed. Requests take
-//! milliseconds, so the oldest is almost certainly idle.
+//! milliseconds, so the oldest is almost certainly idle. One that streams its response goes last.
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use axum::body::{Body, HttpBody};
+use axum::middleware::map_response;
+use axum::response::Response;
 use axum::{Extension, Router};
 use corqtt_shards::Certificates;
+use futures_util::StreamExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::caller::Caller;
@@ -35,6 +39,8 @@ const HEADERS_BYTES_MAX: usize = 16 * 1024;
 const LIFETIME_MAX: Duration = Duration::from_secs(60);
 /// How long a connection may take to finish its current response after `LIFETIME_MAX`.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// A streamed response, such as live messages or a backup, outlasts `LIFETIME_MAX` unless it pauses for this long.
+const STREAM_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause after `accept` fails, usually because the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -45,7 +51,7 @@ pub(crate) async fn serve(
     app: Router,
     evicted: Arc<AtomicU64>,
 ) {
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    let mut open: VecDeque<(AbortHandle, Progress)> = VecDeque::new();
     let mut failing = false;
     loop {
         match accept(&listeners).await {
@@ -53,23 +59,34 @@ pub(crate) async fn serve(
                 if std::mem::take(&mut failing) {
                     log::info!(listener = "http"; "listener goes on");
                 }
-                open.retain(|connection| !connection.is_finished());
+                open.retain(|(connection, _)| !connection.is_finished());
                 if open.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = open.pop_front()
+                    && let Some((oldest, _)) = open.remove(
+                        open.iter()
+                            .position(|(_, progress)| !progress.is_streaming())
+                            .unwrap_or(0),
+                    )
                 {
                     oldest.abort();
                     evicted.fetch_add(1, Ordering::Relaxed);
                 }
                 // a failure is harmless, since a response is usually a single write
                 let _ = stream.set_nodelay(true);
+                let progress = Progress::default();
                 let connection = match &tls {
                     Some(tls) => {
                         let acceptor = TlsAcceptor::from(tls.current().config.clone());
-                        tokio::spawn(encrypted(acceptor, stream, caller, app.clone()))
+                        tokio::spawn(encrypted(
+                            acceptor,
+                            stream,
+                            caller,
+                            app.clone(),
+                            progress.clone(),
+                        ))
                     }
-                    None => tokio::spawn(connection(stream, caller, app.clone())),
+                    None => tokio::spawn(connection(stream, caller, app.clone(), progress.clone())),
                 };
-                open.push_back(connection.abort_handle());
+                open.push_back((connection.abort_handle(), progress));
             }
             Err(error) => {
                 // these errors concern one connection that failed before it was accepted, not the listener
@@ -100,19 +117,30 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
     .await
 }
 
-async fn encrypted(acceptor: TlsAcceptor, stream: TcpStream, caller: SocketAddr, app: Router) {
+async fn encrypted(
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+    caller: SocketAddr,
+    app: Router,
+    progress: Progress,
+) {
     match timeout(HEADERS_TIME_MAX, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => connection(stream, caller, app).await,
+        Ok(Ok(stream)) => connection(stream, caller, app, progress).await,
         Ok(Err(error)) => log::debug!(remote:% = caller, error:% = error; "HTTPS handshake failed"),
         Err(_) => log::debug!(remote:% = caller; "HTTPS handshake timed out"),
     }
 }
 
-async fn connection<S>(stream: S, caller: SocketAddr, app: Router)
+async fn connection<S>(stream: S, caller: SocketAddr, app: Router, progress: Progress)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let service = TowerToHyperService::new(app.layer(Extension(Caller(caller))));
+    let watching = progress.clone();
+    let watch = map_response(move |response: Response| {
+        std::future::ready(response.map(|body| watching.clone().watch(body)))
+    });
+    let app = app.layer((Extension(Caller(caller)), watch));
+    let service = TowerToHyperService::new(app);
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_TIME_MAX)
@@ -122,7 +150,32 @@ where
     // connection errors are not logged: hyper has already answered the client where possible
     if timeout(LIFETIME_MAX, served.as_mut()).await.is_err() {
         served.as_mut().graceful_shutdown();
-        let _ = timeout(SHUTDOWN_GRACE, served).await;
+        while timeout(SHUTDOWN_GRACE, served.as_mut()).await.is_err() && progress.is_streaming() {}
+    }
+}
+
+/// When a connection last took a chunk of a streamed response. It takes none while its caller does not read.
+#[derive(Clone, Default)]
+struct Progress(Arc<Mutex<Option<Instant>>>);
+
+impl Progress {
+    fn watch(self, body: Body) -> Body {
+        if body.size_hint().exact().is_some() {
+            return body;
+        }
+        Body::from_stream(
+            body.into_data_stream()
+                .inspect(move |_| *self.last() = Some(Instant::now())),
+        )
+    }
+
+    fn is_streaming(&self) -> bool {
+        self.last()
+            .is_some_and(|at| at.elapsed() < STREAM_PAUSE_MAX)
+    }
+
+    fn last(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -132,7 +185,6 @@ mod tests {
 
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-    use tokio::time::Instant;
 
     use super::*;
     use crate::edge::http::tests::sources;
@@ -141,13 +193,20 @@ mod tests {
     const CALLER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 4000);
 
     fn app() -> Router {
-        Router::new().route("/", get(async || "hello"))
+        let chunk = async |()| {
+            sleep(Duration::from_secs(1)).await;
+            io::Result::Ok("hello")
+        };
+        let endless = async move || Body::from_stream(futures_util::stream::repeat(()).then(chunk));
+        Router::new()
+            .route("/", get(async || "hello"))
+            .route("/endless", get(endless))
     }
 
     /// Serves a connection, and returns the client's end.
     fn connect(buffer_bytes: usize) -> DuplexStream {
         let (ours, theirs) = duplex(buffer_bytes);
-        tokio::spawn(connection(theirs, CALLER, app()));
+        tokio::spawn(connection(theirs, CALLER, app(), Progress::default()));
         ours
     }
 
@@ -226,6 +285,22 @@ mod tests {
             // never read, so that the server can neither write its response nor read further
             while stream.write_all(REQUEST).await.is_ok() {}
             assert!(begun.elapsed() <= LIFETIME_MAX + SHUTDOWN_GRACE + Duration::from_secs(1));
+        });
+    }
+
+    #[test]
+    fn a_stream_lasts_as_long_as_it_is_read() {
+        run(async {
+            let (mut stream, theirs) = duplex(64);
+            let served = tokio::spawn(connection(theirs, CALLER, app(), Progress::default()));
+            stream
+                .write_all(b"GET /endless HTTP/1.1\r\n\r\n")
+                .await
+                .expect("open");
+            for _ in 0..3 * LIFETIME_MAX.as_secs() {
+                answer(&mut stream).await;
+            }
+            assert!(timeout(3 * STREAM_PAUSE_MAX, served).await.is_ok());
         });
     }
 

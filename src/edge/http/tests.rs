@@ -31,7 +31,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         auth_admin: None,
         settings: json!({"node": "a"}),
         maxima: Maxima::default(),
-        api: ApiState::new(false),
+        api: ApiState::new(false, Vec::new(), Vec::new()),
         login: Arc::new(Login::closed()),
     })
 }

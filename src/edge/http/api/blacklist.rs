@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Banned client ids, which comqtt calls the blacklist.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-
+use corqtt_shards::{Ban, BanTarget};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::local::{self, NodeRequest};
+use super::local::{NodeRequest, bans};
 use super::peers::{Envelope, ask_all, envelopes};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::PathParts;
@@ -24,8 +25,15 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 
 /// The banned client ids.
 #[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", responses((status = OK, body = Vec<String>)))]
-async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Box<str>>>, Failure> {
-    local::bans(&sources).await.map(Json)
+async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<BTreeSet<String>>, Failure> {
+    let ids = bans::in_force(&sources)
+        .await?
+        .into_iter()
+        .filter_map(|ban| match ban.target {
+            BanTarget::ClientId(id) => Some(id),
+            _ => None,
+        });
+    Ok(Json(ids.collect()))
 }
 
 /// Bans a client id on all nodes, and disconnects its client with 0x98.
@@ -34,7 +42,7 @@ async fn ban(
     State(sources): State<Arc<Sources>>,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
-    local::set_ban(&sources, &id, true).await?;
+    set(&sources, &id, true).await?;
     Ok(Json(id))
 }
 
@@ -44,7 +52,7 @@ async fn unban(
     State(sources): State<Arc<Sources>>,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
-    local::set_ban(&sources, &id, false).await?;
+    set(&sources, &id, false).await?;
     Ok(Json(id))
 }
 
@@ -74,7 +82,19 @@ async fn confirm(
     let path = format!("/blacklist/{id}");
     sources.proposer()?;
     // Only this node proposes the change. A second proposal could be applied late, and undo the caller's next request.
-    local::set_ban(sources, &id, is_banned).await?;
+    set(sources, &id, is_banned).await?;
     let answers = ask_all(sources, &NodeRequest::ConfirmBan { id, is_banned }).await?;
     Ok(Json(envelopes(answers, &path)))
+}
+
+async fn set(sources: &Sources, id: &str, is_banned: bool) -> Result<(), Failure> {
+    let target = BanTarget::ClientId(id.to_owned());
+    if Ban::of_entry(id).target != target {
+        return Err(Failure::bad_request("a client id has no U+0000"));
+    }
+    bans::set(sources, id, is_banned).await?;
+    if !is_banned {
+        bans::lift(sources, &target).await?;
+    }
+    Ok(())
 }

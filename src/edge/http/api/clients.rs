@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Clients, their sessions and their recent disconnects, on this node and in the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -14,9 +15,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::clients::{Client, ClientId, Disconnect, no_session};
+use super::local::ranking::{self, Rank, Selection};
 use super::local::{NodeRequest, Slice, answer, answer_as};
 use super::paging::{Found, Page, Paging, Window};
-use super::peers::{self, Envelope, Missing, ask_all, envelopes};
+use super::peers::{self, Envelope, Missing, ask_all, envelopes, gather};
 use super::stream::{self, JsonWriter};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::{Params, PathParts};
@@ -35,11 +37,26 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The sessions of this node, connected or not. `search` looks at the client id and the user name.
-#[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Paging), responses((status = OK, body = Page<Client>)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Page<Client>)))]
 async fn list(
     State(sources): State<Arc<Sources>>,
     paging: Paging,
+    Params(selection): Params<Selection>,
 ) -> Result<Json<Page<Client>>, Failure> {
+    if !selection.is_empty() {
+        let Found::<Rank> { mut items, total } = answer_as(
+            &sources,
+            &NodeRequest::Rank(selection, paging.window_from_start()?),
+        )
+        .await?;
+        paging.cut(&mut items);
+        let items = ranking::describe(&sources, &items)
+            .await?
+            .into_iter()
+            .map(|(_, client)| client)
+            .collect();
+        return Ok(Json(paging.page(Found { items, total })));
+    }
     let found = answer_as(&sources, &NodeRequest::Clients(paging.window())).await?;
     Ok(Json(paging.page(found)))
 }
@@ -88,7 +105,7 @@ async fn end_session(
 }
 
 /// The answer of the node that has the session. While a node does not answer, the session may be there: that is no 404.
-async fn at_owner(
+pub(super) async fn at_owner(
     sources: &Arc<Sources>,
     id: &str,
     request: &NodeRequest,
@@ -138,14 +155,15 @@ async fn cluster_disconnects(
     State(sources): State<Arc<Sources>>,
     Params(searching): Params<Searching>,
 ) -> Result<Response, Failure> {
-    let answers = ask_all(&sources, &searching.into()).await?;
-    let missing = peers::missing(&answers);
-    let lists = answers
-        .into_iter()
-        .filter_map(|answer| serde_json::from_value::<Vec<Disconnect>>(answer.result.ok()?).ok());
-    let mut all: Vec<_> = lists.flatten().collect();
+    sources.proposer()?;
+    let mut gathered = gather::<Vec<Disconnect>>(&sources, &searching.into()).await;
+    let mut all: Vec<_> = gathered.items().collect();
     all.sort_by(|one, other| other.at.cmp(&one.at));
-    Ok((peers::list_headers(all.len() as u64, &missing), Json(all)).into_response())
+    Ok((
+        peers::list_headers(all.len() as u64, &gathered.missing),
+        Json(all),
+    )
+        .into_response())
 }
 
 /// What each node knows of a client id.
@@ -162,12 +180,16 @@ async fn cluster_one(
 }
 
 /// The sessions of all nodes, node by node: the whole list, unless `page` or `page_size` is given.
-#[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Paging), responses((status = OK, body = Vec<Client>)))]
+#[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Vec<Client>)))]
 async fn cluster_list(
     State(sources): State<Arc<Sources>>,
     paging: Paging,
+    Params(selection): Params<Selection>,
 ) -> Result<Response, Failure> {
     let members = peers::members(sources.proposer()?);
+    if !selection.is_empty() {
+        return cluster_ranking(&sources, selection, &paging).await;
+    }
     let mut window = paging.window();
     let count = NodeRequest::Clients(Window {
         skip: 0,
@@ -223,4 +245,34 @@ async fn cluster_list(
         Ok(out)
     };
     Ok((headers, stream::respond(stream::chunks(write)).await?).into_response())
+}
+
+/// Merges the nodes' rankings, and then has only the clients of the page described.
+async fn cluster_ranking(
+    sources: &Arc<Sources>,
+    selection: Selection,
+    paging: &Paging,
+) -> Result<Response, Failure> {
+    selection.ranking()?;
+    let ranked = gather::<Found<Rank>>(
+        sources,
+        &NodeRequest::Rank(selection, paging.window_from_start()?),
+    )
+    .await;
+    let Found { mut items, total } = ranked.answers.into_iter().map(|(_, found)| found).collect();
+    ranking::keep_highest(&mut items, usize::MAX);
+    paging.cut(&mut items);
+    let mut described =
+        gather::<Vec<(usize, Client)>>(sources, &NodeRequest::Describe(items)).await;
+    let clients: Vec<_> = BTreeMap::from_iter(described.items())
+        .into_values()
+        .collect();
+    described
+        .missing
+        .retain(|node| !ranked.missing.contains(node));
+    Ok((
+        peers::list_headers(total, &[ranked.missing, described.missing].concat()),
+        Json(clients),
+    )
+        .into_response())
 }

@@ -13,10 +13,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use corqtt_codec::TopicFilter;
-use corqtt_port::inspect::{self, Request};
+use corqtt_port::inspect::Request;
+use corqtt_shards::Probe;
 use futures_util::{StreamExt, stream};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
@@ -25,13 +25,15 @@ use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::publish::check_refusal;
+use super::publishers::Publishers;
+use super::values::{Payload, check_filter};
 use crate::edge::http::api_state::STREAMS_MAX;
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::Params;
 use crate::edge::http::sources::Sources;
 
 const READ_PERIOD: Duration = Duration::from_millis(100);
-/// A connection lasts about a minute. By default a browser would miss seconds of messages before it opens the next one.
+/// After a lost connection, a browser would by default miss seconds of messages before it opens the next one.
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -47,22 +49,17 @@ struct Subscribing {
 
 /// The messages that are published to a filter from now on, on any node.
 ///
-/// An event `message` has `{topic, payload, qos, retain, time}`. An event `dropped` has the number of messages that were
-/// left out.
+/// An event `message` has `{topic, payload, payload_base64, payload_bytes, qos, retain, time, client_id}`. An event `dropped` has
+/// the number of messages that were left out at that place. An event `gap` has `{missing_nodes}`, whose messages do not arrive
+/// until the next such event.
 #[utoipa::path(get, path = "/api/v1/mqtt/subscribe", tag = "messages", params(Subscribing), responses((status = OK, body = String, content_type = "text/event-stream")))]
 async fn subscribe(
     State(sources): State<Arc<Sources>>,
     Params(Subscribing { filter }): Params<Subscribing>,
 ) -> Result<Response, Failure> {
-    let parsed = TopicFilter::parse(&filter)
-        .map_err(|error| Failure::bad_request(format!("the filter is not valid: {error}")))?;
-    if parsed.is_shared() {
-        return Err(Failure::bad_request(
-            "a shared filter would take messages from its group; leave out $share/GROUP/",
-        ));
-    }
+    check_filter(&filter)?;
     let tap = Tap::open(sources, &filter).await?;
-    let reads = stream::unfold(tap, |tap| async move {
+    let reads = stream::unfold(tap, |mut tap| async move {
         Some((stream::iter(tap.read().await?), tap))
     });
     let events = stream::iter([Event::default().retry(RECONNECT_AFTER)]).chain(reads.flatten());
@@ -76,6 +73,9 @@ struct Tap {
     sources: Arc<Sources>,
     shard: usize,
     id: u64,
+    publishers: Publishers,
+    /// The nodes that the last `gap` event has named.
+    missing_nodes: Vec<String>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -95,6 +95,8 @@ impl Tap {
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let shard = id as usize % sources.queries.requests().shards();
         let tap = Self {
+            publishers: Publishers::watch(sources.clone(), filter).await,
+            missing_nodes: Vec::new(),
             sources,
             shard,
             id,
@@ -115,31 +117,70 @@ impl Tap {
     }
 
     /// The next events; `None` if the shard does not answer.
-    async fn read(&self) -> Option<Vec<Event>> {
+    async fn read(&mut self) -> Option<Vec<Event>> {
         tokio::time::sleep(READ_PERIOD).await;
-        let response = self
+        let (messages, dropped) = self
             .sources
-            .queries
-            .requests()
-            .inspect(self.shard, Request::ReadTap(self.id))
+            .api
+            .probes
+            .ask(self.shard, |to| Probe::ReadTap(self.id, to))
+            .await
+            .ok()??;
+        self.publishers
+            .look_up(
+                &self.sources,
+                messages.iter().map(|of| of.publisher).collect(),
+            )
             .await;
-        let inspect::Response::Tapped(messages, dropped) = response.ok()? else {
-            return None;
-        };
-        let events = messages.iter().map(|(message, at_ms)| {
-            let data = json!({
-                "topic": message.topic.as_str(),
-                "payload": String::from_utf8_lossy(&message.payload),
-                "qos": message.qos.bits(),
-                "retain": message.retain,
-                "time": rfc3339(*at_ms),
-            });
-            Event::default().event("message").data(data.to_string())
+        let gap = self.gap();
+        let events = messages.iter().map(|of| {
+            let message = LiveMessage {
+                topic: &of.message.topic,
+                payload: Payload::whole(&of.message.payload),
+                qos: of.message.qos.bits(),
+                retain: of.message.retain,
+                time: rfc3339(of.at_ms),
+                client_id: self.publishers.name(of.publisher),
+            };
+            Event::default()
+                .event("message")
+                .data(json!(message).to_string())
         });
         let dropped =
             (dropped > 0).then(|| Event::default().event("dropped").data(dropped.to_string()));
-        Some(events.chain(dropped).collect())
+        Some(events.chain(dropped).chain(gap).collect())
     }
+
+    /// An event if a link has gone down or come up.
+    fn gap(&mut self) -> Option<Event> {
+        let cluster = self.sources.cluster.as_ref()?;
+        let unlinked = cluster
+            .status()
+            .members
+            .into_iter()
+            .filter(|of| of.row.node != cluster.me() && !of.is_linked);
+        let before = std::mem::replace(
+            &mut self.missing_nodes,
+            unlinked.map(|of| of.row.name.into()).collect(),
+        );
+        (before != self.missing_nodes).then(|| {
+            Event::default()
+                .event("gap")
+                .data(json!({"missing_nodes": self.missing_nodes}).to_string())
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct LiveMessage<'a> {
+    topic: &'a str,
+    #[serde(flatten)]
+    payload: Payload,
+    qos: u8,
+    retain: bool,
+    time: String,
+    /// `None` for a will, and for a message of the broker or the API.
+    client_id: Option<&'a str>,
 }
 
 impl Drop for Tap {

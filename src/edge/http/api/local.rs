@@ -1,14 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a node answers about itself, to its own HTTP callers and to its peers alike.
 
-mod bans;
+pub(super) mod bans;
 pub(super) mod clients;
+pub(super) mod evidence;
 pub(super) mod filters;
 pub(super) mod history;
 pub(super) mod membership;
+pub(super) mod queue;
+pub(super) mod ranking;
 pub(super) mod retained;
+pub(super) mod system;
+pub(super) mod topics;
+pub(super) mod traces;
 pub(super) mod tree;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -19,7 +26,7 @@ use super::paging::Window;
 use crate::edge::http::error::Failure;
 use crate::edge::http::scan_cache::LARGE_ROWS;
 use crate::edge::http::sources::Sources;
-pub(super) use bans::{list as bans, set as set_ban};
+use crate::edge::http::trace_table::TraceSpec;
 
 /// A request to one node. The names of variants and fields are part of the protocol between nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,6 +58,35 @@ pub(crate) enum NodeRequest {
     Retained(Window),
     Topics(tree::Cut),
     History(history::HistoryQuery),
+    Rank(ranking::Selection, Window),
+    Describe(Vec<ranking::Rank>),
+    Evidence(String),
+    Queue {
+        id: String,
+        from: u64,
+        limit: usize,
+    },
+    Purge(String),
+    /// Unlike `ConfirmBan`, this is unknown to the releases that would store such entries without enforcing them.
+    ConfirmBans {
+        entries: Vec<Box<str>>,
+        is_banned: bool,
+    },
+    BusiestTopics,
+    Fits(Vec<String>),
+    Subscribers(String, Window),
+    Publishers(String, Vec<u64>),
+    Traces,
+    StartTrace(TraceSpec),
+    StopTrace {
+        id: String,
+        deletes: bool,
+    },
+    TraceEvents {
+        id: String,
+        after: BTreeMap<String, u64>,
+    },
+    System,
 }
 
 impl NodeRequest {
@@ -58,14 +94,33 @@ impl NodeRequest {
     pub(super) const fn is_quick(&self) -> bool {
         matches!(
             self,
-            Self::Overall | Self::Online | Self::Draining | Self::Links | Self::History(_)
+            Self::Overall
+                | Self::Online
+                | Self::Draining
+                | Self::Links
+                | Self::History(_)
+                | Self::Describe(_)
+                | Self::Evidence(_)
+                | Self::BusiestTopics
+                | Self::Fits(_)
+                | Self::Publishers(..)
+                | Self::Traces
+                | Self::StartTrace(_)
+                | Self::StopTrace { .. }
+                | Self::TraceEvents { .. }
+                | Self::System
         )
     }
 
     const fn is_scan(&self) -> bool {
         matches!(
             self,
-            Self::Clients(_) | Self::Filters(_) | Self::Retained(_) | Self::Topics(_)
+            Self::Clients(_)
+                | Self::Filters(_)
+                | Self::Retained(_)
+                | Self::Topics(_)
+                | Self::Rank(..)
+                | Self::Subscribers(..)
         )
     }
 }
@@ -111,7 +166,11 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::ClientsFrom { search, cursor } => {
             json!(clients::next(sources, search, *cursor).await?)
         }
-        NodeRequest::Client(id) => json!(clients::one(sources, id).await?),
+        NodeRequest::Client(id) => json!(
+            clients::one(sources, id)
+                .await?
+                .ok_or_else(|| clients::no_session(id))?
+        ),
         NodeRequest::Disconnect(id) => json!(clients::disconnect(sources, id).await?),
         NodeRequest::EndSession(id) => json!(clients::end_session(sources, id).await?),
         NodeRequest::Disconnects { search } => json!(clients::disconnects(sources, search).await?),
@@ -123,6 +182,37 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Retained(window) => json!(retained::find(sources, window).await?),
         NodeRequest::History(query) => json!(history::report(sources, *query).await?),
         NodeRequest::Topics(cut) => tree::whole(sources, cut).await?,
+        NodeRequest::Rank(selection, window) => {
+            json!(ranking::rank(sources, selection, window).await?)
+        }
+        NodeRequest::Describe(ranks) => json!(ranking::describe(sources, ranks).await?),
+        NodeRequest::Evidence(id) => json!(evidence::collect(sources, id).await?),
+        NodeRequest::Queue { id, from, limit } => {
+            json!(queue::read(sources, id, *from, *limit).await?)
+        }
+        NodeRequest::Purge(id) => json!(queue::purge(sources, id).await?),
+        NodeRequest::ConfirmBans { entries, is_banned } => {
+            for entry in entries {
+                bans::confirm(sources, entry, *is_banned).await?;
+            }
+            Value::Null
+        }
+        NodeRequest::BusiestTopics => json!(topics::busiest(sources).await?),
+        NodeRequest::Fits(filters) => json!(topics::fits(sources, filters).await?),
+        NodeRequest::Subscribers(topic, window) => {
+            json!(topics::subscribers(sources, topic, window.clone()).await?)
+        }
+        NodeRequest::Publishers(filter, hashes) => {
+            json!(topics::publishers(sources, filter, hashes).await?)
+        }
+        NodeRequest::Traces => json!(traces::list(sources)),
+        NodeRequest::StartTrace(spec) => json!(traces::start(sources, spec).await?),
+        NodeRequest::StopTrace { id, deletes } => json!(traces::stop(sources, id, *deletes)),
+        NodeRequest::TraceEvents { id, after } => {
+            let after_us = after.get(&membership::own_name(sources));
+            json!(traces::read(sources, id, after_us.copied().unwrap_or(0))?)
+        }
+        NodeRequest::System => json!(system::describe(sources).await?),
     })
 }
 

@@ -8,7 +8,10 @@
 )]
 
 mod bans;
+mod blacklist;
+mod client;
 mod clients;
+mod diagnosis;
 mod drain;
 mod history;
 mod joining;
@@ -18,11 +21,16 @@ mod nodes;
 mod paging;
 pub(crate) mod peers;
 mod publish;
+mod publishers;
 mod retained;
 mod statistics;
 mod stores;
 mod stream;
 mod subscriptions;
+mod system;
+mod topics;
+pub(crate) mod traces;
+mod values;
 
 use std::sync::Arc;
 
@@ -36,6 +44,11 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(history::routes())
         .merge(clients::routes())
         .merge(bans::routes())
+        .merge(blacklist::routes())
+        .merge(client::routes())
+        .merge(topics::routes())
+        .merge(traces::routes())
+        .merge(system::routes())
         .merge(subscriptions::routes())
         .merge(retained::routes())
         .merge(publish::routes())

@@ -3,6 +3,7 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use corqtt_port::inspect::{Scan, Search};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -11,6 +12,8 @@ use crate::edge::http::extract::Params;
 
 const PAGE_SIZE: u64 = 20;
 const PAGE_SIZE_MAX: u64 = 100;
+/// How far a listing can be paged if the nodes' rows have to be merged from the start.
+const MERGED_ROWS_MAX: u64 = 10_000;
 
 /// The query of a listing. As in comqtt, a bad value gives the default.
 #[derive(Clone, Debug, Default, IntoParams)]
@@ -33,6 +36,15 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    pub(super) fn scan(&self, from: u64) -> Scan {
+        Scan {
+            from,
+            search: Search::new(&self.search),
+            skip: self.skip,
+            take: self.take,
+        }
+    }
+
     /// What is left of the window behind `matched` matches.
     pub(super) fn advance(&mut self, matched: u64) {
         self.take = self.take.saturating_sub(matched.saturating_sub(self.skip));
@@ -45,6 +57,20 @@ impl Window {
 pub(crate) struct Found<T> {
     pub(super) items: Vec<T>,
     pub(super) total: u64,
+}
+
+impl<T> FromIterator<Self> for Found<T> {
+    fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
+        let mut all = Self {
+            items: Vec::new(),
+            total: 0,
+        };
+        for part in parts {
+            all.items.extend(part.items);
+            all.total += part.total;
+        }
+        all
+    }
 }
 
 /// One page of a listing.
@@ -68,6 +94,28 @@ impl Paging {
             skip: (self.number() - 1).saturating_mul(self.size()),
             take: self.size(),
         }
+    }
+
+    /// The page, and all before it.
+    pub(super) fn window_from_start(&self) -> Result<Window, Failure> {
+        let window = self.window();
+        if window.skip >= MERGED_ROWS_MAX {
+            return Err(Failure::bad_request(format!(
+                "this listing ends after {MERGED_ROWS_MAX} rows; narrow it with search"
+            )));
+        }
+        Ok(Window {
+            skip: 0,
+            take: window.skip + window.take,
+            ..window
+        })
+    }
+
+    /// Keeps the page of a list.
+    pub(super) fn cut<T>(&self, items: &mut Vec<T>) {
+        let window = self.window();
+        items.drain(..items.len().min(window.skip as usize));
+        items.truncate(window.take as usize);
     }
 
     pub(super) fn page<T>(&self, Found { items, total }: Found<T>) -> Page<T> {

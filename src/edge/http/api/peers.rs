@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue};
 use corqtt_cluster::{ADMIN_REQUEST_MAX, AdminRequest, NodeRow, Proposer};
-use futures_util::future::join_all;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -74,14 +75,78 @@ pub(crate) async fn ask_all(
     sources: &Arc<Sources>,
     request: &NodeRequest,
 ) -> Result<Vec<NodeAnswer>, Failure> {
-    let members = members(sources.proposer()?);
-    let answers = members.iter().map(|member| async move {
-        NodeAnswer {
-            node: member.name.to_string(),
-            result: ask(sources, member, request).await,
+    sources.proposer()?;
+    Ok(join_all(ask_each(sources, request)).await)
+}
+
+/// A request to each member, or to this node if it runs alone.
+pub(super) fn ask_each<'a>(
+    sources: &'a Arc<Sources>,
+    request: &'a NodeRequest,
+) -> Vec<BoxFuture<'a, NodeAnswer>> {
+    let Some(cluster) = &sources.cluster else {
+        let own = answer(sources, request).map(|result| NodeAnswer {
+            node: String::new(),
+            result: result.map_err(Missing::from),
+        });
+        return vec![own.boxed()];
+    };
+    let of_member = |member: NodeRow| {
+        async move {
+            NodeAnswer {
+                result: ask(sources, &member, request).await,
+                node: member.name.into(),
+            }
         }
-    });
-    Ok(join_all(answers).await)
+        .boxed()
+    };
+    members(cluster).into_iter().map(of_member).collect()
+}
+
+/// The nodes' answers to one request.
+#[derive(Debug)]
+pub(super) struct Gathered<T> {
+    pub(super) answers: Vec<(String, T)>,
+    pub(super) missing: Vec<String>,
+}
+
+impl<T> Gathered<Vec<T>> {
+    /// Takes the items of all answers.
+    pub(super) fn items(&mut self) -> impl Iterator<Item = T> + use<T> {
+        std::mem::take(&mut self.answers)
+            .into_iter()
+            .flat_map(|(_, items)| items)
+    }
+}
+
+/// The answers of all members, or of this node if it runs alone.
+pub(super) async fn gather<T: DeserializeOwned>(
+    sources: &Arc<Sources>,
+    request: &NodeRequest,
+) -> Gathered<T> {
+    let all = join_all(ask_each(sources, request)).await;
+    let mut gathered = Gathered {
+        answers: Vec::new(),
+        missing: Vec::new(),
+    };
+    for NodeAnswer { node, result } in all {
+        match result
+            .ok()
+            .and_then(|value| serde_json::from_value(value).ok())
+        {
+            Some(answer) => gathered.answers.push((node, answer)),
+            None if node.is_empty() => gathered.missing.push("this node".to_owned()),
+            None => gathered.missing.push(node),
+        }
+    }
+    gathered
+}
+
+/// The answer to a change on all nodes.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Unanswered {
+    /// The nodes that have not confirmed the change.
+    pub(super) missing_nodes: Vec<String>,
 }
 
 /// The members in the order of their names.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Publishes an operator's message.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -10,11 +11,13 @@ use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::{InvalidProperty, Message, PropertiesBuf, QoS, TopicName};
 use corqtt_port::inspect::{Refusal, Request, Response};
 use corqtt_port::kernel::wall_ms;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::local::topics::check_name;
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::JsonBody;
 use crate::edge::http::sources::Sources;
@@ -37,6 +40,19 @@ struct Publication {
     payload_encoding: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     properties: Option<Properties>,
+    #[serde(flatten, skip_serializing)]
+    #[schema(ignore, value_type = Object)]
+    unknown: BTreeMap<String, IgnoredAny>,
+}
+
+/// The message that was published.
+#[derive(Debug, Serialize, ToSchema)]
+struct Published {
+    #[serde(flatten)]
+    publication: Publication,
+    /// The unknown fields of the request, which had no effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ignored_fields: Vec<String>,
 }
 
 /// The properties of MQTT 5, named as in the Kafka bridge's records.
@@ -60,20 +76,32 @@ struct Properties {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Vec<String>>)]
     user: Vec<(String, String)>,
+    #[serde(flatten, skip_serializing)]
+    #[schema(ignore, value_type = Object)]
+    unknown: BTreeMap<String, IgnoredAny>,
 }
 
 /// Publishes a message without checking access rules. Answers when the message is durable.
-#[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", request_body = Publication, responses((status = OK, body = Publication)))]
+#[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", request_body = Publication, responses((status = OK, body = Published)))]
 async fn publish(
     State(sources): State<Arc<Sources>>,
     JsonBody(publication): JsonBody<Publication>,
-) -> Result<Json<Publication>, Failure> {
+) -> Result<Json<Published>, Failure> {
     submit(
         &sources,
         &Request::Publish(Arc::new(publication.message()?)),
     )
     .await?;
-    Ok(Json(publication))
+    let nested = publication
+        .properties
+        .iter()
+        .flat_map(|of| of.unknown.keys())
+        .map(|name| format!("properties.{name}"));
+    let ignored_fields = publication.unknown.keys().cloned().chain(nested).collect();
+    Ok(Json(Published {
+        publication,
+        ignored_fields,
+    }))
 }
 
 impl Publication {
@@ -146,8 +174,7 @@ fn from_base64(field: &str, text: &str) -> Result<Vec<u8>, Failure> {
 }
 
 pub(super) fn check_topic(topic: &str) -> Result<(), Failure> {
-    TopicName::parse(topic)
-        .map_err(|error| Failure::bad_request(format!("the topic is not valid: {error}")))?;
+    check_name(topic)?;
     if corqtt_topics::is_system(topic) {
         return Err(Failure::bad_request("only the broker publishes below $SYS"));
     }

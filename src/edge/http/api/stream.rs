@@ -57,6 +57,12 @@ impl JsonWriter {
         self.flush_if_full().await
     }
 
+    pub(super) async fn line(&mut self, item: &impl Serialize) -> Result<(), Failure> {
+        self.value(item);
+        self.raw("\n");
+        self.flush_if_full().await
+    }
+
     /// Waits for the caller to read. Fails when the caller has gone.
     pub(super) async fn flush_if_full(&mut self) -> Result<(), Failure> {
         if self.buffer.len() < CHUNK_BYTES {

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The frame around every page, and the parts that pages are made of.
 
+use std::collections::BTreeSet;
+
 use maud::{DOCTYPE, Markup, html};
 
 /// What a page's structure depends on.
@@ -10,7 +12,8 @@ pub(super) struct Context {
     pub(super) must_change: bool,
     /// This node's name, in a cluster.
     pub(super) node: Option<String>,
-    /// The address has the parameter `id`, which selects one client.
+    pub(super) members: BTreeSet<String>,
+    /// The address has the parameter `id`, which selects one client or trace.
     pub(super) has_id: bool,
 }
 
@@ -34,15 +37,19 @@ impl Page {
     }
 }
 
-const NAVIGATION: [(&str, &str); 8] = [
+const NAVIGATION: [(&str, &str); 12] = [
     ("overview", "Overview"),
     ("nodes", "Nodes"),
     ("clients", "Clients"),
+    ("traces", "Traces"),
+    ("topics", "Topics"),
     ("subscriptions", "Subscriptions"),
     ("retained", "Retained"),
     ("publish", "Publish"),
     ("auth", "Users"),
     ("acl", "Access rules"),
+    ("bans", "Bans"),
+    ("system", "System"),
 ];
 
 pub(super) fn frame(context: &Context, page: &Page) -> Markup {
@@ -120,8 +127,10 @@ fn brand() -> Markup {
 }
 
 /// A column: the name by which the script fills it, its header, and the classes of its cells.
-/// Narrow screens leave out the class `wide`.
+/// Narrow screens leave out the class `wide`, and all screens `extra`, unless the table is sorted by that column.
 pub(super) type Column = (&'static str, &'static str, &'static str);
+
+pub(super) const ACTIONS: Column = ("actions", "Actions", "end");
 
 /// A panel with a table, for `lib/table.js`.
 pub(super) fn table(id: &str, title: &str, columns: &[Column]) -> Markup {

@@ -2,6 +2,7 @@
 //! The dashboard. The server renders each page's fixed structure, and a script fills it from the JSON API.
 
 mod assets;
+mod client_pages;
 mod layout;
 mod pages;
 
@@ -32,7 +33,11 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/", page(pages::overview))
         .route("/dashboard/overview", page(pages::overview))
         .route("/dashboard/nodes", page(pages::nodes))
-        .route("/dashboard/clients", page(pages::clients))
+        .route("/dashboard/clients", page(client_pages::clients))
+        .route("/dashboard/traces", page(client_pages::traces))
+        .route("/dashboard/bans", page(client_pages::bans))
+        .route("/dashboard/topics", page(pages::topics))
+        .route("/dashboard/system", page(pages::system))
         .route("/dashboard/subscriptions", page(pages::subscriptions))
         .route("/dashboard/retained", page(pages::retained))
         .route("/dashboard/publish", page(pages::publish))
@@ -58,6 +63,12 @@ fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
                     let own = members.iter().find(|of| of.row.node == cluster.me());
                     own.map(|of| of.row.name.to_string()).unwrap_or_default()
                 }),
+                members: sources
+                    .cluster
+                    .iter()
+                    .flat_map(|of| of.status().members)
+                    .map(|of| of.row.name.into())
+                    .collect(),
                 has_id: parameters.any(|pair| pair.starts_with("id=") && pair != "id="),
             };
             respond(layout::frame(&context, &build(&context)))

@@ -3,10 +3,8 @@
 
 use maud::{Markup, html};
 
-use super::layout::{Column, Context, Page, error, password, search, select, submit, table, text};
+use super::layout::{ACTIONS, Context, Page, error, password, search, select, submit, table, text};
 use crate::edge::http::login::PASSWORD_CHARS_MIN;
-
-const ACTIONS: Column = ("actions", "Actions", "end");
 
 pub(super) fn overview(_: &Context) -> Page {
     let tiles = [
@@ -115,61 +113,60 @@ pub(super) fn nodes(context: &Context) -> Page {
     Page::new("nodes", "Nodes", content)
 }
 
-fn disconnects() -> Markup {
-    let columns = [
-        ("at", "Time", ""),
-        ("id", "Client id", ""),
-        ("username", "User", "wide"),
-        ("ip", "Address", "wide"),
-        ("reason", "Reason", ""),
+pub(super) fn system(context: &Context) -> Page {
+    let users = [
+        ("username", "User", ""),
+        ("role", "Role", ""),
+        ("state", "State", ""),
+        ("set", "Password set", "wide"),
     ];
-    table("disconnects", "Recent disconnects and refusals", &columns)
+    let content = html! {
+        nav id="nodes" class="actions" aria-label="Node" {}
+        section id="summary" aria-label="Summary" {}
+        div id="system" class="rows" {
+            dl id="facts" class="panel facts" {}
+            (table("listeners", "Listeners", &[("id", "Name", ""), ("protocol", "Protocol", ""), ("address", "Address", "")]))
+            (table("certificates", "Certificates", &[("file", "File", ""), ("expires", "Expires", "wide"), ("state", "State", "")]))
+            (table("services", "Services", &[("name", "Service", ""), ("state", "State", ""), ("detail", "Details", "")]))
+            (search("Search settings"))
+            (table("settings", "Settings", &[("key", "Key", ""), ("value", "Value", "")]))
+        }
+        @if context.is_admin {
+            (table("users", "Dashboard users", &users))
+            p class="hint" { code { "corqtt dashboard passwd" } " adds a user or sets a password." }
+            p { a href="/api/v1/backup" { "Download a backup" } " of all sessions, retained messages, bans and dashboard users." }
+        }
+    };
+    Page::new("system", "System", content)
 }
 
-pub(super) fn clients(context: &Context) -> Page {
-    if context.has_id {
-        return client();
-    }
-    let columns = [
+pub(super) fn topics(_: &Context) -> Page {
+    let subscribers = [
         ("id", "Client id", ""),
-        ("state", "State", ""),
-        ("username", "User", "wide"),
-        ("place", "Location", "wide"),
-        ("ip", "Address", "wide"),
+        ("state", "State", "wide"),
+        ("filter", "Filter", "wide"),
+        ("qos", "QoS", "end wide"),
         ("queue", "Queued", "end wide"),
-        ("inflight", "In flight", "end wide"),
+        ("outcome", "Gets it, and by which rule", ""),
+    ];
+    let busiest = [
+        ("topic", "Topic", ""),
+        ("rate", "Messages", "end"),
+        ("bytes", "Payloads", "end wide"),
+        ("publisher", "A recent publisher", "wide"),
         ACTIONS,
     ];
     let content = html! {
-        (search("Search client ids and user names"))
-        (table("sessions", "Sessions", &columns))
-        (disconnects())
-        (table("bans", "Banned client ids", &[("id", "Client id", ""), ACTIONS]))
-        @if context.is_admin {
-            form id="ban" class="panel inline" method="post" {
-                (text("Client id to ban", "id", "sensor-17"))
-                (submit("Add ban"))
-            }
+        form id="match" class="panel inline" {
+            h2 { "Who would get a message on this topic?" }
+            (text("Topic", "topic", "plant/line-1/command"))
+            (submit("Find subscribers"))
         }
+        (table("subscribers", "Matching subscribers", &subscribers))
+        (table("busiest", "Busiest topics", &busiest))
+        p class="hint" { "The rates are averages over the last few seconds, estimated from a sample of the messages." }
     };
-    Page::new("clients", "Clients", content)
-}
-
-fn client() -> Page {
-    let content = html! {
-        div id="client" class="rows" aria-busy="true" {
-            (error())
-            div class="toolbar" { h2 id="client-id" {} div id="client-actions" class="actions" {} }
-            section id="diagnosis" aria-label="Diagnosis" { p class="empty" { "Loading…" } }
-            dl id="facts" class="panel facts" {}
-            (table("filters", "Subscriptions", &[("filter", "Filter", ""), ("qos", "QoS", "end"), ACTIONS]))
-        }
-        (disconnects())
-    };
-    Page {
-        script: "client",
-        ..Page::new("clients", "Client", content)
-    }
+    Page::new("topics", "Topics", content)
 }
 
 pub(super) fn subscriptions(context: &Context) -> Page {
@@ -300,6 +297,7 @@ pub(super) fn acl(context: &Context) -> Page {
                 (submit("Add rule"))
             }
         }
+        (table("common", "Common to all users", &[("topic", "Filter", ""), ("access", "Access", "")]))
         p class="hint" { "The longest matching filter decides. Without a match, the client is refused." }
     };
     Page::new("acl", "Access rules", content)

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Login, logout and the change of one's own password.
+//! Login, logout, the change of one's own password, and the list of users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,7 @@ where
         .routes(routes!(log_in))
         .routes(routes!(log_out))
         .routes(routes!(session))
+        .routes(routes!(list_users))
         .routes(routes!(change_password))
 }
 
@@ -120,6 +121,38 @@ async fn log_out(
 #[utoipa::path(get, path = "/dashboard/session", tag = "login", responses((status = OK, body = Identity)))]
 async fn session(Extension(identity): Extension<Identity>) -> Json<Identity> {
     Json(identity)
+}
+
+#[derive(Serialize, ToSchema)]
+struct DashboardUser {
+    username: String,
+    role: String,
+    must_change: bool,
+    locked: bool,
+    /// Unix time in seconds.
+    password_set_at: i64,
+}
+
+/// The users of the dashboard and the API, who are the same on all nodes.
+#[utoipa::path(get, path = "/api/v1/dashboard/users", tag = "login", responses((status = OK, body = Vec<DashboardUser>)))]
+async fn list_users(State(state): State<LoginState>) -> Json<Vec<DashboardUser>> {
+    let all = state
+        .login
+        .latest(state.cluster.as_ref())
+        .await
+        .accounts
+        .users()
+        .into_iter();
+    Json(
+        all.map(|user| DashboardUser {
+            locked: user.locked_until > users::now(),
+            username: user.username,
+            role: user.role,
+            must_change: user.must_change,
+            password_set_at: user.password_set_at,
+        })
+        .collect(),
+    )
 }
 
 /// Changes the caller's password and ends all its logins. The answer sets the cookie of a new login.

@@ -4,7 +4,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use corqtt_port::admin::{Answer, Ask};
-use corqtt_port::inspect::{self, ClientDetails, Request, Response, Scan, Scanned, Search};
+use corqtt_port::inspect::{self, Request, Response, Scanned, Search};
+use corqtt_shards::{ClientReport, Probe};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -22,18 +23,18 @@ const DISCONNECTS_MAX: usize = 200;
 pub(crate) struct Client {
     id: String,
     /// With the port.
-    ip: String,
-    online: bool,
-    username: String,
-    topic_filters: Vec<String>,
+    pub(crate) ip: String,
+    pub(crate) online: bool,
+    pub(crate) username: String,
+    pub(crate) topic_filters: Vec<String>,
     protocol_version: u8,
     session_clean: bool,
     will_topic_name: String,
     will_payload: String,
     will_retain: bool,
-    inflight_count: usize,
+    pub(crate) inflight_count: usize,
     /// RFC 3339. The year 1970 if the client has not connected since the broker started.
-    connected_at: String,
+    pub(crate) connected_at: String,
     bytes_received: u64,
     bytes_sent: u64,
     keepalive: u16,
@@ -41,15 +42,34 @@ pub(crate) struct Client {
     /// Empty on a single node.
     node: String,
     /// Messages that wait.
-    queue: usize,
-    /// Messages that were dropped when they reached the session.
-    dropped: u64,
+    pub(crate) queue: usize,
+    /// Messages for the client that were dropped.
+    pub(crate) dropped: u64,
     /// All subscriptions, also those that a very long `topic_filters` leaves out.
-    subscription_count: usize,
+    pub(crate) subscription_count: usize,
     /// Not in listings.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscriptions: Option<Vec<Subscription>>,
     last_disconnect: Option<LastDisconnect>,
+    #[serde(flatten)]
+    pub(crate) counters: ClientCounters,
+}
+
+/// Counted on the session's node since that node started. A node of an older release reports 0.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub(crate) struct ClientCounters {
+    messages_received: u64,
+    pub(crate) messages_sent: u64,
+    /// Messages per second.
+    received_rate: f32,
+    sent_rate: f32,
+    queue_bytes: usize,
+    /// Refused publishes and subscriptions.
+    refused: u64,
+    reconnects: u16,
+    /// For at least so long, the client has had messages in flight and has acknowledged none.
+    pub(crate) unacknowledged_secs: u8,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -69,12 +89,25 @@ struct LastDisconnect {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Disconnect {
     id: String,
-    username: String,
-    ip: String,
-    reason: String,
+    pub(crate) username: String,
+    pub(crate) ip: String,
+    pub(crate) reason: String,
     /// RFC 3339.
     pub(crate) at: String,
     node: String,
+}
+
+impl Disconnect {
+    pub(super) fn new(of: &inspect::Disconnect, node: &str) -> Self {
+        Self {
+            id: of.id.to_string(),
+            username: of.username.to_string(),
+            ip: of.remote.clone(),
+            reason: of.reason.clone(),
+            at: rfc3339(of.at_ms),
+            node: node.to_owned(),
+        }
+    }
 }
 
 /// The client that was acted on.
@@ -88,7 +121,8 @@ pub(crate) fn rfc3339(unix_ms: u64) -> String {
 }
 
 impl Client {
-    fn new(details: ClientDetails, node: &str) -> Self {
+    pub(super) fn new(report: ClientReport, node: &str) -> Self {
+        let details = report.details;
         let will = details.will.as_ref();
         Self {
             id: details.id.into(),
@@ -117,6 +151,16 @@ impl Client {
             queue: details.queued,
             dropped: details.dropped,
             subscription_count: details.subscription_count,
+            counters: ClientCounters {
+                messages_received: report.messages_received,
+                messages_sent: report.messages_sent,
+                received_rate: report.received_per_sec,
+                sent_rate: report.sent_per_sec,
+                queue_bytes: report.queued_bytes,
+                refused: report.refused,
+                reconnects: report.reconnects,
+                unacknowledged_secs: report.unacknowledged_secs,
+            },
             subscriptions: None,
             last_disconnect: details.last_disconnect.map(|last| LastDisconnect {
                 reason: last.reason.clone(),
@@ -181,36 +225,25 @@ async fn scan(
     shard: usize,
     from: u64,
     window: &Window,
-) -> Result<Scanned<ClientDetails>, Failure> {
-    let scan = Scan {
-        from,
-        search: Search::new(&window.search),
-        skip: window.skip,
-        take: window.take,
-    };
-    match sources
-        .queries
-        .requests()
-        .inspect(shard, Request::Clients(scan))
-        .await?
-    {
-        Response::Clients(scanned) => Ok(scanned),
-        other => unreachable!("a shard answered a scan of clients with {other:?}"),
-    }
+) -> Result<Scanned<ClientReport>, Failure> {
+    Ok(sources
+        .api
+        .probes
+        .ask(shard, |to| Probe::Clients(window.scan(from), to))
+        .await?)
 }
 
-pub(super) async fn one(sources: &Sources, id: &str) -> Result<Client, Failure> {
-    let responses = sources
-        .queries
-        .requests()
-        .inspect_each(&Request::Client(id.into()))
-        .await?;
-    let found = responses.into_iter().find_map(|response| match response {
-        Response::Clients(mut scanned) => scanned.rows.pop(),
-        _ => None,
-    });
-    let details = found.ok_or_else(|| no_session(id))?;
-    let subscriptions = details
+pub(super) async fn one(sources: &Sources, id: &str) -> Result<Option<Client>, Failure> {
+    let Some((_, report)) = sources
+        .api
+        .probes
+        .ask_owner(|to| Probe::Client(id.into(), to))
+        .await?
+    else {
+        return Ok(None);
+    };
+    let subscriptions = report
+        .details
         .subscriptions
         .iter()
         .map(|(filter, qos)| Subscription {
@@ -218,10 +251,10 @@ pub(super) async fn one(sources: &Sources, id: &str) -> Result<Client, Failure> 
             qos: qos.bits(),
         });
     let subscriptions = Some(subscriptions.collect());
-    Ok(Client {
+    Ok(Some(Client {
         subscriptions,
-        ..Client::new(details, &own_name(sources))
-    })
+        ..Client::new(report, &own_name(sources))
+    }))
 }
 
 pub(super) async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
@@ -274,17 +307,9 @@ pub(super) async fn disconnects(
     }
     all.sort_by_key(|disconnect| std::cmp::Reverse(disconnect.at_ms));
     let node = own_name(sources);
-    let describe = |of: &inspect::Disconnect| Disconnect {
-        id: of.id.to_string(),
-        username: of.username.to_string(),
-        ip: of.remote.clone(),
-        reason: of.reason.clone(),
-        at: rfc3339(of.at_ms),
-        node: node.clone(),
-    };
     Ok(all
         .iter()
         .take(DISCONNECTS_MAX)
-        .map(|of| describe(of))
+        .map(|of| Disconnect::new(of, &node))
         .collect())
 }

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use super::membership::own_name;
 use crate::edge::http::api::paging::{Found, Window};
+use crate::edge::http::api::values::Payload;
 use crate::edge::http::error::Failure;
 use crate::edge::http::sources::Sources;
 
@@ -16,8 +17,8 @@ use crate::edge::http::sources::Sources;
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Retained {
     topic: String,
-    /// Bytes that are no UTF-8 are replaced.
-    payload: String,
+    #[serde(flatten)]
+    payload: Payload,
     qos: u8,
     /// Always empty: the broker does not store the publisher.
     client_id: String,
@@ -31,7 +32,7 @@ impl Retained {
     pub(crate) fn new((message, created): &RetainedMessage, node: &str) -> Self {
         Self {
             topic: message.topic.to_string(),
-            payload: String::from_utf8_lossy(&message.payload).into_owned(),
+            payload: Payload::whole(&message.payload),
             qos: message.qos.bits(),
             client_id: String::new(),
             created: *created,

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // What the list of clients and the page of one client share.
 
-import { path, send } from './api.js';
+import { send, url } from './api.js';
 import { h } from './dom.js';
 import { notify, openDialog } from './forms.js';
 import { refreshAll } from './poll.js';
-import { button, link, literal, muted, time } from './widgets.js';
+import { button, link, literal, muted, status, time } from './widgets.js';
 
 /**
  * @typedef {object} Client
@@ -25,7 +25,14 @@ import { button, link, literal, muted, time } from './widgets.js';
  * @property {number} bytes_sent
  * @property {number} queue
  * @property {number} inflight_count
+ * @property {number} queue_bytes
  * @property {number} dropped
+ * @property {number} refused
+ * @property {number} reconnects
+ * @property {number} messages_received
+ * @property {number} messages_sent
+ * @property {number} received_rate
+ * @property {number} sent_rate
  * @property {number} subscription_count
  * @property {{filter: string, qos: number}[]} [subscriptions]
  * @property {{reason: string, at: string} | null} last_disconnect
@@ -37,6 +44,9 @@ export const clientLink = (id) => (id ? link('clients', { id }, literal(id)) : m
 
 /** @param {Client} client */
 export const place = ({ node, shard }) => (node ? `${node}, shard ${shard}` : `shard ${shard}`);
+
+/** @param {boolean} isOnline */
+export const onlineStatus = (isOnline) => (isOnline ? status('good', 'Online') : status('idle', 'Offline'));
 
 /** @param {Disconnect} disconnect */
 export function disconnectRow({ id, username, ip, reason, at, node }) {
@@ -54,7 +64,7 @@ export function disconnectRow({ id, username, ip, reason, at, node }) {
  * @param {string} id
  * @param {string} outcome
  */
-function report(id, outcome) {
+export function report(id, outcome) {
   notify(literal(id), ` ${outcome}.`);
   refreshAll();
 }
@@ -70,43 +80,9 @@ export function disconnectButton({ id, session_clean }) {
       body: [literal(id), h('p', {}, `${loss} Its will is published, if it has one. The client may reconnect at once.`)],
       verb: 'Disconnect',
       async action() {
-        await send('POST', path`/api/v1/mqtt/clients/${id}/disconnect`);
+        await send('POST', url('/api/v1/client/disconnect', { id }));
         report(id, 'was disconnected');
       },
     }),
   );
 }
-
-/** @param {string} id */
-export function confirmBan(id) {
-  const effect =
-    'The client is disconnected, and every node refuses its id until you lift the ban. ' +
-    'A clean session loses its subscriptions and queued messages.';
-  openDialog({
-    title: 'Ban this client id?',
-    body: [literal(id), h('p', {}, effect)],
-    verb: 'Ban',
-    async action() {
-      await send('POST', path`/api/v1/mqtt/blacklist/${id}`);
-      report(id, 'is banned');
-    },
-  });
-}
-
-/** @param {string} id */
-export const banButton = (id) => button('Ban', () => confirmBan(id), { class: 'danger' });
-
-/** @param {string} id */
-export const unbanButton = (id) =>
-  button('Lift ban', () =>
-    openDialog({
-      title: 'Lift this ban?',
-      body: [literal(id), h('p', {}, 'The client can connect again.')],
-      verb: 'Lift ban',
-      isHarmless: true,
-      async action() {
-        await send('DELETE', path`/api/v1/mqtt/blacklist/${id}`);
-        report(id, 'may connect again');
-      },
-    }),
-  );

@@ -19,6 +19,7 @@ const DROPS = new Map([
   ['outbox-full', "the outbox for the subscriber's node was full"],
   ['outbox-refused', "they came from an outbox, and the peer's queue or store was full"],
   ['node-removed', 'they were in the outbox for a node that was removed'],
+  ['purged', 'an operator purged a queue'],
   ['stranded', 'their session was replaced while its node was unreachable'],
 ]);
 

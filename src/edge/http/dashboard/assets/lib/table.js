@@ -12,6 +12,8 @@ import { button } from './widgets.js';
 /** @typedef {{page: number, page_size: number, search: string}} PageQuery */
 
 const TYPING_PAUSE_MS = 300;
+/** How far the API pages a listing that it merges from the start. */
+export const MERGED_ROWS_MAX = 10_000;
 
 /**
  * Fills the table of a panel. The template decides which columns exist.
@@ -61,13 +63,14 @@ export function pageOf(all, { page, page_size, search }, nameOf) {
  * @param {string} [options.pageParameter] for a page with several tables
  * @param {number} [options.pageSize]
  * @param {number} [options.intervalMs]
+ * @param {() => number} [options.rowsMax]
  */
-export function pagedTable({ panel, load, row, emptyText, pageParameter = 'page', pageSize = 20, intervalMs = 5000 }) {
+export function pagedTable({ panel, load, row, emptyText, pageParameter = 'page', pageSize = 20, intervalMs = 5000, rowsMax }) {
   const poller = new Poller(panel, intervalMs, async (signal) => {
     const search = parameter('search');
     const page = Math.max(1, Number.parseInt(parameter(pageParameter), 10) || 1);
     const { items, total, missing } = await load({ page, page_size: pageSize, search }, signal);
-    const lastPage = Math.max(1, Math.ceil(total / pageSize));
+    const lastPage = Math.max(1, Math.ceil(Math.min(total, rowsMax?.() ?? total) / pageSize));
     if (page > lastPage) return turnTo(lastPage);
     fillTable(panel, items.map(row), search ? 'Nothing matches the search.' : emptyText);
     showMissing(panel, missing);

@@ -17,6 +17,9 @@ const addForm = optionalForm('#add-rule');
 /** @param {number} access */
 const accessName = (access) => ['Deny', 'Read', 'Write', 'Read and write'][access] ?? 'Deny';
 
+/** @param {Rule} rule */
+const cellsOf = ({ topic, access }) => ({ topic: literal(topic), access: status(accessName(access) === 'Deny' ? 'bad' : 'good', accessName(access)) });
+
 /** @param {string} user */
 function choose(user) {
   field(chooseForm, 'user').value = user;
@@ -47,8 +50,7 @@ function row(user, { topic, access }) {
       },
     });
   const cells = {
-    topic: literal(topic),
-    access: status(accessName(access) === 'Deny' ? 'bad' : 'good', accessName(access)),
+    ...cellsOf({ topic, access }),
     actions: context.isAdmin && button('Delete', ask, { class: 'danger' }),
   };
   return { key: `${user} ${topic}`, cells };
@@ -59,11 +61,15 @@ const poller = new Poller(find('#rules'), 15_000, async (signal) => {
   const { enabled, kind, writable } = await get('/api/v1/auth/source', {}, signal);
   /** @type {Rule[]} */
   const rules = writable && user ? await get(path`/api/v1/auth/users/${user}/acl`, {}, signal) : [];
-  let emptyText = user ? 'This user has no rules.' : 'Choose a user to see its rules.';
+  let emptyText = user ? 'This user has no rules of its own.' : 'Choose a user to see its rules.';
   if (!writable) emptyText = enabled ? `The rules of the source "${kind}" cannot be listed here.` : 'Authentication is off.';
   rules.sort((a, b) => b.topic.length - a.topic.length);
   fillTable(find('#rules'), rules.map((rule) => row(user, rule)), emptyText);
   render(find('#rules .total'), literal(user));
+  /** @type {Rule[]} */
+  const common = enabled ? await get('/api/v1/auth/acl', {}, signal) : [];
+  fillTable(find('#common'), common.map((rule) => ({ key: rule.topic, cells: cellsOf(rule) })), '');
+  find('#common').hidden = common.length === 0;
   if (addForm) addForm.hidden = !writable || !user;
 });
 
@@ -81,9 +87,17 @@ onSubmit(checkForm, check);
 onSubmit(chooseForm, async ({ user }) => choose(user));
 if (addForm) {
   onSubmit(addForm, async ({ filter, access }) => {
-    await send('POST', path`/api/v1/auth/users/${parameter('user')}/acl`, { topic: filter, access: Number(access) });
-    addForm.reset();
-    changed('Saved ', literal(filter));
+    const user = parameter('user');
+    const save = async () => {
+      await send('POST', path`/api/v1/auth/users/${user}/acl`, { topic: filter, access: Number(access) });
+      addForm.reset();
+      changed('Saved ', literal(filter));
+    };
+    /** @type {{username: string}[]} */
+    const users = await get('/api/v1/auth/users');
+    if (users.some(({ username }) => username === user)) return save();
+    const advice = 'Check the spelling. The rule has an effect only if rules are looked up by client id, or if a certificate has this name.';
+    openDialog({ title: 'This user does not exist', body: [literal(user), h('p', {}, advice)], verb: 'Save anyway', action: save });
   });
 }
 

@@ -1,37 +1,64 @@
 // SPDX-License-Identifier: Apache-2.0
 // One search over the sessions, recent disconnects and bans of all nodes.
 
-import { SCOPE, context, get, list } from '../lib/api.js';
-import { banButton, clientLink, confirmBan, disconnectButton, disconnectRow, place, unbanButton } from '../lib/client-actions.js';
-import { find } from '../lib/dom.js';
-import { count } from '../lib/format.js';
-import { onSubmit, optionalForm } from '../lib/forms.js';
-import { pageOf, pagedTable, searchIn } from '../lib/table.js';
-import { actions, literal, status } from '../lib/widgets.js';
+import { SCOPE, context, list } from '../lib/api.js';
+import { banButton, bansTable } from '../lib/bans.js';
+import { clientLink, disconnectButton, disconnectRow, onlineStatus, place } from '../lib/client-actions.js';
+import { find, h, render } from '../lib/dom.js';
+import { bytes, count, rate } from '../lib/format.js';
+import { field, parameter, setParameters } from '../lib/forms.js';
+import { MERGED_ROWS_MAX, pageOf, pagedTable, searchIn } from '../lib/table.js';
+import { actions, link, literal, muted } from '../lib/widgets.js';
+
+const selectionForm = find('#selection');
+const SELECTORS = ['sort', 'state', 'address', ...(context.isCluster ? ['node'] : [])];
+const selection = () => Object.fromEntries(SELECTORS.map((name) => [name, parameter(name)]));
 
 /** @param {import('../lib/client-actions.js').Client} client */
 function sessionRow(client) {
   const cells = {
-    id: clientLink(client.id),
-    state: client.online ? status('good', 'Online') : status('idle', 'Offline'),
-    username: literal(client.username),
-    place: place(client),
-    ip: client.ip,
+    received_rate: rate(client.received_rate),
+    sent_rate: rate(client.sent_rate),
+    bytes: bytes(client.bytes_received + client.bytes_sent),
     queue: count(client.queue),
     inflight: count(client.inflight_count),
+    dropped: count(client.dropped),
+    refused: count(client.refused),
+    reconnects: count(client.reconnects),
+    id: clientLink(client.id),
+    state: onlineStatus(client.online),
+    username: literal(client.username),
+    place: h('div', {}, client.ip, h('div', {}, muted(place(client)))),
     actions: context.isAdmin && actions(client.online && disconnectButton(client), banButton(client.id)),
   };
   return { key: client.id, cells };
 }
 
+const sessions = pagedTable({
+  panel: find('#sessions'),
+  async load(query, signal) {
+    // An id has a page even if no node lists it, for example while the node with its session is down.
+    const id = query.search;
+    render(find('#diagnose'), id && link('clients', { id }, h('span', {}, 'Diagnose the client id ', literal(id))));
+    const listing = await list(`${SCOPE}/clients`, { ...query, ...selection() }, signal);
+    for (const th of find('#sessions').querySelectorAll('th')) th.classList.toggle('sorted', th.dataset.column === parameter('sort'));
+    return listing;
+  },
+  row: sessionRow,
+  emptyText: 'No session is listed.',
+  intervalMs: 3000,
+  rowsMax: () => (SELECTORS.some(parameter) ? MERGED_ROWS_MAX : Infinity),
+});
+
+for (const name of SELECTORS) field(selectionForm, name).value = parameter(name);
+selectionForm.onchange = selectionForm.onsubmit = (event) => {
+  event.preventDefault();
+  setParameters(Object.fromEntries(SELECTORS.map((name) => [name, field(selectionForm, name).value])));
+  sessions.restart();
+};
+
 searchIn(
-  pagedTable({
-    panel: find('#sessions'),
-    load: (query, signal) => list(`${SCOPE}/clients`, query, signal),
-    row: sessionRow,
-    emptyText: 'No client is connected, and no session is stored.',
-    intervalMs: 3000,
-  }),
+  sessions,
   pagedTable({
     panel: find('#disconnects'),
     async load(query, signal) {
@@ -43,16 +70,5 @@ searchIn(
     pageParameter: 'disconnects_page',
     pageSize: 10,
   }),
-  pagedTable({
-    panel: find('#bans'),
-    load: async (query, signal) => pageOf(await get('/api/v1/mqtt/blacklist', {}, signal), query, String),
-    row: (/** @type {string} */ id) => ({ key: id, cells: { id: clientLink(id), actions: context.isAdmin && unbanButton(id) } }),
-    emptyText: 'No client id is banned.',
-    pageParameter: 'bans_page',
-    pageSize: 10,
-    intervalMs: 15_000,
-  }),
+  bansTable(),
 );
-
-const banForm = optionalForm('#ban');
-if (banForm) onSubmit(banForm, async ({ id }) => confirmBan(id));

@@ -2,39 +2,55 @@
 // Publishes a message, and shows the messages of a filter as they arrive.
 
 import { ApiError, explain, request, send, url } from '../lib/api.js';
+import { clientLink } from '../lib/client-actions.js';
 import { find, h, render } from '../lib/dom.js';
-import { count, cut } from '../lib/format.js';
+import { count, plural } from '../lib/format.js';
 import { field, notify, onSubmit, optionalForm, parameter, setParameters } from '../lib/forms.js';
+import { preview, viewButton } from '../lib/payload.js';
 import { fillTable } from '../lib/table.js';
-import { literal, status, tag, time } from '../lib/widgets.js';
+import { literal, muted, status, tag, time } from '../lib/widgets.js';
 
-/** @typedef {{topic: string, payload: string, qos: number, retain: boolean, time: string | number}} Message */
+/** @typedef {import('../lib/payload.js').Message & {topic: string, qos: number, retain: boolean, time: string, client_id?: string}} Message */
 
 const MESSAGES_MAX = 200;
-const PAYLOAD_MAX = 2000;
+const BASE64_MAX = 65_536;
 const DRAW_MS = 100;
 const RECONNECT_MS = 2000;
 
 const subscribeForm = find('#subscribe');
-/** @type {(Message & {serial: number})[]} newest first */
+/** @type {{key: string, entry: Message | {gap: string, time: string}}[]} newest first */
 let messages = [];
+let serial = 0;
 let received = 0;
 let skipped = 0;
 let drawTimer = 0;
 /** @type {AbortController | undefined} */
 let watching;
 
+/** @param {(typeof messages)[number]['entry']} entry */
+function cellsOf(entry) {
+  if ('gap' in entry) return { time: time(entry.time), topic: status('warn', 'Gap'), payload: entry.gap };
+  return {
+    time: time(entry.time),
+    topic: h('div', {}, literal(entry.topic), entry.client_id && h('div', {}, muted('from '), clientLink(entry.client_id))),
+    payload: h('div', {}, preview(entry), ' ', viewButton('Live message', entry)),
+    flags: h('span', {}, entry.retain && tag('retained'), ` ${entry.qos}`),
+  };
+}
+
+/** @param {(typeof messages)[number]['entry']} entry */
+function add(entry) {
+  messages.unshift({ key: String(++serial), entry });
+  messages.length = Math.min(messages.length, MESSAGES_MAX);
+  drawTimer ||= setTimeout(draw, DRAW_MS);
+}
+
+/** @param {string} gap */
+const markGap = (gap) => add({ gap, time: new Date().toISOString() });
+
 function draw() {
   drawTimer = 0;
-  const rows = messages.map(({ serial, topic, payload, qos, retain, time: at }) => ({
-    key: String(serial),
-    cells: {
-      time: time(at),
-      topic: literal(topic),
-      payload: literal(payload, Infinity),
-      flags: h('span', {}, retain && tag('retained'), ` ${qos}`),
-    },
-  }));
+  const rows = messages.map(({ key, entry }) => ({ key, cells: cellsOf(entry) }));
   fillTable(find('#messages'), rows, watching ? 'Waiting for messages…' : 'Subscribe to a filter to see its messages here.');
   const shown = received > rows.length ? `newest ${rows.length} of ${count(received)}` : count(received);
   render(find('#messages .total'), received > 0 && shown);
@@ -48,11 +64,14 @@ function handle(event) {
   const value = JSON.parse(data);
   if (kind === 'dropped') {
     skipped += value;
+    markGap(`${plural(value, 'message')} skipped.`);
+  } else if (kind === 'gap') {
+    const nodes = value.missing_nodes.join(', ');
+    markGap(nodes ? `No link to ${nodes}. Messages published there are missed.` : 'The gap ends: all nodes are linked again.');
   } else {
-    messages.unshift({ ...value, payload: cut(value.payload, PAYLOAD_MAX), serial: ++received });
-    messages.length = Math.min(messages.length, MESSAGES_MAX);
+    received++;
+    add({ ...value, payload: undefined, payload_base64: value.payload_base64.slice(0, BASE64_MAX) });
   }
-  drawTimer ||= setTimeout(draw, DRAW_MS);
 }
 
 /**
@@ -65,10 +84,14 @@ async function readStream(filter, signal) {
   const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
   render(find('#stream-state'), status('good', 'Subscribed'));
   let rest = '';
-  for (let chunk = await reader?.read(); chunk?.value; chunk = await reader?.read()) {
-    const events = (rest + chunk.value).split('\n\n');
-    rest = events.pop() ?? '';
-    events.forEach(handle);
+  try {
+    for (let chunk = await reader?.read(); chunk?.value; chunk = await reader?.read()) {
+      const events = (rest + chunk.value).split('\n\n');
+      rest = events.pop() ?? '';
+      events.forEach(handle);
+    }
+  } finally {
+    if (!signal.aborted) markGap('The connection to the broker was lost. Messages are missed until it is back.');
   }
 }
 

@@ -4,17 +4,12 @@
 import { context, list, path, send } from '../lib/api.js';
 import { find, h } from '../lib/dom.js';
 import { notify, openDialog } from '../lib/forms.js';
+import { preview, viewButton } from '../lib/payload.js';
 import { refreshAll } from '../lib/poll.js';
 import { pagedTable, searchIn } from '../lib/table.js';
 import { actions, button, link, literal, time } from '../lib/widgets.js';
 
-/** @typedef {{topic: string, payload: string, qos: number, created: number}} Retained */
-
-/** @param {Retained} message */
-function view({ topic, payload }) {
-  const body = [literal(topic, Infinity), h('pre', { tabindex: 0 }, payload), link('publish', { filter: topic, topic }, 'Watch this topic')];
-  openDialog({ title: 'Retained message', body });
-}
+/** @typedef {import('../lib/payload.js').Message & {topic: string, qos: number, created: number}} Retained */
 
 /** @param {string} topic */
 function confirmDelete(topic) {
@@ -32,14 +27,14 @@ function confirmDelete(topic) {
 
 /** @param {Retained} message */
 function row(message) {
-  const { topic, payload, qos, created } = message;
+  const { topic, qos, created } = message;
   const remove = context.isAdmin && button('Delete', () => confirmDelete(topic), { class: 'danger' });
   const cells = {
     topic: literal(topic),
-    payload: literal(payload, 120),
+    payload: preview(message),
     qos: String(qos),
     created: time(created),
-    actions: actions(button('View', () => view(message)), remove),
+    actions: actions(viewButton('Retained message', message, link('publish', { filter: topic, topic }, 'Watch this topic')), remove),
   };
   return { key: topic, cells };
 }

@@ -1,0 +1,312 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns what the nodes know about a client into findings. This file does no IO.
+//!
+//! Times are RFC 3339 in one format, so they compare as text. A client's text is quoted, which shows spaces and controls.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::local::bans::BanRecord;
+use super::local::clients::{Client, rfc3339};
+use super::local::evidence::{Evidence, Problem};
+use Severity::{Error, Info, Warning};
+
+/// An event is recent for this long.
+const RECENT_MS: u64 = 300_000;
+/// A client is stuck if it acknowledges nothing for this long.
+const STUCK_SECS: u8 = 3;
+/// So many messages in flight are worth a warning at once.
+const MANY_IN_FLIGHT: usize = 100;
+/// The endings of the reasons that the shards give for a takeover.
+const TAKEOVERS: [&str; 3] = [
+    "took its client id over",
+    "has its client id",
+    "client id is connected to another node",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    Error,
+    Warning,
+    Ok,
+    Info,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Finding {
+    pub(super) severity: Severity,
+    /// For programs, such as `denied`, `queue-full` or `holder-down`.
+    cause: &'static str,
+    text: String,
+}
+
+pub(super) struct Case<'a> {
+    /// With the newest disconnect first.
+    pub(super) evidence: &'a Evidence,
+    pub(super) bans: &'a [BanRecord],
+    /// The node that has the client id, by the cluster's state.
+    pub(super) holder: Option<String>,
+    pub(super) missing_nodes: &'a [String],
+    /// Filters that match no published topic, each with a similar topic.
+    pub(super) near_misses: Vec<(String, String)>,
+    pub(super) now_ms: u64,
+}
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+impl Findings {
+    fn add(&mut self, severity: Severity, cause: &'static str, text: impl Into<String>) {
+        self.0.push(Finding {
+            severity,
+            cause,
+            text: text.into(),
+        });
+    }
+}
+
+impl Case<'_> {
+    /// At least one finding, the worst first.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut findings = Findings::default();
+        self.check_connections(&mut findings);
+        self.check_session(&mut findings);
+        for problem in &self.evidence.problems {
+            let (cause, text) = describe(problem);
+            findings.add(self.severity_of(problem), cause, text);
+        }
+        if let Some(client) = &self.evidence.client {
+            check_backlog(client, &mut findings);
+            self.check_filters(client, &mut findings);
+            if findings.0.iter().all(|finding| finding.severity == Info) {
+                let (subscriptions, sent) = (
+                    plural(client.subscription_count, "subscription"),
+                    plural(client.counters.messages_sent, "message"),
+                );
+                findings.add(
+                    Severity::Ok,
+                    "none",
+                    format!(
+                        "Online with {subscriptions}. It was sent {sent}, and nothing is queued."
+                    ),
+                );
+            }
+        }
+        findings.0.sort_by_key(|finding| finding.severity);
+        findings.0
+    }
+
+    fn online(&self) -> Option<&Client> {
+        self.evidence.client.as_ref().filter(|client| client.online)
+    }
+
+    fn is_recent(&self, at: &str) -> bool {
+        at >= rfc3339(self.now_ms.saturating_sub(RECENT_MS)).as_str()
+    }
+
+    /// Whether the client has not connected successfully since.
+    fn is_current(&self, at: &str) -> bool {
+        self.online()
+            .is_none_or(|client| at >= client.connected_at.as_str())
+    }
+
+    fn check_connections(&self, findings: &mut Findings) {
+        for ban in self.bans {
+            let who = match ban.kind {
+                "client_id" => "This client id".to_owned(),
+                "username" => format!("Its user {:?}", ban.value),
+                _ => format!("Its address range {}", ban.value),
+            };
+            findings.add(
+                Error,
+                "banned",
+                format!(
+                    "{who} is banned. Every node refuses it.{}",
+                    labelled("Reason", &ban.reason)
+                ),
+            );
+        }
+        let disconnects = &self.evidence.disconnects;
+        let takeovers: Vec<_> = disconnects
+            .iter()
+            .filter(|of| {
+                self.is_recent(&of.at) && TAKEOVERS.iter().any(|ending| of.reason.ends_with(ending))
+            })
+            .collect();
+        if let [last, earlier @ ..] = &takeovers[..] {
+            let (severity, times) = if earlier.is_empty() {
+                (Warning, "once")
+            } else {
+                (Error, "repeatedly")
+            };
+            let text = format!(
+                "Its session was taken over {times}, which ended the connection from {}. Two devices may share this client id; a duplicate id keeps disconnecting both.",
+                last.ip
+            );
+            findings.add(severity, "duplicate-id", text);
+        }
+        let Some(last) = disconnects.first() else {
+            return;
+        };
+        let is_current = self.is_current(&last.at);
+        if let Some(cause) = last.reason.strip_prefix("access: ").filter(|_| is_current) {
+            let severity = if self.online().is_some() {
+                Warning
+            } else {
+                Error
+            };
+            findings.add(
+                severity,
+                "login-refused",
+                format!(
+                    "Its login from {} was refused: {cause}.{}",
+                    last.ip,
+                    labelled("User", &last.username)
+                ),
+            );
+        } else {
+            let is_trouble =
+                self.online().is_none() && !last.reason.starts_with("client: DISCONNECT");
+            findings.add(
+                if is_trouble { Warning } else { Info },
+                "disconnected",
+                format!("Last disconnect ({}).", last.reason),
+            );
+        }
+    }
+
+    fn check_session(&self, findings: &mut Findings) {
+        match (&self.evidence.client, &self.holder) {
+            (Some(client), _) if client.online => {}
+            (Some(client), _) => findings.add(Warning, "offline", format!("Offline, with {}.", plural(client.queue, "queued message"))),
+            (None, Some(node)) if self.missing_nodes.contains(node) => {
+                let text = format!("Its session is on {node}, which is down or does not answer. The session waits until that node returns, or another node adopts its store.");
+                return findings.add(Error, "holder-down", text);
+            }
+            (None, Some(node)) => findings.add(Warning, "moving", format!("The cluster lists its session on {node}, where it is just starting, moving or ending.")),
+            (None, None) if self.missing_nodes.is_empty() => findings.add(Warning, "no-session", "Not connected, and no session is stored. No messages are kept for this client id."),
+            (None, None) => findings.add(Warning, "no-session", "None of the nodes that answer has its session."),
+        }
+        for node in self.missing_nodes {
+            findings.add(Warning, "node-down", format!("{node} is down or does not answer, so what happened to this client there is not known."));
+        }
+    }
+
+    fn severity_of(&self, problem: &Problem) -> Severity {
+        let is_filter = problem.kind == "subscription-refused";
+        let is_granted = is_filter
+            && problem.count == 1
+            && self
+                .evidence
+                .client
+                .iter()
+                .any(|of| of.topic_filters.contains(&problem.topic));
+        match (self.is_current(&problem.at), self.is_recent(&problem.at)) {
+            _ if is_granted || problem.reason == "purged" => Info,
+            // a refused subscription is missed for as long as the connection lasts
+            (true, is_recent) if (is_recent || is_filter) && problem.reason != "offline" => Error,
+            (false, false) => Info,
+            _ => Warning,
+        }
+    }
+
+    fn check_filters(&self, client: &Client, findings: &mut Findings) {
+        for (filter, topic) in &self.near_misses {
+            findings.add(Warning, "mistyped-filter", format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
+        }
+        let has_matched = client.counters.messages_sent + client.dropped > 0
+            || client.queue + client.inflight_count > 0;
+        match &client.topic_filters[..] {
+            [] => findings.add(
+                Warning,
+                "no-subscriptions",
+                "It has no subscriptions, so it receives nothing.",
+            ),
+            filters if client.online && !has_matched && self.near_misses.is_empty() => {
+                let which = if let [only] = filters {
+                    format!("filter {only:?}")
+                } else {
+                    "filters".to_owned()
+                };
+                findings.add(Warning, "nothing-matched", format!("No message has matched its {which} yet. Either nothing is published there, or a filter is mistyped: case, spaces and every slash count."));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn check_backlog(client: &Client, findings: &mut Findings) {
+    if !client.online {
+        return;
+    }
+    let (inflight, secs) = (client.inflight_count, client.counters.unacknowledged_secs);
+    let waiting = format!("It has {}", plural(inflight, "unacknowledged message"));
+    if inflight > 0 && secs >= STUCK_SECS {
+        findings.add(Error, "no-acknowledgements", format!("{waiting}, and has sent no acknowledgement for at least {secs} s. Check whether its message handler hangs."));
+    } else if inflight >= MANY_IN_FLIGHT || inflight as u64 >= client.counters.messages_sent.max(1)
+    {
+        findings.add(Warning, "no-acknowledgements", format!("{waiting}."));
+    }
+    if client.queue > 0 {
+        findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", plural(client.queue, "message")));
+    }
+}
+
+fn describe(problem: &Problem) -> (&'static str, String) {
+    let (cause, why) = match problem.reason.as_str() {
+        "not-authorized" if problem.rule.is_empty() => ("denied", "not authorized"),
+        "not-authorized" => ("denied", "denied by its access rules"),
+        "queue-full-oldest" | "queue-full-new" | "queue-full-rejected" => (
+            "queue-full",
+            "its queue is full; see queue-messages and queue-bytes",
+        ),
+        "out-buffer" | "writes-pending" => ("slow-reader", "it reads too slowly for QoS 0"),
+        "offline" => ("dropped", "QoS 0 is not queued for an offline client"),
+        "too-large" => ("dropped", "larger than its Maximum Packet Size"),
+        "quota-exceeded" => (
+            "dropped",
+            "a queue, the store or another limit of the broker is full",
+        ),
+        other => ("dropped", other),
+    };
+    let (cause, what, label) = match problem.kind.as_str() {
+        "publish-refused" => (
+            "publish-refused",
+            plural(problem.count, "published message") + " refused",
+            "Last topic",
+        ),
+        "subscription-refused" => (
+            "subscription-refused",
+            plural(problem.count, "subscription") + " refused",
+            "Last filter",
+        ),
+        _ => (
+            cause,
+            plural(problem.count, "message") + " for it dropped",
+            "Last topic",
+        ),
+    };
+    (
+        cause,
+        format!(
+            "{what}: {why}.{}{}",
+            labelled(label, &problem.topic),
+            labelled("Rule", &problem.rule)
+        ),
+    )
+}
+
+/// A further sentence, unless `text` is empty.
+fn labelled(label: &str, text: &str) -> String {
+    if text.is_empty() {
+        String::new()
+    } else {
+        format!(" {label}: {text:?}.")
+    }
+}
+
+fn plural(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}

@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+// The table of bans, and the dialogs that add and lift one.
+
+import { context, list, send, url } from './api.js';
+import { clientLink, report } from './client-actions.js';
+import { find, h } from './dom.js';
+import { openDialog } from './forms.js';
+import { pagedTable } from './table.js';
+import { button, literal, muted, time } from './widgets.js';
+
+/** @typedef {'client_id' | 'username' | 'address'} Kind */
+/** @typedef {{kind: Kind, value: string, reason: string, created_at: string | null, expires_at: string | null}} Ban */
+
+const KINDS = { client_id: 'client id', username: 'user', address: 'address range' };
+const DURATIONS = { 'Until it is lifted': '', '10 minutes': 600, '1 hour': 3600, '1 day': 86_400, '30 days': 2_592_000 };
+
+/** @param {{missing_nodes: string[]}} answer */
+const unconfirmed = ({ missing_nodes }) => (missing_nodes.length > 0 ? `, but ${missing_nodes.join(', ')} did not confirm that` : '');
+
+/**
+ * @param {Kind} kind
+ * @param {string} value
+ */
+export function confirmBan(kind, value) {
+  const effect = 'Its clients are disconnected, and every node refuses them. A clean session loses its subscriptions and queued messages.';
+  const durations = Object.entries(DURATIONS).map(([label, seconds]) => h('option', { value: seconds }, label));
+  openDialog({
+    title: `Ban this ${KINDS[kind]}?`,
+    body: [
+      literal(value),
+      h('p', {}, effect),
+      h('label', {}, 'Duration', h('select', { name: 'seconds' }, ...durations)),
+      h('label', {}, 'Reason', h('input', { name: 'reason', autocomplete: 'off' })),
+    ],
+    verb: 'Ban',
+    async action({ reason, seconds }) {
+      const answer = await send('POST', '/api/v1/bans', { kind, value, reason, seconds: Number(seconds) || undefined });
+      report(answer.value, `is banned${unconfirmed(answer)}`);
+    },
+  });
+}
+
+/** @param {string} id */
+export const banButton = (id) => button('Ban', () => confirmBan('client_id', id), { class: 'danger' });
+
+/** @param {Ban} ban */
+export const unbanButton = ({ kind, value }) =>
+  button('Lift ban', () =>
+    openDialog({
+      title: 'Lift this ban?',
+      body: [literal(value), h('p', {}, `Clients of this ${KINDS[kind]} can connect again.`)],
+      verb: 'Lift ban',
+      isHarmless: true,
+      async action() {
+        report(value, `may connect again${unconfirmed(await send('DELETE', url('/api/v1/bans', { kind, value })))}`);
+      },
+    }),
+  );
+
+/** @param {Ban} ban */
+function row(ban) {
+  const cells = {
+    value: h('div', {}, ban.kind === 'client_id' ? clientLink(ban.value) : literal(ban.value), ' ', muted(KINDS[ban.kind])),
+    reason: h('bdi', { class: 'text' }, ban.reason),
+    created: time(ban.created_at ?? 0),
+    expires: ban.expires_at ? time(ban.expires_at) : muted('Never'),
+    actions: context.isAdmin && unbanButton(ban),
+  };
+  return { key: `${ban.kind} ${ban.value}`, cells };
+}
+
+export const bansTable = () =>
+  pagedTable({
+    panel: find('#bans'),
+    load: (query, signal) => list('/api/v1/bans', query, signal),
+    row,
+    emptyText: 'Nobody is banned.',
+    pageParameter: 'bans_page',
+  });
