@@ -25,6 +25,7 @@ KEY = b"0123456789abcdef0123456789abcdef\n"
 ALLOWED_ORIGIN = "https://tools.example"
 SESSION, CHANGE_PASSWORD = "/dashboard/session", "/dashboard/profile/password"
 PUBLIC = {"/healthz", "/readyz", "/dashboard/login", "/dashboard/logout"}
+ADMIN_ONLY = ("/api/v1/traces", "/api/v1/client/queue", "/api/v1/dashboard/users", "/api/v1/backup")
 PROXIED = {"X-Forwarded-For": "192.0.2.7"}
 
 
@@ -72,7 +73,7 @@ def may(role, method, path):
     """The contract's rule, written without the broker's table."""
     if role == "metrics":
         return path in ("/metrics", "/mqtt/stats") or "/stat/" in path
-    return role == "admin" or method == "GET" or path == CHANGE_PASSWORD
+    return role == "admin" or (method == "GET" and not path.startswith(ADMIN_ONLY)) or path == CHANGE_PASSWORD
 
 
 def test_every_route_judges_anonymous_callers_and_each_role(guarded, files):

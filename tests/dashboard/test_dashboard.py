@@ -6,14 +6,13 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from dashboard.steps import MARKUP, confirm, expect_no_markup, fill, first_login, press, row, visit
 from harness import V5, Deadline
 from harness.client import World
 from harness.cluster import Cluster, is_ready
 from harness.http import Api
 from harness.login import PASSWORD, dashboard_command
 
-# As markup, this would add an element and log a violation of the Content-Security-Policy.
-MARKUP = "<img src=x onerror=\"alert('&amp;')\">"
 USERS = """\
 password-hash: 0
 users:
@@ -22,6 +21,7 @@ acl:
   "plant/#": 3
 """
 PAGES = ("overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
+PAGES += ("traces", "topics", "bans", "system")
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 
 
@@ -52,58 +52,6 @@ def device():
     yield make
     for world in worlds:
         world.close()
-
-
-def visit(page, node, name):
-    host, port = node.http
-    return page.goto(f"http://{host}:{port}/dashboard/{name}")
-
-
-def press(within, name):
-    within.get_by_role("button", name=name, exact=True).click()
-
-
-def fill(within, **values):
-    for label, value in values.items():
-        within.get_by_label(label.replace("_", " "), exact=True).fill(value)
-
-
-def confirm(page, within, name):
-    press(within, name)
-    press(page.get_by_role("dialog"), name)
-    expect(page.get_by_role("dialog")).to_have_count(0)
-
-
-def row(page, table, text):
-    return page.get_by_role("region", name=table, exact=True).get_by_role("row").filter(has_text=text)
-
-
-def expect_no_markup(page):
-    expect(page.locator("main img")).to_have_count(0)
-
-
-def initial_password(nodes):
-    """The password, and the node whose log names its file."""
-    deadline = Deadline("a log names the file with the initial password")
-    while True:
-        for node in nodes:
-            if found := re.search(r"[^\s=\"]*initial-password", "".join(list(node.lines))):
-                return node, (node.directory / found[0]).read_text().strip()
-        deadline.pause()
-
-
-def first_login(page, nodes):
-    node, password = initial_password(nodes)
-    visit(page, node, "")
-    fill(page, Username="admin", Password=password)
-    press(page, "Log in")
-    # The form is there before the script that handles it. This waits for the page's load event.
-    page.wait_for_url("**/dashboard/profile")
-    expect(page.get_by_text("Use at least 8 characters")).to_be_visible()
-    fill(page, Current_password=password, New_password=PASSWORD, Confirm_password=PASSWORD)
-    press(page, "Change password")
-    expect(page.get_by_role("region", name="Health")).to_contain_text("Healthy")
-    return node
 
 
 def connect_eventually(client, code):
@@ -221,11 +169,13 @@ def test_a_viewer_sees_no_control_that_changes_anything(spawn, tmp_path, page):
     node = spawn(conf=f"dashboard: {{users-file: {users}}}")
     world = World(node, V5)
     world.connect("sensor", keep_alive=0).publish("a", b"value", qos=1, retain=True)
+    Api(node).post("/api/v1/bans", {"kind": "username", "value": "eve's car"})
     visit(page, node, "login")
     fill(page, Username="eve", Password=PASSWORD)
     press(page, "Log in")
     expect(page.get_by_role("region", name="Health")).to_be_visible()
     pages = (("clients", "sensor", []), ("retained", "value", ["View"]), ("publish", "Filter", ["Subscribe"]))
+    pages += (("clients?id=sensor", "Online", []), ("traces", "Traces need the role admin.", []), ("bans", "eve's car", []))
     for name, loaded, controls in pages:
         visit(page, node, name)
         expect(page.get_by_text(loaded, exact=True)).to_be_visible()
