@@ -42,6 +42,10 @@ def plan(stages: Sequence[str], full: bool, done: Collection[str] = ()) -> list[
     for stage in stages:
         for job in STAGES[stage](full):
             add(job, stage)
+    if tools.BROKER.name in steps and steps.pop(tools.UNIT_TESTS.name, None):
+        steps[tools.BROKER.name].job = tools.BROKER_AND_UNIT_TESTS
+        for step in steps.values():
+            step.after = [tools.BROKER.name if name == tools.UNIT_TESTS.name else name for name in step.after]
     if missing:
         apt = tools.apt(list(missing))
         add(apt, SETUP)

@@ -92,6 +92,16 @@ def unit(_full: bool) -> Iterator[Job]:
     )
 
 
+# Suites start in this order, so the long ones come first.
+@stage
+def kafka(full: bool) -> Iterator[Job]:
+    """the Kafka bridge against a real Kafka, read back with kcat"""
+    for version, jars in list(tools.KAFKA_JARS.items())[: None if full else 1]:
+        # One worker, so that the tests share one Kafka.
+        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT, tools.REDIS], without=full_only(full), workers=1)
+        yield dataclasses.replace(job, name=f"kafka-{version}", env={**job.env, "CORQTT_TEST_KAFKA": version})
+
+
 @stage
 def behaviour(full: bool) -> Iterator[Job]:
     """MQTT behaviour, with paho-mqtt"""
@@ -182,15 +192,6 @@ def cluster(full: bool) -> Iterator[Job]:
 def compatibility(_full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
     yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, workers=3)
-
-
-@stage
-def kafka(full: bool) -> Iterator[Job]:
-    """the Kafka bridge against a real Kafka, read back with kcat"""
-    for version, jars in list(tools.KAFKA_JARS.items())[: None if full else 1]:
-        # One worker, so that the tests share one Kafka.
-        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT, tools.REDIS], without=full_only(full), workers=1)
-        yield dataclasses.replace(job, name=f"kafka-{version}", env={**job.env, "CORQTT_TEST_KAFKA": version})
 
 
 @stage
