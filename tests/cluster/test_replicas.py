@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from api.plant import publish_numbered
 from cluster.faults import stopped
 from cluster.keeping import READY_SECONDS, Plan, run
 from cluster.losses import destroy, fill, replace, small_disks
@@ -18,6 +19,7 @@ from harness.cluster import get
 from harness.redis import store_flags
 
 NO_SUBSCRIBERS, QUOTA_EXCEEDED = 0x10, 0x97
+BACKLOG = 10_000
 
 
 def queued_at(node, publisher_node):
@@ -63,6 +65,9 @@ def test_an_empty_node_replaces_its_namesake_after_the_adoption_and_the_operator
     first = cluster.nodes[0]
     assert [copy["node"] for copy in cluster.stores()["node3"]["copies"] if copy["voter"]] == ["node1", "node2", "node3"]
     session = queued_at(cluster.nodes[2], first)
+    # The adoption of this queue is still under way when the empty node next asks for its place.
+    backlog = sleeper(cluster.nodes[2], "backlog")
+    publish_numbered(admitted(cluster.nodes[2], V5, unique("c"))[0], "backlog", BACKLOG, size=1000)
     destroy(cluster, 2)
     status, answer = get(first, "/readyz?copies=complete")
     assert status == 503, answer
@@ -75,6 +80,7 @@ def test_an_empty_node_replaces_its_namesake_after_the_adoption_and_the_operator
     cluster.await_copies(seconds=READY_SECONDS)
     assert first.metric("corqtt_replication_voters", store="node1") == 3
     assert_whole(cluster.nodes[2], *session)
+    assert [of["queue"] for of in get(first, f"/api/v1/cluster/clients?search={backlog}")[1]] == [BACKLOG]
 
 
 @pytest.mark.parametrize("store", ["redb", pytest.param("fjall", marks=pytest.mark.full)])
