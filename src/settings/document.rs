@@ -195,6 +195,10 @@ fn manual_row(text: &mut String, row: &Row) {
     let code = |word: Option<String>| word.map_or(String::new(), |word| format!("`{word}`"));
     let last = |key: &str| key.rsplit('.').next().unwrap_or(key).to_owned();
     let default = match row.default {
+        // a listener that is not named binds to loopback
+        Preset::Is(port) if matches!(row.kind, Kind::Listen) && port.starts_with(':') => {
+            code(Some(format!("127.0.0.1{port}")))
+        }
         Preset::Is(default) => code(Some(default.to_owned())),
         Preset::Derived(how) => how.to_owned(),
         Preset::None => "none".to_owned(),

@@ -52,7 +52,7 @@ class Devices(contextlib.ExitStack):
 def publish_numbered(wire, topic, count, size=0):
     for first in range(0, count, 500):
         numbers = range(first, min(first + 500, count))
-        wire.send(*(packets.publish(V5, topic, str(number).encode().ljust(size), qos=1, pid=number % 500 + 1) for number in numbers))
+        wire.send(*(packets.publish(V5, topic, (b"%d" % number).ljust(size), qos=1, pid=number % 500 + 1) for number in numbers))
         assert all(wire.expect(packets.PUBACK).reason < 0x80 for _ in numbers)
 
 

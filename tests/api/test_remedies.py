@@ -19,7 +19,8 @@ def start(spawn, tmp_path):
     blocks, token = settings(tmp_path)
 
     def started(store):
-        node = spawn(conf=yaml.safe_dump(blocks), level="info", arguments=[f"--storage-way={store}", f"--storage-path={tmp_path}/db"])
+        arguments = [f"--storage-way={store}", f"--storage-path={tmp_path}/db"]
+        node = spawn(conf=yaml.safe_dump(blocks), level="info", arguments=arguments)
         return node, bearer(node, token)
 
     return started

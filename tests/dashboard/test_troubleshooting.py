@@ -105,9 +105,10 @@ def trace(page, home, publisher):
     look(page, "traces")
 
 
-def use_the_other_pages(page, home):
+def use_the_other_pages(page, home, publisher):
     visit(page, home, "topics?topic=plant/keys/secret")
     expect(row(page, "Matching subscribers", "Denied")).to_contain_text("plant/keys/# (deny)")
+    publish_numbered(publisher, f"plant/{MARKUP}", 100)
     expect(row(page, "Busiest topics", f"plant/{MARKUP}")).to_be_visible()
     look(page, "topics")
 
@@ -141,7 +142,7 @@ def test_each_cause_is_named_and_can_be_followed_up(nodes, page):
             find_cause(page, home, name)
         find_and_purge_the_longest_queue(page, home)
         trace(page, home, publisher)
-        use_the_other_pages(page, home)
+        use_the_other_pages(page, home, publisher)
 
         visit(page, home, "publish?filter=plant/%23")
         expect(page.get_by_text("Subscribed")).to_be_visible()

@@ -8,6 +8,10 @@ use crate::observe::problems::{Problem, ProblemKind, Problems};
 const TICK_MS: u64 = 32;
 /// A rate is measured over at least this time.
 const WINDOW_MS: u64 = 900;
+/// A shorter measurement only moves a rate towards its result, so that a client that sends in bursts keeps its rank.
+const SMOOTHING_MS: f32 = 3000.0;
+/// A lower rate counts as 0.
+const RATE_MIN: f32 = 0.01;
 
 // every idle connection pays for this
 const _: () = assert!(size_of::<Activity>() <= 56);
@@ -44,7 +48,11 @@ impl Meter {
 
     fn sample(&mut self, elapsed_ms: u64) {
         let before = std::mem::replace(&mut self.sampled, self.total as u32);
-        self.per_sec = self.sampled.wrapping_sub(before) as f32 * 1000.0 / elapsed_ms as f32;
+        let measured = self.sampled.wrapping_sub(before) as f32 * 1000.0 / elapsed_ms as f32;
+        self.per_sec += (measured - self.per_sec) * (elapsed_ms as f32 / SMOOTHING_MS).min(1.0);
+        if self.per_sec < RATE_MIN {
+            self.per_sec = 0.0;
+        }
     }
 }
 

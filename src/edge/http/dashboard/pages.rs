@@ -130,6 +130,7 @@ pub(super) fn system(context: &Context) -> Page {
             (table("services", "Services", &[("name", "Service", ""), ("state", "State", ""), ("detail", "Details", "")]))
             (search("Search settings"))
             (table("settings", "Settings", &[("key", "Key", ""), ("value", "Value", "")]))
+            p class="hint" { "Unless queue-messages and queue-bytes were set, their values here do not apply to stored sessions." }
         }
         @if context.is_admin {
             (table("users", "Dashboard users", &users))

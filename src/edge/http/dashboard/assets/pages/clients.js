@@ -51,7 +51,7 @@ const sessions = pagedTable({
 });
 
 for (const name of SELECTORS) field(selectionForm, name).value = parameter(name);
-selectionForm.onchange = selectionForm.onsubmit = (event) => {
+selectionForm.onchange = selectionForm.onsubmit = (/** @type {Event} */ event) => {
   event.preventDefault();
   setParameters(Object.fromEntries(SELECTORS.map((name) => [name, field(selectionForm, name).value])));
   sessions.restart();
