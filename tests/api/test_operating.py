@@ -117,6 +117,17 @@ def test_the_verdict_follows_the_acknowledgements(admin, nodes, devices, topic):
     assert verdict() == "ok"
 
 
+def test_a_client_that_is_thrown_out_again_and_again_is_not_ok(admin, nodes, devices):
+    name = unique()
+    for _ in range(2):
+        client = devices.connect(nodes[1], name, **CLEAN)
+        client.send(packets.connect(V5, name))
+        client.expect_refused(0x82)
+    devices.connect(nodes[1], name, **CLEAN).publish("plant/hello", qos=1)
+    worst = admin.get(CLIENT, id=name)["findings"][0]
+    assert (worst["cause"], "a second CONNECT" in worst["text"]) == ("unstable", True)
+
+
 def test_a_trace_follows_a_client_across_nodes_without_its_secrets(admin, nodes, devices, trace, topic):
     name = unique()
     path = trace(client_id=name)
@@ -241,7 +252,7 @@ def test_each_node_says_what_it_runs(admin, nodes):
 def test_a_restarted_node_leaves_a_marked_gap_and_resumes_traces_and_bans(plant, admin, nodes, devices, trace, topic):
     name = unique()
     path = trace(client_id=name)
-    admin.post(BANS, {"kind": "client_id", "value": name})
+    admin.post(BANS, {"kind": "client_id", "value": name, "reason": "stolen"})
     with events(admin, topic) as stream:
         nodes[2].stop()
         assert next(stream) == ("gap", {"missing_nodes": ["node3"]})
@@ -250,6 +261,7 @@ def test_a_restarted_node_leaves_a_marked_gap_and_resumes_traces_and_bans(plant,
     plant[0].await_votes()
     eventually(lambda: admin.get(TRACES)[0]["missing_nodes"], [].__eq__, "the node has the trace")
     assert devices.attempt(nodes[2], name)[1] == 0x8A
-    assert download(admin, path)[-1]["detail"] == "broker: its client id is banned"
+    first, *_, last = download(admin, path)
+    assert (first["kind"], first["node"], last["detail"]) == ("gap", "node3", "broker: its client id is banned")
     admin.delete(f"{MQTT}/blacklist/{name}")
     assert admin.get(BANS)["items"] == []

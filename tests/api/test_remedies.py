@@ -9,6 +9,7 @@ from api.routes import MQTT, events, publish
 from cluster.sessions import leave
 from harness import V5
 from harness import wire as packets
+from harness.http import Api
 from harness.login import bearer
 
 QUEUE, BANS = "/api/v1/client/queue", "/api/v1/bans"
@@ -76,6 +77,17 @@ def test_a_banned_range_is_refused_before_its_login(start):
     admin.delete(BANS, kind="address", value="127.0.9.0/24")
     assert connack("127.0.9.1") == 0x86
     admin.request("POST", BANS, {"kind": "username", "value": "eve", "second": 60}).expect(400)
+
+
+def test_subscribers_are_found_among_more_filters_than_one_step_reads(spawn):
+    api = Api(spawn(level="info"))
+    gateway, _ = packets.opened(api.broker)
+    filters = [f"gateway/{number}" for number in range(6000)]
+    filters[::2500] = matching = ["gateway/x", "gateway/+", "gateway/#"]
+    gateway.send(packets.subscribe(V5, 1, *((each, 0) for each in filters)))
+    gateway.expect(packets.SUBACK)
+    assert [of["filter"] for of in api.get("/api/v1/topics/subscribers", topic="gateway/x")["items"]] == matching
+    leave(gateway)
 
 
 def test_a_publish_names_the_fields_that_it_ignored(api):

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use corqtt_port::kernel::wall_ms;
 
@@ -143,7 +143,7 @@ pub(crate) struct BanTable {
     /// While no ban was ever added, a CONNECT takes no lock.
     added: AtomicU64,
     /// A target has two bans while one replaces the other.
-    bans: RwLock<BTreeMap<BanTarget, Vec<Ban>>>,
+    bans: RwLock<BTreeMap<BanTarget, Vec<Arc<Ban>>>>,
 }
 
 impl BanTable {
@@ -151,16 +151,16 @@ impl BanTable {
         let Some(ban) = Ban::parse(entry) else { return };
         let mut bans = self.bans.write().unwrap_or_else(PoisonError::into_inner);
         let of_target = bans.entry(ban.target.clone()).or_default();
-        of_target.retain(|other| *other != ban);
+        of_target.retain(|other| **other != ban);
         if is_banned {
-            of_target.push(ban);
+            of_target.push(ban.into());
             self.added.fetch_add(1, Ordering::Release);
         } else if of_target.is_empty() {
             bans.remove(&ban.target);
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<Ban> {
+    pub(crate) fn all(&self) -> Vec<Arc<Ban>> {
         self.bans
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -188,7 +188,7 @@ impl BanTable {
         let bans = self.bans.read().unwrap_or_else(PoisonError::into_inner);
         let is_banned = |target| {
             bans.get(&target)
-                .is_some_and(|of| of.iter().any(Ban::is_in_force))
+                .is_some_and(|of| of.iter().any(|ban| ban.is_in_force()))
         };
         if id.is_some_and(|id| is_banned(BanTarget::ClientId(id.to_owned()))) {
             return Some("its client id is banned");

@@ -76,8 +76,7 @@ impl Shard {
         // One check of the node's lease covers all of `bytes`. The client sent them before the check, so routes that are
         // current at the check have every subscription that these messages must reach.
         let mut has_lease = false;
-        let is_traced = self.is_traced(slot);
-        let mut seeks_run = !is_traced;
+        let mut seeks_run = true;
         loop {
             if self.budget.is_spent() {
                 return Decoded::Stopped(used);
@@ -98,7 +97,7 @@ impl Shard {
             }
             if connection.stage == Stage::Live
                 && bytes.get(used) == Some(&PUBACK_FIRST)
-                && !is_traced
+                && !self.is_traced(slot)
             {
                 let taken = self.handle_pubacks(slot, &bytes[used..]);
                 used += taken;
@@ -177,10 +176,11 @@ impl Shard {
             }
             self.metrics.count_packets(1);
             self.budget.spend(1);
-            if is_traced {
-                self.trace_received(slot, packet);
-            }
             let rest = &bytes[used..];
+            if self.is_traced(slot) {
+                self.trace_received(slot, rest);
+                seeks_run = false;
+            }
             if is_publish && self.connections[slot].stage == Stage::Live {
                 used += self.handle_publishes(slot, packet, rest, size, whole, &mut seeks_run);
             } else {

@@ -85,7 +85,7 @@ impl Shard {
                     self.metrics.count_packets(1);
                     self.budget.spend(1);
                     if self.is_traced(slot) {
-                        self.trace_received(slot, packet);
+                        self.trace_received(slot, &bytes[next..]);
                     }
                     self.handle_packet(slot, packet, &bytes[next..], size, None);
                 }

@@ -66,19 +66,30 @@ impl Shard {
         )
     }
 
+    /// One client may have too many subscriptions for a step, so the cursor's high half counts those that are done.
     pub(super) fn scan_subscribers(
         &mut self,
         topic: TopicName<'_>,
         scan: &Scan,
         cost: &mut Cost,
     ) -> Scanned<Subscriber> {
+        let (first, done) = (scan.from as u32, scan.from >> 32);
         self.scan_sessions(
-            scan.from,
+            first.into(),
             &scan.search,
             cost,
             |shard, session, scanned, cost| {
                 let state = &shard.sessions[session].session;
-                for (filter, options) in shard.router.topics().subscriptions(session.key()) {
+                let skipped = if session.key().0 == first { done } else { 0 };
+                let rest = shard
+                    .router
+                    .topics()
+                    .subscriptions_from(session.key(), skipped as usize);
+                for (at, (filter, options)) in (skipped..).zip(rest) {
+                    if cost.is_spent() && at > skipped {
+                        scanned.next = Some(at << 32 | u64::from(session.key().0));
+                        break;
+                    }
                     cost.add(2, filter.len());
                     if TopicFilter::trusted(filter).matches(topic) && is_wanted(scanned, scan) {
                         cost.add(4 * COPY_COST, 0);
@@ -120,7 +131,7 @@ impl Shard {
         let mut scratch = String::new();
         for index in from as usize..self.sessions.slot_count() {
             if cost.is_spent() {
-                scanned.next = Some(index as u64);
+                scanned.next.get_or_insert(index as u64);
                 break;
             }
             let session = SessionSlot::new(index);
@@ -214,8 +225,12 @@ impl Shard {
             bytes_received: traffic.received,
             bytes_sent: traffic.sent,
             keep_alive_secs: activity.keep_alive_secs,
-            last_disconnect: self.operators.disconnects().of(state.client_id()).next(),
+            last_disconnect: self.operators.disconnects().of(state.client_id(), 1).pop(),
         };
+        let is_blocked = self
+            .connections
+            .get(slot.connection)
+            .is_some_and(|of| of.write_blocked);
         ClientReport {
             details,
             messages_received: activity.received.total(),
@@ -223,6 +238,11 @@ impl Shard {
             received_per_sec: activity.received.per_sec(),
             sent_per_sec: activity.sent.per_sec(),
             queued_bytes: state.queue_bytes(),
+            unread_bytes: if is_blocked {
+                self.connections.output_len(slot.connection)
+            } else {
+                0
+            },
             refused: activity.refused(),
             reconnects: activity.reconnects,
             unacknowledged_secs: activity.unacknowledged_secs(),

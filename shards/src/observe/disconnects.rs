@@ -10,7 +10,7 @@ use crate::net::listener::Peer;
 use crate::net::reason::Why;
 use crate::observe::problems::shortened;
 
-/// Disconnects that a shard remembers.
+/// Disconnects that a shard remembers, of each of the two kinds.
 const DISCONNECTS_MAX: usize = 1024;
 
 /// A disconnect as it is recorded. It is formatted only when an operator asks, so a storm of refusals stays cheap.
@@ -21,6 +21,7 @@ struct Record {
     peer: Peer,
     why: Why,
     at_ms: u64,
+    serial: u64,
 }
 
 impl Record {
@@ -37,7 +38,12 @@ impl Record {
 
 /// The newest disconnects and refusals of connections that have a client id.
 #[derive(Debug, Default)]
-pub(crate) struct Disconnects(VecDeque<Record>);
+pub(crate) struct Disconnects {
+    /// Refused logins, takeovers and protocol errors, which a storm of the others must not displace. Newest first.
+    faults: VecDeque<Record>,
+    others: VecDeque<Record>,
+    serial: u64,
+}
 
 impl Disconnects {
     pub(crate) fn record(
@@ -47,8 +53,14 @@ impl Disconnects {
         why: &Why,
         at_ms: u64,
     ) {
-        self.0.truncate(DISCONNECTS_MAX - 1);
-        self.0.push_front(Record {
+        let records = match why {
+            Why::Denied(_) | Why::Broker(_) | Why::Malformed(_) => &mut self.faults,
+            _ => &mut self.others,
+        };
+        self.serial += 1;
+        records.truncate(DISCONNECTS_MAX - 1);
+        records.push_front(Record {
+            serial: self.serial,
             id,
             username,
             peer,
@@ -57,24 +69,41 @@ impl Disconnects {
         });
     }
 
-    /// The disconnects of one client, newest first.
-    pub(crate) fn of(&self, client_id: &str) -> impl Iterator<Item = Arc<Disconnect>> {
+    /// The newest disconnects of one client, newest first.
+    pub(crate) fn of(&self, client_id: &str, count_max: usize) -> Vec<Arc<Disconnect>> {
         let id = shortened(client_id);
-        self.0
-            .iter()
-            .filter(move |record| *record.id == *id)
-            .map(Record::describe)
+        self.newest(|record| *record.id == *id, count_max)
     }
 
     /// The newest records that match `search`, newest first.
     pub(crate) fn find(&self, search: &Search, count_max: usize) -> Vec<Arc<Disconnect>> {
         let mut scratch = String::new();
-        let is_match = |record: &&Record| {
-            search.finds(&record.id, &mut scratch) || search.finds(&record.username, &mut scratch)
-        };
-        self.0
-            .iter()
-            .filter(is_match)
+        self.newest(
+            |record| {
+                search.finds(&record.id, &mut scratch)
+                    || search.finds(&record.username, &mut scratch)
+            },
+            count_max,
+        )
+    }
+
+    fn newest(
+        &self,
+        mut is_match: impl FnMut(&Record) -> bool,
+        count_max: usize,
+    ) -> Vec<Arc<Disconnect>> {
+        let mut found = Vec::new();
+        for records in [&self.faults, &self.others] {
+            found.extend(
+                records
+                    .iter()
+                    .filter(|record| is_match(record))
+                    .take(count_max),
+            );
+        }
+        found.sort_by_key(|record| std::cmp::Reverse(record.serial));
+        found
+            .into_iter()
             .take(count_max)
             .map(Record::describe)
             .collect()

@@ -39,7 +39,7 @@ pub enum Probe {
     /// Drops the next of a client's queued messages, up to a sequence number.
     Purge(Arc<str>, u64, ReplyTo<Option<Purged>>),
     /// The node's bans, apart from bare client ids. Any shard knows all of them, also the expired ones.
-    Bans(ReplyTo<Vec<Ban>>),
+    Bans(ReplyTo<Vec<Arc<Ban>>>),
     /// Answers when the shard's changes so far are durable.
     Commit(ReplyTo<Response>),
     /// Records into a trace until that ends.
@@ -60,6 +60,8 @@ pub struct ClientReport {
     pub received_per_sec: f32,
     pub sent_per_sec: f32,
     pub queued_bytes: usize,
+    /// Output that waits behind a full socket.
+    pub unread_bytes: usize,
     /// Refused publishes and subscriptions.
     pub refused: u64,
     pub reconnects: u16,

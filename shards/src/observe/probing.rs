@@ -55,11 +55,7 @@ impl Shard {
                     to,
                     (
                         problems,
-                        self.operators
-                            .disconnects()
-                            .of(&id)
-                            .take(DISCONNECTS_MAX)
-                            .collect(),
+                        self.operators.disconnects().of(&id, DISCONNECTS_MAX),
                     ),
                 );
             }

@@ -38,7 +38,7 @@ pub struct TraceEvent {
     pub username: Box<str>,
     /// The address of the current or last connection, if there was one on this node.
     pub remote: Box<str>,
-    /// `received`, `sent` or `decision`.
+    /// `received`, `sent`, `decision` or `gap`.
     pub kind: &'static str,
     /// The packet's type, or what was decided.
     pub name: &'static str,
@@ -86,6 +86,19 @@ impl Trace {
             ends_at_ms: ends_at_ms.into(),
             buffer: Mutex::default(),
         }
+    }
+
+    /// Records that events before this moment are missing.
+    pub fn mark_gap(&self, why: &str) {
+        self.push(
+            TraceEvent {
+                kind: "gap",
+                name: "gap",
+                detail: why.into(),
+                ..TraceEvent::default()
+            },
+            None,
+        );
     }
 
     pub fn stop(&self) {

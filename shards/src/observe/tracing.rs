@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use corqtt_codec::{Frame, Packet, TopicName, Version, decode_unchecked};
+use corqtt_codec::{Packet, TopicName, Version, decode_unchecked, frame_of};
 use corqtt_port::auth::Identity;
 use corqtt_session::Will;
 
@@ -44,6 +44,7 @@ impl Shard {
     }
 
     #[cold]
+    #[inline(never)]
     fn may_be_selected(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         // the client's names may change with its login
@@ -54,9 +55,13 @@ impl Shard {
                 .selects(subject(connection, &self.sessions))
     }
 
-    /// A malformed packet shows as the reason for which its connection is closed.
+    /// Records the packet that `input` begins with. A malformed one shows as the reason for which its connection is closed.
     #[cold]
-    pub(crate) fn trace_received(&mut self, slot: ConnectionSlot, frame: Frame<'_>) {
+    #[inline(never)]
+    pub(crate) fn trace_received(&mut self, slot: ConnectionSlot, input: &[u8]) {
+        let Ok(Some((frame, _))) = frame_of(input, u32::MAX, Version::V311) else {
+            return;
+        };
         let connection = &self.connections[slot];
         let is_first = connection.stage == Stage::Opening;
         // the accepting shard has recorded this CONNECT
@@ -96,6 +101,7 @@ impl Shard {
     }
 
     #[cold]
+    #[inline(never)]
     fn record_output(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         let (client, tracer) = (
@@ -173,20 +179,27 @@ impl Shard {
         routed: &Routed,
     ) {
         if self.operators.tracer().is_on() {
-            self.record_routed(session, topic, routed);
+            self.record_routed(session, topic, routed.matched, routed.refused);
         }
     }
 
     #[cold]
-    fn record_routed(&mut self, session: SessionSlot, topic: TopicName<'_>, routed: &Routed) {
+    #[inline(never)]
+    fn record_routed(
+        &mut self,
+        session: SessionSlot,
+        topic: TopicName<'_>,
+        is_matched: bool,
+        is_refused: bool,
+    ) {
         let slot = &self.sessions[session];
         self.operators
             .tracer_mut()
             .note_publisher(topic, slot.publisher, slot.session.client_id());
-        if !routed.refused {
+        if !is_refused {
             self.trace_allowed(
                 session,
-                if routed.matched {
+                if is_matched {
                     "routed"
                 } else {
                     "no-subscribers"
@@ -234,6 +247,7 @@ impl Shard {
     }
 
     #[cold]
+    #[inline(never)]
     fn record_decision(
         &mut self,
         session: SessionSlot,

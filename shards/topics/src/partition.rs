@@ -443,10 +443,20 @@ impl Partition {
 
     /// A client's subscriptions with their whole filters, in no order.
     pub fn subscriptions(&self, client: ClientKey) -> impl Iterator<Item = (&str, Subscription)> {
+        self.subscriptions_from(client, 0)
+    }
+
+    /// As [`Self::subscriptions`], without the first `skipped`.
+    pub fn subscriptions_from(
+        &self,
+        client: ClientKey,
+        skipped: usize,
+    ) -> impl Iterator<Item = (&str, Subscription)> {
         let slots = self
             .clients
             .get(client.0 as usize)
             .map_or(&[][..], |state| &state.slots);
+        let slots = &slots[skipped.min(slots.len())..];
         slots.iter().map(|slot| match slot.target.kind() {
             Kind::Plain(entry) => {
                 let subscriber = &self.filters.subscribers(entry)[slot.position as usize];

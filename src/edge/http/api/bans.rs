@@ -96,10 +96,13 @@ async fn add(
             "seconds must be 1 to {SECONDS_MAX}; without it, the ban does not expire"
         )));
     }
+    // a bare client id is also enforced by older releases
+    let is_bare =
+        matches!(target, BanTarget::ClientId(_)) && reason.is_empty() && order.seconds.is_none();
     let ban = Ban::new(
         target,
         reason,
-        now_ms,
+        if is_bare { 0 } else { now_ms },
         order.seconds.map(|secs| now_ms + secs * 1000),
     );
     bans::add(&sources, &ban).await?;

@@ -11,7 +11,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::{NodeRequest, bans};
-use super::peers::{Envelope, ask_all, envelopes};
+use super::peers::{Envelope, ask_all, envelopes, gather};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::PathParts;
 use crate::edge::http::sources::Sources;
@@ -87,14 +87,17 @@ async fn confirm(
     Ok(Json(envelopes(answers, &path)))
 }
 
-async fn set(sources: &Sources, id: &str, is_banned: bool) -> Result<(), Failure> {
+async fn set(sources: &Arc<Sources>, id: &str, is_banned: bool) -> Result<(), Failure> {
     let target = BanTarget::ClientId(id.to_owned());
     if Ban::of_entry(id).target != target {
         return Err(Failure::bad_request("a client id has no U+0000"));
     }
     bans::set(sources, id, is_banned).await?;
     if !is_banned {
-        bans::lift(sources, &target).await?;
+        let entries = bans::lift(sources, &target).await?;
+        if !entries.is_empty() {
+            gather::<()>(sources, &NodeRequest::ConfirmBans { entries, is_banned }).await;
+        }
     }
     Ok(())
 }

@@ -195,7 +195,7 @@ async fn queue(
     at_owner(&sources, &id, &request).await.map(Json)
 }
 
-/// Drops a client's queued messages. Its subscriptions and its messages in flight stay.
+/// Drops a client's queued messages, also those of shared groups. Its subscriptions and its messages in flight stay.
 #[utoipa::path(delete, path = "/api/v1/client/queue", tag = "clients", params(Id), responses((status = OK, body = Purge)))]
 async fn purge(
     State(sources): Shared,

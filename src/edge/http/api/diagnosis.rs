@@ -17,6 +17,8 @@ const RECENT_MS: u64 = 300_000;
 const STUCK_SECS: u8 = 3;
 /// So many messages in flight are worth a warning at once.
 const MANY_IN_FLIGHT: usize = 100;
+/// How the reason begins if a client has said goodbye.
+const PLANNED: &str = "client: DISCONNECT";
 /// The endings of the reasons that the shards give for a takeover.
 const TAKEOVERS: [&str; 3] = [
     "took its client id over",
@@ -79,7 +81,9 @@ impl Case<'_> {
         if let Some(client) = &self.evidence.client {
             check_backlog(client, &mut findings);
             self.check_filters(client, &mut findings);
-            if findings.0.iter().all(|finding| finding.severity == Info) {
+            if client.subscription_count > 0
+                && findings.0.iter().all(|finding| finding.severity == Info)
+            {
                 let (subscriptions, sent) = (
                     plural(client.subscription_count, "subscription"),
                     plural(client.counters.messages_sent, "message"),
@@ -128,12 +132,22 @@ impl Case<'_> {
             );
         }
         let disconnects = &self.evidence.disconnects;
-        let takeovers: Vec<_> = disconnects
+        let unplanned = disconnects
             .iter()
-            .filter(|of| {
-                self.is_recent(&of.at) && TAKEOVERS.iter().any(|ending| of.reason.ends_with(ending))
-            })
-            .collect();
+            .filter(|of| self.is_recent(&of.at) && !of.reason.starts_with(PLANNED));
+        let (takeovers, failures): (Vec<_>, Vec<_>) =
+            unplanned.partition(|of| TAKEOVERS.iter().any(|ending| of.reason.ends_with(ending)));
+        if let ([last, _, ..], Some(_)) = (&failures[..], self.online()) {
+            findings.add(
+                Warning,
+                "unstable",
+                format!(
+                    "At least {} of its connections have failed in the last five minutes ({}).",
+                    failures.len(),
+                    last.reason
+                ),
+            );
+        }
         if let [last, earlier @ ..] = &takeovers[..] {
             let (severity, times) = if earlier.is_empty() {
                 (Warning, "once")
@@ -166,8 +180,7 @@ impl Case<'_> {
                 ),
             );
         } else {
-            let is_trouble =
-                self.online().is_none() && !last.reason.starts_with("client: DISCONNECT");
+            let is_trouble = self.online().is_none() && !last.reason.starts_with(PLANNED);
             findings.add(
                 if is_trouble { Warning } else { Info },
                 "disconnected",
@@ -212,14 +225,26 @@ impl Case<'_> {
     }
 
     fn check_filters(&self, client: &Client, findings: &mut Findings) {
-        for (filter, topic) in &self.near_misses {
+        // the topics are a sample, which may lack one that a filter evidently matches
+        let is_proven = client.subscription_count == 1 && client.counters.sent_rate > 0.0;
+        for (filter, topic) in self.near_misses.iter().filter(|_| !is_proven) {
             findings.add(Warning, "mistyped-filter", format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
         }
-        let has_matched = client.counters.messages_sent + client.dropped > 0
+        let has_drops = self
+            .evidence
+            .problems
+            .iter()
+            .any(|of| of.kind == "dropped" && self.is_current(&of.at));
+        let has_matched = has_drops
+            || client.counters.messages_sent > 0
             || client.queue + client.inflight_count > 0;
         match &client.topic_filters[..] {
             [] => findings.add(
-                Warning,
+                if client.counters.messages_received > 0 {
+                    Info
+                } else {
+                    Warning
+                },
                 "no-subscriptions",
                 "It has no subscriptions, so it receives nothing.",
             ),
@@ -247,6 +272,16 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
     } else if inflight >= MANY_IN_FLIGHT || inflight as u64 >= client.counters.messages_sent.max(1)
     {
         findings.add(Warning, "no-acknowledgements", format!("{waiting}."));
+    }
+    if client.counters.unread_bytes > 0 {
+        findings.add(
+            Warning,
+            "slow-reader",
+            format!(
+                "It reads slowly or not at all: its socket is full, and {} more bytes wait.",
+                client.counters.unread_bytes
+            ),
+        );
     }
     if client.queue > 0 {
         findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", plural(client.queue, "message")));

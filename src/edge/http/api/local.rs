@@ -206,7 +206,7 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
             json!(topics::publishers(sources, filter, hashes).await?)
         }
         NodeRequest::Traces => json!(traces::list(sources)),
-        NodeRequest::StartTrace(spec) => json!(traces::start(sources, spec).await?),
+        NodeRequest::StartTrace(spec) => json!(traces::start(sources, spec, false).await?),
         NodeRequest::StopTrace { id, deletes } => json!(traces::stop(sources, id, *deletes)),
         NodeRequest::TraceEvents { id, after } => {
             let after_us = after.get(&membership::own_name(sources));

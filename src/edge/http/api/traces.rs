@@ -20,7 +20,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
-use super::local::traces::{TraceEvent, TracePart, no_trace};
+use super::local::traces::{self, TraceEvent, TracePart, no_trace};
 use super::local::{NodeRequest, Slice, answer};
 use super::peers::{Unanswered, gather, list_headers};
 use super::stream::{self, JsonWriter};
@@ -60,7 +60,7 @@ pub(crate) async fn maintain(sources: Arc<Sources>) {
             .items();
         for part in parts.filter(|part| part.is_running) {
             // after a failure, the trace lists this node as missing
-            let _ = answer(&sources, &NodeRequest::StartTrace(part.spec)).await;
+            let _ = traces::start(&sources, &part.spec, true).await;
         }
         sleep(JOIN_PERIOD).await;
     }

@@ -37,11 +37,14 @@ impl Payload {
 }
 
 pub(super) fn network(text: &str) -> Result<Network, Failure> {
-    let range = Cidr::read(text.trim()).ok_or_else(|| {
-        Failure::bad_request(
-            "address must be an IP address without a port, or a range such as 10.1.0.0/16",
-        )
-    })?;
+    // an IPv4-mapped address with a prefix below 96 is a range of neither family
+    let range = Cidr::read(text.trim())
+        .filter(|of| of.network == of.network.to_canonical())
+        .ok_or_else(|| {
+            Failure::bad_request(
+                "address must be an IP address without a port, or a range such as 10.1.0.0/16",
+            )
+        })?;
     Ok(Network {
         address: range.network,
         prefix_bits: range.prefix_bits,

@@ -2,6 +2,7 @@
 //! Bans. In a cluster the shards propose a change, so it holds on all nodes.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::admin::{Answer, Ask};
@@ -19,7 +20,7 @@ use crate::edge::shard_requests::REPLY_MAX;
 
 /// How often a node looks whether a change that another node proposed has reached its shards.
 const CONFIRM_PERIOD: Duration = Duration::from_millis(10);
-/// The most bans that are no bare client id. A shard copies all of them in one turn.
+/// The most bans that are no bare client id. A shard lists all of them in one turn.
 const BANS_MAX: usize = 20_000;
 /// The most expired bans that a new ban removes.
 const EXPIRED_MAX: usize = 16;
@@ -30,7 +31,7 @@ pub(crate) struct BanRecord {
     pub(crate) kind: &'static str,
     pub(crate) value: String,
     pub(crate) reason: String,
-    /// RFC 3339; `null` for a ban from the blacklist routes.
+    /// RFC 3339; `null` for a client id without a reason or an expiry.
     created_at: Option<String>,
     expires_at: Option<String>,
 }
@@ -86,16 +87,19 @@ pub(crate) async fn of_client(
                 _ => false,
             }
     });
-    Ok(bans.into_iter().map(Into::into).collect())
+    Ok(bans
+        .into_iter()
+        .map(|ban| Arc::unwrap_or_clone(ban).into())
+        .collect())
 }
 
 /// All bans, also the expired ones, without the bare client ids other than `target`.
-async fn candidates(sources: &Sources, target: &BanTarget) -> Result<Vec<Ban>, Failure> {
+async fn candidates(sources: &Sources, target: &BanTarget) -> Result<Vec<Arc<Ban>>, Failure> {
     let mut bans = sources.api.probes.ask(0, Probe::Bans).await?;
     if let BanTarget::ClientId(id) = target
         && is_listed(sources, id).await?
     {
-        bans.push(Ban::of_entry(id));
+        bans.push(Ban::of_entry(id).into());
     }
     Ok(bans)
 }
@@ -109,7 +113,7 @@ pub(crate) async fn add(sources: &Sources, ban: &Ban) -> Result<(), Failure> {
         .take(EXPIRED_MAX);
     let obsolete = all
         .iter()
-        .filter(|other| other.target == ban.target && *other != ban)
+        .filter(|other| other.target == ban.target && other.as_ref() != ban)
         .chain(expired);
     let obsolete: Vec<_> = obsolete.map(|other| other.entry().into()).collect();
     if all.len() - obsolete.len() >= BANS_MAX {

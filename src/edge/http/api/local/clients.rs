@@ -59,12 +59,14 @@ pub(crate) struct Client {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(crate) struct ClientCounters {
-    messages_received: u64,
+    pub(crate) messages_received: u64,
     pub(crate) messages_sent: u64,
     /// Messages per second.
     received_rate: f32,
-    sent_rate: f32,
+    pub(crate) sent_rate: f32,
     queue_bytes: usize,
+    /// Output that waits behind the client's full socket.
+    pub(crate) unread_bytes: usize,
     /// Refused publishes and subscriptions.
     refused: u64,
     reconnects: u16,
@@ -157,6 +159,7 @@ impl Client {
                 received_rate: report.received_per_sec,
                 sent_rate: report.sent_per_sec,
                 queue_bytes: report.queued_bytes,
+                unread_bytes: report.unread_bytes,
                 refused: report.refused,
                 reconnects: report.reconnects,
                 unacknowledged_secs: report.unacknowledged_secs,

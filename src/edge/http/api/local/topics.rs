@@ -122,11 +122,12 @@ fn fit(filter: &str, topic: &str) -> Option<Fit> {
     }
 }
 
-/// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things.
+/// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things. So
+/// do short ones, such as `get` and `set`.
 fn is_typo(a: &str, b: &str) -> bool {
     let [digits_a, digits_b] = [a, b].map(|level| level.bytes().filter(u8::is_ascii_digit));
     let [stem_a, stem_b] = [a, b].map(|level| &level.as_bytes()[..level.len() - 1]);
-    a.len().max(b.len()) >= 3
+    a.len().max(b.len()) >= 4
         && a.len().abs_diff(b.len()) <= 1
         && digits_a.eq(digits_b)
         && stem_a != stem_b

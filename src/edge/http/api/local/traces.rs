@@ -35,7 +35,7 @@ pub(crate) struct TraceEvent {
     client_id: String,
     username: String,
     ip: String,
-    /// `received`, `sent` or `decision`.
+    /// `received`, `sent`, `decision` or `gap`.
     kind: String,
     /// The packet's type, or what was decided.
     event: String,
@@ -45,7 +45,12 @@ pub(crate) struct TraceEvent {
     payload: Payload,
 }
 
-pub(super) async fn start(sources: &Sources, spec: &TraceSpec) -> Result<(), Failure> {
+/// `is_late`: the trace is older than this process.
+pub(crate) async fn start(
+    sources: &Sources,
+    spec: &TraceSpec,
+    is_late: bool,
+) -> Result<(), Failure> {
     let order = spec.order.clone();
     let mut options = TraceOptions::default();
     options.network = order.address.as_deref().map(network).transpose()?;
@@ -54,6 +59,11 @@ pub(super) async fn start(sources: &Sources, spec: &TraceSpec) -> Result<(), Fai
     (options.bytes_max, options.payload_bytes_max) =
         (order.max_bytes as usize, order.payload_bytes as usize);
     let trace = Arc::new(Trace::new(options, spec.ends_at_ms()));
+    if is_late {
+        trace.mark_gap(
+            "this node has started during the trace, and has lost any events that it had recorded",
+        );
+    }
     if sources.api.traces.add(spec.clone(), trace.clone())? {
         sources
             .api

@@ -66,7 +66,7 @@ export function purgeButton({ id, queue }) {
     }
     report(id, `lost ${plural(total, 'queued message')}`);
   }
-  const effect = `The client never gets its ${plural(queue, 'queued message')}. Its subscriptions and its messages in flight stay.`;
+  const effect = `Nobody gets its ${plural(queue, 'queued message')}, not even another member of a shared group. Its subscriptions and its messages in flight stay.`;
   const ask = () => openDialog({ title: 'Purge this queue?', body: [literal(id), h('p', {}, effect)], verb: 'Purge queue', action });
   return button('Purge queue', ask, { class: 'danger' });
 }

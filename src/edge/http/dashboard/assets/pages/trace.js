@@ -23,8 +23,9 @@ let cursor = '';
 
 /** @param {TraceEvent} of */
 function row(of) {
-  const name = of.kind === 'decision' ? status(/refused|dropped/.test(of.event) ? 'bad' : 'idle', of.event) : h('b', {}, of.event);
-  const direction = of.kind !== 'decision' && muted(of.kind === 'sent' ? ' to client' : ' from client');
+  const isPacket = of.kind === 'sent' || of.kind === 'received';
+  const name = isPacket ? h('b', {}, of.event) : status(/refused|dropped|gap/.test(of.event) ? 'bad' : 'idle', of.event);
+  const direction = isPacket && muted(of.kind === 'sent' ? ' to client' : ' from client');
   const payload = of.payload_bytes > 0 && h('div', {}, preview(of), ' ', viewButton('Traced message', of));
   const cells = {
     event: h('div', {}, h('div', {}, name, direction), h('time', { class: 'muted', title: of.time }, clock(toDate(of.time)) + of.time.slice(19, 23))),
