@@ -493,7 +493,7 @@ impl Adopter {
             let adopter = self
                 .node
                 .proposer
-                .look(|tables| tables.died_at(dead).and_then(|_| tables.adopter_of(dead)));
+                .look(|tables| tables.adopter_if_dead(dead));
             let adopter = adopter
                 .filter(|_| self.may_ask_adopters())
                 .ok_or(HandOverError::ThirdNode)?;
@@ -572,10 +572,7 @@ impl Adopter {
     }
 
     async fn deliver_to(&self, to: NodeId) -> Outcome<()> {
-        let adopter = self
-            .node
-            .proposer
-            .look(|tables| tables.died_at(to).and_then(|_| tables.adopter_of(to)));
+        let adopter = self.node.proposer.look(|tables| tables.adopter_if_dead(to));
         let _turn = self.delivering.lock().await;
         let mut page = Vec::new();
         loop {

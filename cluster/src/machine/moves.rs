@@ -77,6 +77,10 @@ impl Machine {
             .is_some_and(|row| row.is_finalised)
     }
 
+    pub(crate) fn adopter_if_dead(&self, node: NodeId) -> Option<NodeId> {
+        self.died_at(node).and_then(|_| self.adopter_of(node))
+    }
+
     /// The live node that adopts the sessions of `node` if `node` dies. For a replicated store that is its writer.
     pub(crate) fn adopter_of(&self, node: NodeId) -> Option<NodeId> {
         let (placement, _) = self.placement(node);
