@@ -10,6 +10,7 @@
 //! The [`Machine`] is a plain value: each node applies the same entries in the same order and has the same tables.
 #![forbid(unsafe_code)]
 
+mod bytes_at_once;
 mod carrier;
 mod compat;
 mod core;

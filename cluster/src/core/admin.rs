@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::gossip::NotJoined;
@@ -14,6 +15,10 @@ const WAITING_MAX: usize = 256;
 
 /// A peer's request, and where the response goes.
 pub type AdminRequest = (Vec<u8>, oneshot::Sender<Vec<u8>>);
+
+/// A response on the link. It can be as large as a page of a backup.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Response(#[serde(with = "crate::bytes_at_once")] pub(super) Vec<u8>);
 
 /// A gossip address to join, and where the failures go.
 pub(super) type JoinOrder = (String, oneshot::Sender<Vec<NotJoined>>);
@@ -39,8 +44,8 @@ impl Admin {
         open(&self.joins)
     }
 
-    pub(super) async fn respond(&self, request: Vec<u8>) -> Option<Vec<u8>> {
-        call(&self.requests, request).await
+    pub(super) async fn respond(&self, request: Vec<u8>) -> Option<Response> {
+        call(&self.requests, request).await.map(Response)
     }
 
     pub(super) async fn join(&self, address: String) -> Option<Vec<NotJoined>> {

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::admin::AdminRequest;
+use super::admin::{AdminRequest, Response};
 use super::announce::{Pushed, held_bytes};
 use super::hello::level_of;
 use super::metrics::{CoreMetrics, StatisticsAsked};
@@ -233,7 +233,7 @@ impl Proposer {
         peers
             .ask(peer, requests::ADMIN, &request, limit)
             .await
-            .map(Some)
+            .map(|Response(bytes)| Some(bytes))
     }
 
     /// Joins the node at a gossip address, `HOST:PORT`. The result is the cause of a failure, or `None`.

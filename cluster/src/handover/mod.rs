@@ -45,6 +45,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::bytes_at_once;
 use crate::core::{HAND_OVER, HandOverService, Proposer};
 use crate::entry::{ClientEntry, NodeId, Stage};
 use crate::exchange::Exchange;
@@ -224,19 +225,6 @@ pub(crate) enum Response {
         is_last: bool,
     },
     Clients(Vec<CompactString>),
-}
-
-/// Encodes and decodes bytes with one copy instead of one by one. The encoding is the same.
-mod bytes_at_once {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(bytes)
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u8>, D::Error> {
-        <&[u8]>::deserialize(from).map(<[u8]>::to_vec)
-    }
 }
 
 /// Why a hand-over cannot continue.
