@@ -36,11 +36,11 @@ pub use compat::{
     Marked, PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
 pub use core::{
-    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreExtensions,
-    CoreMetrics, CoreSettings, CoreStatus, Credentials, DEFAULT_REPLICAS, GossipMetrics, Gossiping,
-    JoinPolicy, MemberStatus, OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer,
-    RecordError, Recovery, Roster, StatisticsAsked, StopMode, Surroundings, begin,
-    forget_if_removed, is_member_directory,
+    ADMIN_REQUEST_MAX, AdminRequest, BackupMember, BackupState, Bootstrap, Change, Core, CoreError,
+    CoreEvent, CoreExtensions, CoreMetrics, CoreSettings, CoreStatus, Credentials,
+    DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
+    OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Roster, StatisticsAsked,
+    StopMode, Surroundings, begin, forget_if_removed, found_offline, is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};

@@ -12,6 +12,7 @@
 mod accept;
 mod admin;
 mod announce;
+mod backup;
 mod comparison;
 mod deaths;
 mod dial;
@@ -51,13 +52,14 @@ mod upgrade;
 mod voters;
 
 pub use admin::{ADMIN_REQUEST_MAX, AdminRequest};
+pub use backup::{BackupMember, BackupState};
 pub use event::{CoreEvent, OwnRows};
 pub use handle::Proposer;
 pub use local_node::is_member_directory;
 pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
 pub use node::{Opened, StopMode, begin};
 pub use records::RecordError;
-pub use recovery::Recovery;
+pub use recovery::{Recovery, found_offline};
 pub use rejoin::forget_if_removed;
 pub(crate) use requests::{HAND_OVER, HandOverService};
 pub use roster::Roster;

@@ -21,6 +21,7 @@ use futures_util::future::try_join_all;
 
 use super::local_node::{self, LocalNode};
 use crate::entry::{Entry, NodeId, Timeouts};
+use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, MemberRowCounts};
 use crate::raft::{RaftNode, replay};
 
@@ -124,27 +125,63 @@ impl Recovery {
         fs::create_dir(&draft)?;
         // the node keeps its Raft id and its incarnation counter
         fs::copy(directory.join(NODE), draft.join(NODE))?;
-        let (node, cluster) = (self.node, local_node::draw()?);
-        LocalNode::begin(&draft)?.set_cluster(cluster)?;
-        let name = name.into();
-        let mut entries = vec![
-            Entry::Founded { cluster, timeouts },
-            Entry::Joined { node, name },
-        ];
-        entries.extend(self.tables.bans().map(|client_id| Entry::Ban {
-            client_id: client_id.clone(),
-            is_banned: true,
-        }));
-        if self.tables.replicas() > 1 {
-            entries.push(Entry::ProtocolLevel(self.tables.protocol_level()));
-            entries.push(Machine::new(node).replicas_entry(self.tables.replicas()));
-        }
-        run(found(node, &draft, &entries))?;
+        let replicas = self.tables.replicas();
+        let level = (replicas > 1).then(|| self.tables.protocol_level());
+        let bans = self.tables.bans().map(|ban| ban.as_str());
+        let cluster = write_cluster(&draft, name, timeouts, level, replicas, bans)?;
 
         fs::rename(&draft, directory.join(DECIDED))?;
         sync(directory)?;
         Ok(cluster)
     }
+}
+
+/// Makes an empty Raft directory that of a new cluster's only member, for a restore. Returns the cluster id.
+///
+/// # Errors
+/// The directory is a node's or cannot be written, or `dead-node-timeout` is shorter than three leases.
+pub fn found_offline(
+    directory: &Path,
+    name: &str,
+    timeouts: Timeouts,
+    replicas: u8,
+    bans: &[String],
+) -> io::Result<NonZeroU64> {
+    if directory.join(NODE).try_exists()? {
+        let text = format!("{} belongs to a node", directory.display());
+        return Err(io::Error::new(ErrorKind::AlreadyExists, text));
+    }
+    let (level, bans) = (
+        Some(ProtocolLevel::SUPPORTED),
+        bans.iter().map(String::as_str),
+    );
+    write_cluster(directory, name, timeouts, level, replicas, bans)
+}
+
+/// Founds a cluster of one in a directory without a log. Returns the cluster id.
+fn write_cluster<'a>(
+    directory: &Path,
+    name: &str,
+    timeouts: Timeouts,
+    level: Option<ProtocolLevel>,
+    replicas: u8,
+    bans: impl Iterator<Item = &'a str>,
+) -> io::Result<NonZeroU64> {
+    let (mut local_node, cluster) = (LocalNode::begin(directory)?, local_node::draw()?);
+    local_node.set_cluster(cluster)?;
+    let (node, name) = (local_node.node, name.into());
+    let mut entries = vec![
+        Entry::Founded { cluster, timeouts },
+        Entry::Joined { node, name },
+    ];
+    entries.extend(bans.map(|ban| Entry::Ban {
+        client_id: ban.into(),
+        is_banned: true,
+    }));
+    entries.extend(level.map(Entry::ProtocolLevel));
+    entries.extend((replicas > 1).then(|| Machine::new(node).replicas_entry(replicas)));
+    run(found(node, directory, &entries))?;
+    Ok(cluster)
 }
 
 /// Finishes an interrupted recovery, if there is one. Call this before anything else reads the directory.

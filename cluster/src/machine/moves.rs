@@ -6,6 +6,7 @@
 //! begin. The node removes the row by confirming that it has deleted its copy.
 
 use compact_str::CompactString;
+use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 
 use super::clients::{ClientRow, Fate, Kind};
@@ -34,6 +35,21 @@ impl Machine {
     /// All running hand-overs, by client id.
     pub(crate) fn moves(&self) -> impl Iterator<Item = (&CompactString, &Move)> {
         self.state.moves.iter()
+    }
+
+    /// What [`Self::ended_of`] would gain if all hand-overs to `node` were aborted.
+    pub(crate) fn copies_moving_to(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (CompactString, u64, handover::Fate)> {
+        let moves = self.moves().filter(move |(_, of)| of.to == node);
+        moves.map(|(client_id, of)| {
+            (
+                client_id.clone(),
+                of.began,
+                Fate::Copied(of.shared_upto).into(),
+            )
+        })
     }
 
     /// Whether a hand-over of the session to `to` has to wait: another one is running, or `to` has yet to delete an earlier
