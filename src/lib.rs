@@ -2,6 +2,7 @@
 //! corqtt: a clustered MQTT broker. This package is the process around the crates: settings, logging, wiring.
 
 mod auth;
+mod backup;
 mod bridge;
 mod cli;
 mod cluster;

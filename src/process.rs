@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 use nix::sys::signal::Signal;
 
 use crate::cli::args::{self, Args};
-use crate::cli::{check, health, recover};
+use crate::cli::{backup, check, health, outcome, recover, restore};
 use crate::os::notify::{Notifier, SERVING};
 pub use crate::os::signals::Signals;
 use crate::os::{memory, restart, signals};
@@ -25,6 +25,8 @@ pub fn main(edges: Edges) -> ExitCode {
     match words.next() {
         Some(word) if word == "passwd" => return auth::passwd::main(words),
         Some(word) if word == "health" => return health::main(words),
+        Some(word) if word == "backup" => return backup::main(words),
+        Some(word) if word == "restore" => return restore::main(words),
         Some(word) if word == "dashboard" => return crate::edge::http::dashboard_command(words),
         _ => {}
     }
@@ -137,16 +139,7 @@ pub fn main(edges: Edges) -> ExitCode {
 
 /// Runs `corqtt store`. No broker may be using the store.
 fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
-    // print the warnings that a store logs while it opens
-    let warnings = env_logger::Builder::new()
-        .filter_level(log::LevelFilter::Warn)
-        .format(|out, record| {
-            let prefix = record.key_values().get("path".into());
-            let prefix = prefix.map_or_else(String::new, |path| format!("{path}: "));
-            writeln!(out, "corqtt: {prefix}{}", record.args())
-        })
-        .try_init();
-    debug_assert!(warnings.is_ok(), "nobody logs yet");
+    outcome::print_warnings();
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let done = store::offline::run(command, settings.into(), &mut out)
         .and_then(|code| Ok(out.flush().map(|()| code)?));

@@ -36,7 +36,7 @@ use crate::metrics::{Node, PersistentCounters};
 use crate::os::notify::Notifier;
 use crate::ports::Edges;
 use crate::settings::{AuthWay, HttpSettings, Settings};
-use crate::store::StoreMetrics;
+use crate::store::{Snapshots, StoreMetrics};
 use crate::tls::ListenerCertificates;
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
@@ -65,6 +65,8 @@ pub(crate) struct Parts {
     pub(crate) cluster: Option<Proposer>,
     /// The store's metrics; `None` with `storage-way: memory`.
     pub(crate) store: Option<Arc<StoreMetrics>>,
+    /// `None` with `storage-way: memory`.
+    pub(crate) snapshots: Option<Snapshots>,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
     /// The counters that the store persists across restarts; `None` without a store.
@@ -370,6 +372,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         history: http::History::start(queries.clone(), parts.store.clone()),
         log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
         store: parts.store,
+        backup: http::BackupSource::new(parts.snapshots),
         bridge: parts.bridge,
         evicted: Arc::default(),
         cluster: parts.cluster,

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the store needs from a key-value engine: ordered tables and atomic commits.
 
+mod snapshot;
+
 use std::fmt;
 use std::fs::File;
 use std::io::Write;
@@ -9,7 +11,9 @@ use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
-/// One kind of row. A replica's log stores a table by its position here.
+pub(crate) use snapshot::{Revoker, Snapshot};
+
+/// One kind of row. A replica's log and a backup store a table by its position here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Table {
     /// By name: single numbers, such as the format version, start count, hash seed, heartbeat, counters and tombstones.
@@ -371,6 +375,16 @@ pub(crate) trait Engine: Rows + Send {
     fn walk(&self, _table: Table) -> Result<Option<Walk>> {
         Ok(None)
     }
+
+    /// All rows as of the last commit. An earlier snapshot fails from now on.
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        Err(EngineError::Broken(
+            "this store has no snapshots".to_owned(),
+        ))
+    }
+
+    /// Makes the snapshot fail if it takes disk space.
+    fn revoke_snapshot(&self) {}
 
     /// The store's size on disk; for Redis, the size of all keys and values.
     fn bytes(&self) -> u64;

@@ -14,11 +14,12 @@ use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
     PersistMode,
 };
+use lsm_tree::Guard;
 
 use super::budget::Budget;
 use super::engine::{
-    Each, Engine, EngineError, KEY_BYTES_MAX, Reader, Result, Row, Rows, Span, SpanRows, Table,
-    Walk, forget_unwritten, probe,
+    Each, Engine, EngineError, KEY_BYTES_MAX, Reader, Result, Revoker, Row, Rows, Snapshot, Span,
+    SpanRows, Table, Walk, forget_unwritten, probe,
 };
 use super::journal::cut_torn_end;
 use super::reserve::{RESERVE_BYTES, Reserve};
@@ -217,6 +218,7 @@ pub(crate) struct Fjall {
     /// `None` after a failed commit or sync, until [`Engine::ready`] reopens the database.
     open: Option<Open>,
     shared: Shared,
+    revoker: Revoker,
     /// The number of journals at the last commit.
     journals: usize,
     garbage: Garbage,
@@ -279,6 +281,7 @@ impl Fjall {
             directory: directory.to_owned(),
             open: Some(open),
             shared,
+            revoker: Revoker::default(),
             journals: 1,
             garbage: Garbage {
                 removed_rows: 0,
@@ -343,6 +346,7 @@ impl Fjall {
     /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error counts as
     /// `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
+        self.revoker.revoke();
         self.shared.set(&[]);
         self.open = None;
         if !matches!(error, fjall::Error::Poisoned) {
@@ -408,6 +412,7 @@ fn compact_table(keyspace: &Keyspace) -> fjall::Result<()> {
 impl Drop for Fjall {
     /// Closes the database, although readers still share it.
     fn drop(&mut self) {
+        self.revoker.revoke();
         self.shared.set(&[]);
     }
 }
@@ -529,6 +534,25 @@ impl Engine for Fjall {
         Ok(Some(Box::new(move |each| {
             scan(&keyspace, Bound::Unbounded, each)
         })))
+    }
+
+    /// While one of fjall's own snapshots lives, every memtable that is flushed stays in memory. An iterator of the tree holds
+    /// only the memtables and files that it began with.
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        let open = self.opened()?;
+        let now = open.database.snapshot();
+        let tables = Table::ALL.map(|table| {
+            let rows = open.keyspaces[table as usize].tree.iter(now.seqno(), None);
+            rows.map(move |row| {
+                let (key, value) = row.into_inner().map_err(fjall::Error::from)?;
+                Ok((table, key.to_vec(), value.to_vec()))
+            })
+        });
+        Ok(self.revoker.wrap(Box::new(tables.into_iter().flatten())))
+    }
+
+    fn revoke_snapshot(&self) {
+        self.revoker.revoke();
     }
 
     fn bytes(&self) -> u64 {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 
-const FILE: &str = "LOCK";
+pub(super) const FILE: &str = "LOCK";
 const TEXT_BYTES: u64 = 39;
 
 /// How often the heartbeat is written. It is not synced: it survives a killed process, but perhaps not a power cut.

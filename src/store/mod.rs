@@ -19,6 +19,7 @@ mod clear;
 mod dropper;
 mod engine;
 mod fjall;
+pub(crate) mod import;
 mod index;
 mod journal;
 mod key;
@@ -39,10 +40,12 @@ mod replicated;
 mod reserve;
 mod restore;
 mod restore_queues;
+mod row_list;
 mod rows;
 #[cfg(feature = "doubles")]
 #[path = "../../tests/simulation/store.rs"]
 pub(crate) mod simulated;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -73,6 +76,7 @@ pub(crate) use metrics::StoreMetrics;
 use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use restore::{IdleStore, OpSink, RestoreCounts};
 use restore_queues::{LeftQueue, QueueRestore};
+pub(crate) use snapshot::{Pause, Snapshots, StoreSnapshot};
 pub(crate) use threads::{StoreThread, channels};
 
 use crate::metrics::PERSISTENT_COUNTERS;
@@ -90,7 +94,7 @@ const FORMAT: &[u8] = b"format";
 const STARTS: &[u8] = b"start";
 const SEED: &[u8] = b"seed";
 
-/// The format number of a store into which a dump has been loaded only in part.
+/// The format number of a store into which a dump or backup has been loaded only in part.
 const UNFINISHED: u64 = 0;
 
 /// The settings that say where a store is.
@@ -292,7 +296,7 @@ fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<
             Ok(())
         }
         Some(UNFINISHED) => bail!(
-            "the store in {place} has only a part of the dump that was loaded into it: delete it, and load the whole dump"
+            "the store in {place} has only a part of the dump or backup that was loaded into it: delete it, and load the whole dump or restore again"
         ),
         Some(other) => bail!(
             "the store in {place} has format {other}, and this build knows {}: use the build that wrote it, or another --storage-path or redis.prefix",

@@ -165,7 +165,11 @@ pub(crate) fn run(
 
 /// Switches this thread from root to the store's owner, because the broker could not open files that root creates. For
 /// a new store, that is the owner of the nearest existing directory.
-fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow::Result<()> {
+pub(super) fn become_owner(
+    way: StorageWay,
+    directories: &[PathBuf],
+    loads: bool,
+) -> anyhow::Result<()> {
     let (Some(path), Some(above)) = (directories.first(), directories.last()) else {
         return Ok(());
     };
@@ -246,7 +250,7 @@ fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     Ok(rows)
 }
 
-fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
+pub(super) fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
     for table in Table::ALL {
         let mut is_empty = true;
         engine.scan(table, &[], &mut |key, _| {

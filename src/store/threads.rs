@@ -19,6 +19,7 @@ use super::metrics::StoreMetrics;
 use super::paging::{self, Pagers};
 use super::reads::PageReader;
 use super::replicated::{self, Local};
+use super::snapshot::Snapshots;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer, defers_commits};
 use crate::metrics::PersistentCounters;
 use crate::settings::{ExtendedSettings, StorageSync};
@@ -269,6 +270,14 @@ impl StoreThread {
     #[must_use]
     pub(crate) fn counters(&self) -> Arc<PersistentCounters> {
         self.counters.clone()
+    }
+
+    #[must_use]
+    pub(crate) fn snapshots(&self) -> Snapshots {
+        let to = self.to.clone();
+        Snapshots(Arc::new(move |request| {
+            to.push(ToWriter::Snapshot(request))
+        }))
     }
 
     /// What the cluster needs to replicate this store; `None` for Redis.

@@ -31,6 +31,15 @@ pub(super) fn key(topic: &str) -> Option<Vec<u8>> {
     (PREFIX.len() + topic.len() <= KEY_BYTES_MAX).then(|| [PREFIX, topic.as_bytes()].concat())
 }
 
+/// The stamp of a tombstone. Its origin is not stored: that only orders stamps of equal time, and the highest lets the removal
+/// win.
+pub(super) const fn stamp(time: u64) -> Stamp {
+    Stamp {
+        time,
+        origin: u64::MAX,
+    }
+}
+
 /// The committed tombstones.
 #[derive(Debug, Default)]
 pub(super) struct Tombstones {
@@ -81,9 +90,7 @@ impl Tombstones {
                 retain: true,
                 ..Message::placeholder()
             });
-            // the origin is not stored: it only orders stamps of equal time, and the highest lets the removal win
-            let (time, origin) = (*time, u64::MAX);
-            let stamp = Stamp { time, origin };
+            let stamp = stamp(*time);
             Some(Op::Retained { message, stamp })
         })
     }

@@ -38,6 +38,7 @@ use super::metrics::StoreMetrics;
 use super::reads::Request;
 use super::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use super::rows;
+use super::snapshot::{SnapshotRequest, StoreSnapshot};
 use crate::logging::FatalError;
 use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
 use crate::settings::StorageSync;
@@ -96,6 +97,8 @@ pub(crate) enum ToWriter {
     Wake,
     /// Commit the answered batches now, and drop the sender after that attempt.
     Flush(mpsc::Sender<()>),
+    /// Commit the answered batches now, take a snapshot, and pause.
+    Snapshot(SnapshotRequest),
     /// See [`Engine::stop_serving`].
     StopServing,
     /// Commit what is waiting, then end the thread.
@@ -285,6 +288,7 @@ impl Writer {
     /// Queues the received batches and does the work that is due. Returns true if the thread is to stop.
     pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
         let (mut stops, mut has_read_failed, mut flush) = (false, false, None);
+        let mut snapshot = None;
         for message in messages.drain(..) {
             match message {
                 ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
@@ -296,6 +300,7 @@ impl Writer {
                 ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Wake => {}
                 ToWriter::Flush(done) => flush = Some(done),
+                ToWriter::Snapshot(request) => snapshot = Some(request),
                 ToWriter::StopServing => self.engine.stop_serving(),
                 ToWriter::Stop => stops = true,
             }
@@ -304,7 +309,8 @@ impl Writer {
             true => self.reopen_after_read(),
             false => Ok(()),
         };
-        if let Err(error) = checked.and_then(|()| self.step(stops, flush.is_some())) {
+        let flushes = flush.is_some() || snapshot.is_some();
+        if let Err(error) = checked.and_then(|()| self.step(stops, flushes)) {
             if matches!(error, EngineError::Adopted) {
                 log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
                 if stops {
@@ -317,7 +323,26 @@ impl Writer {
             let why = format!("the store in {} failed: {error}", self.place);
             std::panic::panic_any(FatalError(why));
         }
+        if let Some(request) = snapshot.filter(|_| !stops) {
+            request.answer(self.snapshot());
+        }
         stops
+    }
+
+    fn snapshot(&mut self) -> anyhow::Result<StoreSnapshot> {
+        anyhow::ensure!(
+            self.outage.is_none(),
+            "the store cannot reach Redis or its copies; try again when it does"
+        );
+        anyhow::ensure!(
+            !self.is_stuck() && !self.waiting.iter().any(|waiting| waiting.is_answered),
+            "the store has no room for its last changes; free some space"
+        );
+        Ok(StoreSnapshot {
+            rows: self.engine.snapshot()?,
+            calendar_ms: self.calendar.now_ms(),
+            bytes: self.engine.used_bytes(),
+        })
     }
 
     fn reopen_after_read(&mut self) -> Result<()> {
@@ -821,6 +846,7 @@ impl Writer {
             Some(full) => (full.retry_at, full.fits) = (now + FULL_RETRY, false),
             None => {
                 log::error!(store = self.place, error = why; "the store has no room: requests that need the store are refused until space is freed");
+                self.engine.revoke_snapshot();
                 let had_reserve = self.reserve.as_ref().is_some_and(Reserve::release);
                 self.full = Some(Full {
                     retry_at: if had_reserve { now } else { now + FULL_RETRY },

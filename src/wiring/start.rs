@@ -372,6 +372,7 @@ impl<'a> Node<'a> {
                 None => Phase::Serving,
             },
             store: store_thread.as_ref().map(StoreThread::metrics),
+            snapshots: store_thread.as_ref().map(StoreThread::snapshots),
             bridge: bridge.as_ref().map(Bridge::metrics),
             counters: store_thread.as_ref().map(StoreThread::counters),
             resumes_counters: settings.compatibilities.restore_sys_info_restart,

@@ -9,6 +9,7 @@ mod access;
 pub(crate) mod api;
 mod api_state;
 mod auth_users;
+mod backup_source;
 mod caller;
 mod cors;
 mod dashboard;
@@ -42,6 +43,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
 pub(crate) use api_state::{ApiState, ListenerInfo};
+pub(crate) use backup_source::BackupSource;
 use error::Failure;
 pub(crate) use history::History;
 pub(crate) use login::command::main as dashboard_command;

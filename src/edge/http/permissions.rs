@@ -132,6 +132,8 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/cluster/topics",              Read,       Api),
         ("GET",         "/api/v1/cluster/retained",            Read,       Api),
 
+        ("GET",         "/api/v1/backup",                      Admin,      Account),
+
         ("POST",        "/dashboard/login",                    Nothing,    Account),
         ("POST",        "/dashboard/logout",                   Nothing,    Account),
         ("GET",         "/dashboard/session",                  OwnAccount, Account),

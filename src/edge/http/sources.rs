@@ -10,6 +10,7 @@ use corqtt_cluster::Proposer;
 use serde_json::Value;
 
 use super::api_state::ApiState;
+use super::backup_source::BackupSource;
 use super::error::Failure;
 use super::history::History;
 use super::login::Login;
@@ -28,6 +29,7 @@ pub(crate) struct Sources {
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The store's metrics, if it has any.
     pub(crate) store: Option<Arc<StoreMetrics>>,
+    pub(crate) backup: BackupSource,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<crate::bridge::Metrics>>,
     /// Connections that were closed to make room for newer ones.

@@ -22,7 +22,7 @@ pub(crate) enum Item {
         id: MessageId,
         message: Arc<Message>,
         delivery: Delivery,
-        /// The table of bodies has the message already, as in a migration.
+        /// The message is a body whatever its size, as it was before a migration or backup.
         has_body: bool,
     },
     Outbox(Box<OutboxEntry>),

@@ -77,6 +77,8 @@ pub(crate) struct StoredMessage {
     pub(crate) size: usize,
     /// `None` after PUBREC, when only the packet id is needed.
     pub(crate) message: Option<Arc<Message>>,
+    /// The message is in the table of bodies.
+    pub(crate) has_body: bool,
     pub(crate) delivery: Delivery,
     pub(crate) flight: Option<Flight>,
 }
@@ -173,6 +175,7 @@ fn message_of(entry: &Entry<'_>, flight: Option<Flight>) -> Read<StoredMessage> 
         id: entry.id.into(),
         size: entry.size as usize,
         message,
+        has_body: entry.has_body,
         delivery: item.delivery()?,
         flight,
     })

@@ -27,8 +27,8 @@ use rustix::fs::{Advice, fadvise};
 
 use super::budget::Budget;
 use super::engine::{
-    Each, Engine, EngineError, Reader, Result, Row, Rows, Span, SpanRows, Table, Walk,
-    forget_unwritten, probe,
+    Each, Engine, EngineError, Reader, Result, Revoker, Row, Rows, Snapshot, Span, SpanRows, Table,
+    Walk, forget_unwritten, probe,
 };
 use editor::Editor;
 
@@ -54,6 +54,7 @@ pub(crate) struct Redb {
     /// redb can reuse the pages that this commit frees.
     reader: OnceCell<Vec<ReadTable>>,
     shared: Arc<Shared>,
+    revoker: Revoker,
     used_bytes: u64,
     /// The restore is over.
     serves: bool,
@@ -201,6 +202,7 @@ impl Redb {
             directory: directory.to_owned(),
             reader: OnceCell::new(),
             shared: Arc::default(),
+            revoker: Revoker::default(),
             used_bytes: 0,
             serves: false,
             checks,
@@ -240,6 +242,12 @@ impl Redb {
         transaction.commit()?;
         self.shared.replace(Some(database));
         Ok(())
+    }
+
+    fn close(&mut self) {
+        self.revoker.revoke();
+        self.reader.take();
+        self.shared.replace(None);
     }
 
     fn begin_write(&self, database: &Database) -> Result<redb::WriteTransaction> {
@@ -285,8 +293,7 @@ impl Redb {
 impl Drop for Redb {
     /// Closes the file, although readers still share it.
     fn drop(&mut self) {
-        self.reader.take();
-        self.shared.replace(None);
+        self.close();
     }
 }
 
@@ -306,8 +313,7 @@ impl Rows for Redb {
 impl Engine for Redb {
     fn ready(&mut self) -> Result<bool> {
         if self.shared.has_failed.swap(false, Ordering::Relaxed) {
-            self.reader.take();
-            self.shared.replace(None);
+            self.close();
         }
         let was_closed = self.shared.with(|_| Ok(())).is_err();
         if was_closed {
@@ -333,7 +339,7 @@ impl Engine for Redb {
                 Ok(())
             }
             Err(error) => {
-                self.shared.replace(None);
+                self.close();
                 Err(error)
             }
         }
@@ -359,6 +365,21 @@ impl Engine for Redb {
         let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
         let table = transaction.open_table(definition(table))?;
         Ok(Some(Box::new(move |each| scan(&table, &[], each))))
+    }
+
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        let mut tables = Vec::new();
+        for (table, rows) in Table::ALL.into_iter().zip(self.tables()?) {
+            tables.push(rows.range::<&[u8]>(..)?.map(move |row| {
+                let (key, value) = row?;
+                Ok((table, key.value().to_vec(), value.value().to_vec()))
+            }));
+        }
+        Ok(self.revoker.wrap(Box::new(tables.into_iter().flatten())))
+    }
+
+    fn revoke_snapshot(&self) {
+        self.revoker.revoke();
     }
 
     fn bytes(&self) -> u64 {

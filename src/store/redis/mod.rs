@@ -19,11 +19,12 @@ mod connection;
 mod pages;
 mod reader;
 mod scripts;
+mod snapshot;
 mod survey;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use redis::cmd;
@@ -32,12 +33,14 @@ use connection::MasterConnection;
 use pages::{Entry, Page, PageCache};
 use reader::{Confirmed, RedisReader};
 use scripts::{BEGIN_EPOCH, COMMIT, PAGE, RANGES, ROOM, SPANS, TOUCH};
+use snapshot::UndoLog;
 use survey::Durability;
 pub(super) use survey::OtherStore;
 
 use super::budget::Budget;
 use super::engine::{
-    Each, Engine, EngineError, ROW_BYTES, Reader, Result, Row, Rows, Span, SpanRows, Table, within,
+    Each, Engine, EngineError, ROW_BYTES, Reader, Result, Row, Rows, Snapshot, Span, SpanRows,
+    Table, within,
 };
 use super::reserve::RESERVE_BYTES;
 use crate::redis_client::{Cause, Connector, Error};
@@ -129,6 +132,8 @@ pub(crate) struct Redis {
     /// The settings and the node's name, for readers' connections.
     origin: (RedisSettings, String),
     confirmed: Confirmed,
+    /// Alive while a snapshot is being read.
+    undo_log: Weak<Mutex<UndoLog>>,
 }
 
 impl From<Error> for EngineError {
@@ -228,6 +233,14 @@ impl Redis {
             is_adopter: false,
             origin: (settings.clone(), node.to_owned()),
             confirmed: Confirmed::default(),
+            undo_log: Weak::new(),
+        })
+    }
+
+    fn second_connection(&self) -> Result<RedisReader> {
+        Ok(RedisReader {
+            redis: Self::new(&self.origin.0, &self.origin.1)?,
+            confirmed: self.confirmed.clone(),
         })
     }
 
@@ -331,6 +344,7 @@ impl Redis {
         let from = commits.partition_point(|(number, _)| *number <= held);
         // the next commit may have been built from reads that missed the lost rows
         self.has_stale_reads.set(true);
+        self.fail_snapshot("Redis lost its last commits, as in a failover; try again");
         let mut last = held;
         for (number, parts) in commits.range(from..) {
             self.send(*number, last, true, parts)?;
@@ -573,6 +587,8 @@ impl Engine for Redis {
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _durable: bool) -> Result<()> {
+        let rows: Vec<_> = rows.collect();
+        self.save_old_values(&rows)?;
         let (mut packed, mut tables, mut removes) = (Packed::default(), Vec::new(), false);
         for row in rows {
             if tables.last() != Some(&row.0) {
@@ -667,10 +683,11 @@ impl Engine for Redis {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>> {
-        Ok(Box::new(RedisReader {
-            redis: Self::new(&self.origin.0, &self.origin.1)?,
-            confirmed: self.confirmed.clone(),
-        }))
+        Ok(Box::new(self.second_connection()?))
+    }
+
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        self.begin_snapshot()
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {

@@ -14,6 +14,7 @@ use super::format::{self, APPLIED, REPLICA, is_log_position, is_retained};
 use crate::store::engine::{
     Each, Engine, EngineError, Reader, Result, Row, Rows, Span, SpanRows, Table,
 };
+use crate::store::row_list;
 use crate::store::stored_number;
 
 /// A checkpoint is due after this many bytes or entries. What is applied again must fit into the store's reserve.
@@ -101,7 +102,7 @@ impl Applier {
 
     /// Commits the rows that take the engine to `index`.
     pub(super) fn commit(&mut self, rows: &[Row<'_>], index: u64) -> Result<()> {
-        self.unsynced_bytes += rows.iter().map(format::size).sum::<usize>();
+        self.unsynced_bytes += rows.iter().map(row_list::size).sum::<usize>();
         let is_due =
             self.unsynced_bytes >= CHECKPOINT_BYTES || index >= self.synced() + CHECKPOINT_ENTRIES;
         if is_due && index > self.applied || self.engine.always_syncs() {
@@ -123,7 +124,7 @@ impl Applier {
                 .map_err(|error| EngineError::of_io(&error))?;
             let mut rows = Vec::new();
             for entry in entries.iter().rev() {
-                format::decode(entry, &mut rows)?;
+                row_list::decode(entry, &mut rows)?;
             }
             rows.retain(|(table, key, _)| self.own.is_some() || !is_retained(*table, key));
             rows.sort_by_key(|(table, key, _)| (*table, *key));
@@ -134,7 +135,7 @@ impl Applier {
                     self.commit(&rows[from..at], self.applied)?;
                     (from, bytes) = (at, 0);
                 }
-                bytes += format::size(row);
+                bytes += row_list::size(row);
             }
             self.commit(&rows[from..], self.applied + entries.len() as u64)?;
         }

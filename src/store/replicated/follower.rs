@@ -10,13 +10,13 @@ use corqtt_cluster::{LogWriter, ReplicaEngine, ReplicaLog, SnapshotPage, Snapsho
 use corqtt_port::orphan::OrphanedStore;
 
 use super::applier::{Applier, Source};
-use super::format;
 use super::logged::{Home, Logged, User};
 use crate::settings::StorageWay;
 use crate::store::budget::Budget;
 use crate::store::engine::EngineError;
 use crate::store::lock::Lock;
 use crate::store::orphan::AdoptedStore;
+use crate::store::row_list;
 use crate::store::{EngineOptions, exists, open_engine, paging};
 
 /// A file in the directory of a follower into which `corqtt store` has applied entries that may never be committed.
@@ -77,7 +77,7 @@ impl ReplicaEngine for Follower {
     fn write_page(&self, index: u64, page: &[u8]) -> io::Result<()> {
         let (mut home, mut rows) = (self.home(), Vec::new());
         let applier = home.as_mut().ok_or_else(in_use)?;
-        format::decode(page, &mut rows)?;
+        row_list::decode(page, &mut rows)?;
         applier.engine.ready()?;
         Ok(applier.checkpoint(&rows, None, index)?)
     }

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use corqtt_cluster::{LogWriter, Proposed, WriteError};
 
 use super::applier::Applier;
-use super::format;
 use crate::store::engine::{
-    Each, Engine, EngineError, GroupState, Reader, Result, Row, Rows, Span, SpanRows, Table, Walk,
+    Each, Engine, EngineError, GroupState, Reader, Result, Row, Rows, Snapshot, Span, SpanRows,
+    Table, Walk,
 };
+use crate::store::row_list;
 
 /// Where a follower's engine is kept while no adopter has it.
 pub(super) type Home = Arc<Mutex<Option<Applier>>>;
@@ -147,8 +148,8 @@ impl Engine for Logged {
         }
         let rows: Vec<Row<'_>> = rows.collect();
         let entry = match self.serves {
-            true => writer.propose(format::encode(&rows))?,
-            false => writer.append_locally(format::encode(&rows))?,
+            true => writer.propose(row_list::encode(&rows))?,
+            false => writer.append_locally(row_list::encode(&rows))?,
         };
         if matches!(self.user, User::Adopter(_)) {
             self.await_commit(entry)?;
@@ -214,6 +215,14 @@ impl Engine for Logged {
 
     fn walk(&self, table: Table) -> Result<Option<Walk>> {
         self.engine().walk(table)
+    }
+
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        self.applier().engine.snapshot()
+    }
+
+    fn revoke_snapshot(&self) {
+        self.engine().revoke_snapshot();
     }
 
     fn bytes(&self) -> u64 {

@@ -16,6 +16,7 @@ use super::local::Local;
 use crate::settings::StorageWay;
 use crate::store::engine::{Engine, EngineError, Table};
 use crate::store::index::STAMP;
+use crate::store::row_list;
 use crate::store::{
     EngineOptions, Location, exists, is_store, name, open_engine, stored_number, sync_names,
 };
@@ -143,7 +144,7 @@ fn copy_retained(from: &dyn Engine, to: &mut dyn Engine) -> anyhow::Result<()> {
         let (page, next) =
             format::read_page(&*reader, &at, &[Table::Meta, Table::Retained], is_wanted)?;
         let mut rows = Vec::new();
-        format::decode(&page, &mut rows)?;
+        row_list::decode(&page, &mut rows)?;
         to.commit(&mut rows.into_iter(), false)?;
         cursor = next;
     }

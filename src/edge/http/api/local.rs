@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a node answers about itself, to its own HTTP callers and to its peers alike.
 
+pub(super) mod backup;
 pub(super) mod bans;
 pub(super) mod clients;
 pub(super) mod evidence;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::paging::Window;
+use crate::edge::http::backup_source::Step;
 use crate::edge::http::error::Failure;
 use crate::edge::http::scan_cache::LARGE_ROWS;
 use crate::edge::http::sources::Sources;
@@ -35,6 +37,10 @@ pub(crate) enum NodeRequest {
     Online,
     Draining,
     Links,
+    Backup {
+        id: u64,
+        step: Step,
+    },
     Leave,
     Clients(Window),
     /// The next clients of a whole list.
@@ -161,6 +167,7 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Online => json!(sources.queries.snapshot().await?.overall.clients_connected),
         NodeRequest::Draining => json!(membership::is_draining(sources)),
         NodeRequest::Links => json!(membership::links(sources)?),
+        NodeRequest::Backup { id, step } => json!(backup::step(sources, *id, *step).await?),
         NodeRequest::Leave => json!(membership::leave(sources)?),
         NodeRequest::Clients(window) => json!(clients::find(sources, window.clone()).await?),
         NodeRequest::ClientsFrom { search, cursor } => {

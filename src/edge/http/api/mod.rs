@@ -7,6 +7,7 @@
     reason = "utoipa's `params` expands to qualified paths"
 )]
 
+mod backup;
 mod bans;
 mod blacklist;
 mod client;
@@ -55,6 +56,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(live::routes())
         .merge(nodes::routes())
         .merge(stores::routes())
+        .merge(backup::routes())
         .merge(joining::routes())
         .merge(drain::routes())
 }

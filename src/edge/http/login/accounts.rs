@@ -62,6 +62,15 @@ impl Accounts {
         }
     }
 
+    /// Accounts with the users of a backup. A new `stamp` ends their earlier logins even if a `dashboard.secret-file` stays.
+    pub(super) fn restored(key: String, stamp: &str, users: &[User]) -> Self {
+        let mut accounts = Self::new(key);
+        for user in users {
+            stamp.clone_into(&mut accounts.put(user.clone()).stamp);
+        }
+        accounts
+    }
+
     pub(super) fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }

@@ -4,6 +4,7 @@
 //! No password, hash or token is part of an error or a log line. Nothing here blocks the edge thread.
 
 mod accounts;
+mod backup;
 pub(crate) mod command;
 pub(super) mod routes;
 mod sync;
@@ -97,6 +98,12 @@ fn read_key(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     Ok(Some(key))
 }
 
+/// The operator's users file; `None` if the broker keeps its own.
+fn provided_users_file(settings: &LoginSettings) -> Option<&Path> {
+    let of_comqtt = Some(Path::new(COMQTT_USERS_FILE)).filter(|path| path.exists());
+    settings.users_file.as_deref().or(of_comqtt)
+}
+
 fn outcome<T>(what: &'static str, read: anyhow::Result<T>) -> Outcome {
     match read {
         Ok(_) => Outcome::taken_over(what, "dashboard"),
@@ -129,8 +136,7 @@ impl Login {
     /// # Errors
     /// A file that the settings name cannot be used.
     pub(crate) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
-        let of_comqtt = Some(Path::new(COMQTT_USERS_FILE)).filter(|path| path.exists());
-        let users_file = settings.users_file.as_deref().or(of_comqtt);
+        let users_file = provided_users_file(settings);
         let account_sync = AccountSync::open(
             &settings.directory,
             users_file,

@@ -27,6 +27,7 @@ use crate::tasks::blocking::blocking;
 
 /// The key of the accounts among the cluster's records.
 pub(super) const RECORD: &str = "dashboard";
+const USERS_FILE: &str = "users.json";
 const STATE_FILE: &str = "state.json";
 const STATE_FORMAT: u32 = 1;
 const PASSWORD_FILE: &str = "initial-password";
@@ -88,7 +89,7 @@ impl AccountSync {
         users_file: Option<&Path>,
         wants_first_admin: bool,
     ) -> anyhow::Result<Self> {
-        let own_file = directory.join("users.json");
+        let own_file = directory.join(USERS_FILE);
         let read = users::read(users_file.unwrap_or(&own_file));
         let is_file_bad = read.is_err();
         let file = match read {
@@ -393,6 +394,29 @@ impl AccountSync {
             tokio::task::spawn_blocking(move || io::stderr().write_all(text.as_bytes()));
         }
     }
+}
+
+/// Writes the files with which a new broker starts with `accounts`. An operator's users file is merged in at that start.
+pub(super) fn create_files(
+    directory: &Path,
+    accounts: Accounts,
+    has_own_file: bool,
+) -> io::Result<()> {
+    let imported = has_own_file.then(|| accounts.users());
+    if let Some(users) = &imported {
+        users::write(&directory.join(USERS_FILE), users, Durability::Synced)?;
+    }
+    let state = State {
+        format: STATE_FORMAT,
+        accounts,
+        copy_of: None,
+        imported,
+    };
+    users::write_private(
+        &directory.join(STATE_FILE),
+        &serde_json::to_vec(&state)?,
+        Durability::Synced,
+    )
 }
 
 fn read_state(path: &Path) -> anyhow::Result<Option<State>> {
