@@ -12,18 +12,23 @@ import contextlib
 import lzma
 import subprocess
 import tempfile
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 
+from cluster.figures import running
 from cluster.sessions import HASTY, admitted, attempt, await_held
 from compatibility import archives, backlog, interface, services
-from compatibility.content import BANNED, Content
+from compatibility.content import BANNED, FOREVER, Content
 from harness import V5, Deadline
+from harness.backup import Operator, has_moving_session
 from harness.broker import SpawnedBroker, binary
 from harness.cluster import Cluster
 from harness.http import Api
+from harness.login import first_login
 from harness.redis import Redis, store_flags
-from harness.wire import UNSUBACK, unsubscribe
+from harness.wire import UNSUBACK, persistent, unsubscribe
+from stores.traffic import keep_moving
 
 
 class ClusterApart(Cluster):
@@ -91,6 +96,23 @@ def write_replicas(folder: Path) -> None:
         cluster.kill()
 
 
+def write_backup(folder: Path, release: Path) -> None:
+    """Taken in the middle of a hand-over of the session "moving"."""
+    operator, stop = Operator(folder), threading.Event()
+    with running(folder, more=operator.settings, shards=2) as cluster:
+        first_login(cluster.nodes[0])
+        content = Content("saved", cluster.nodes)
+        ban(cluster.nodes, content.banned)
+        content.write()
+        admitted(cluster.nodes[0], V5, "moving", **persistent(V5, FOREVER))
+        mover = threading.Thread(target=keep_moving, args=(cluster.nodes, "moving", stop))
+        mover.start()
+        backup = next(filter(has_moving_session, iter(lambda: operator.back_up(cluster.nodes[0]), None)))
+        stop.set()
+        mover.join()
+    (release / "backup.xz").write_bytes(lzma.compress(backup))
+
+
 def fill_log(cluster: Cluster) -> None:
     """Changes routes until every node has made a raft snapshot."""
     client, _ = admitted(cluster.nodes[0], V5, "filler", clean=True, block=None)
@@ -106,6 +128,7 @@ def main() -> None:
     parser.add_argument("commit", help="names the folder of the fixtures")
     parser.add_argument("--stores-only", action="store_true", help="for a store format that no release has yet")
     parser.add_argument("--replicas-only", action="store_true", help="the same for the format of the copies")
+    parser.add_argument("--backup-only", action="store_true", help="the same for the format of backups")
     arguments = parser.parse_args()
     release = archives.HERE / arguments.commit
     release.mkdir(exist_ok=True)
@@ -114,6 +137,9 @@ def main() -> None:
         if arguments.replicas_only:
             write_replicas(folder / "replicas")
             archives.pack(folder / "replicas", release / "replicas.tar.xz")
+            return
+        write_backup(folder, release)
+        if arguments.backup_only:
             return
         for way in ("redb", "fjall"):
             write_store(store_flags(way, folder / way))

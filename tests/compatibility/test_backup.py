@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This build restores the backups of earlier ones."""
+
+import lzma
+
+import pytest
+
+from cluster.sessions import resumed
+from compatibility.archives import folders_with
+from compatibility.content import Content
+from harness import V5
+from harness.backup import corqtt
+from harness.login import log_in
+from harness.redis import store_flags
+
+
+@pytest.mark.parametrize("folder", folders_with("backup.xz"), ids=lambda path: path.name)
+def test_the_backup_of_a_cluster_is_restored(folder, spawn, tmp_path):
+    flags = store_flags("redb", tmp_path)
+    corqtt("restore", "-", *flags, stdin=lzma.decompress((folder / "backup.xz").read_bytes()))
+    broker = spawn(arguments=flags)
+    Content("saved", [broker]).verify()
+    resumed(broker, V5, "moving")
+    log_in(broker)
+    broker.kill()
