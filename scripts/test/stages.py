@@ -64,7 +64,7 @@ def lint(full: bool) -> Iterator[Job]:
         # Without the features that only tests have, so many dependencies are checked a second time.
         as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
         yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
-    yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
+        yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
     skip = None if tools.has_program("cargo-deny") else "cargo-deny is not installed, so licences and bans are not checked"
     yield Job("cargo-deny", ["cargo", "deny", "--all-features", "check", "licenses", "bans", "sources"], Load.BACKGROUND, skip=skip)
 
@@ -117,9 +117,8 @@ def wire(full: bool) -> Iterator[Job]:
     """the rules of the protocol, with hand-written bytes"""
     spread = (
         Variant(1, "epoll", store="redb"),
-        Variant(2, "glommio", transport="wss"),
-        Variant(4, "epoll", store="fjall", transport="proxy2"),
         Variant(transport="mtls", build="doubles"),
+        *extra(full, Variant(2, "glommio", transport="wss"), Variant(4, "epoll", store="fjall", transport="proxy2")),
     )
     others = extra(full, Variant(2, "epoll"), Variant(2, "glommio"), Variant(store="redb"), DOUBLES, *TRANSPORTS)
     for variant in (*spread, *others):
