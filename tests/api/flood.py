@@ -31,7 +31,8 @@ def main(count: int) -> int:
     with running(store="memory", shards=2) as cluster, fleet(cluster, count):
         apis = [Api(node) for node in cluster.nodes]
         long_turns = -sum(map(turns_above_2_ms, apis))
-        multiprocessing.get_context("fork").Process(target=flood, args=(cluster.nodes[2],), daemon=True).start()
+        flooder = multiprocessing.get_context("fork").Process(target=flood, args=(cluster.nodes[2],), daemon=True)
+        flooder.start()
         began, found, longest = time.monotonic(), float(SECONDS), 0.0
         while (asked := time.monotonic()) < began + SECONDS:
             answer = apis[0].request("GET", f"{CLUSTER}/clients", sort="received_rate")
@@ -39,6 +40,7 @@ def main(count: int) -> int:
             if answer.json[0]["id"] == "flooder":
                 found = min(found, time.monotonic() - began)
             time.sleep(0.1)
+        flooder.kill()
         long_turns += sum(map(turns_above_2_ms, apis))
     print(f"first of {answer.headers['X-Total-Count']} clients after {found:.1f} s")
     print(f"longest listing: {longest:.3f} s; turns above 2 ms: {long_turns}")
