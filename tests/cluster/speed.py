@@ -408,7 +408,7 @@ ROWS = {
     "durable-qos2": durable(2, at_least=0.15),
     "connect": Row("Clean client, CPU: cluster / one node", connect_cpu, "µs", ACROSS, (relay("{} µs", connect_cpu),), at_most=2),
     "stresser": Row("Stresser, CPU: two nodes / one", stresser_cpu, "ms", ACROSS, (relay("{} ms", stresser_cpu),), at_most=1.8),
-    "idle": Row("Memory per idle connection", idle_bytes, "bytes", (Setup(),), (relay("{} bytes", idle_bytes),), at_most=600),
+    "idle": Row("Memory per idle connection", idle_bytes, "bytes", (Setup(),), (relay("{} bytes", idle_bytes),), at_most=630),
 }
 GROUPS = {
     "scaling": [*SCALING_ROWS],

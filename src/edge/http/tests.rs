@@ -24,7 +24,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         history: Arc::default(),
         log_lines_dropped: Box::new(|| 0),
         store: None,
-        backup: super::BackupSource::new(None),
+        backup: BackupSource::new(None),
         bridge: None,
         evicted: Arc::default(),
         cluster: None,
