@@ -23,8 +23,8 @@ use crate::tls::ListenerCertificates;
 const RESERVED_DESCRIPTORS_MIN: u64 = 512;
 /// File descriptors for the store, HTTP, the cluster and the other threads beside the shards.
 const NODE_DESCRIPTORS: u64 = 256;
-/// File descriptors of a shard beside its listeners: epoll set, timer and three mailboxes. A glommio executor adds its own.
-const SHARD_DESCRIPTORS: u64 = 5;
+/// File descriptors of a shard beside its listeners: epoll set, timer, inbox and probes. A glommio executor adds its own.
+const SHARD_DESCRIPTORS: u64 = 4;
 const EXECUTOR_DESCRIPTORS: u64 = 4;
 /// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
 const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
