@@ -204,7 +204,9 @@ fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) {
     log::info!("reading files again (SIGHUP)");
     context.log.reopen();
     let outcomes = watcher.reload_all();
-    let of_settings = reload::settings(context.args, context.settings);
+    let of_settings = reload::settings_with(context.args, context.settings, |now| {
+        broker.apply_settings(now)
+    });
     for outcome in outcomes.iter().chain(&of_settings) {
         outcome.log();
     }

@@ -35,7 +35,7 @@ use crate::logging::LogHandle;
 use crate::metrics::{Node, PersistentCounters};
 use crate::os::notify::Notifier;
 use crate::ports::Edges;
-use crate::settings::{AuthWay, HttpSettings, Settings};
+use crate::settings::{AuthWay, HttpSettings, Settings, take_reloaded};
 use crate::store::{Snapshots, StoreMetrics};
 use crate::tls::ListenerCertificates;
 
@@ -74,7 +74,7 @@ pub(crate) struct Parts {
     /// Whether `counters` continue from their stored values (`restore-sys-info-restart`).
     pub(crate) resumes_counters: bool,
     /// The effective settings, with secrets masked.
-    pub(crate) settings: serde_json::Value,
+    pub(crate) settings: watch::Sender<serde_json::Value>,
     pub(crate) maxima: Maxima,
 }
 
@@ -219,6 +219,7 @@ pub(crate) struct Edge {
     counted: mpsc::Receiver<()>,
     ended: mpsc::Receiver<()>,
     phase: watch::Sender<Phase>,
+    settings: watch::Sender<serde_json::Value>,
     /// The certificate and login state of HTTP; `None` if HTTP is off.
     guard: Option<Guard>,
 }
@@ -239,6 +240,7 @@ impl Edge {
             .iter()
             .flat_map(|http| http.listeners.iter().map(|(_, address)| *address))
             .collect();
+        let settings = parts.settings.clone();
         let is_open = parts.http.as_ref().is_some_and(|http| !http.is_loopback());
         let guard = parts.http.as_ref().map(|http| http.guard.clone());
         let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
@@ -267,6 +269,7 @@ impl Edge {
             counted,
             ended,
             phase,
+            settings,
             guard,
         })
     }
@@ -289,6 +292,12 @@ impl Edge {
                 joined
             })
         }
+    }
+
+    /// Makes the API show those of the `newer` settings that SIGHUP has applied.
+    pub(crate) fn show_reloaded(&self, newer: &serde_json::Value) {
+        self.settings
+            .send_modify(|shown| take_reloaded(shown, newer));
     }
 
     /// Whether the broker accepts clients.
@@ -381,7 +390,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         api: parts.api,
         auth_admin: parts.auth_admin,
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),
-        settings: parts.settings,
+        settings: parts.settings.subscribe(),
         maxima: parts.maxima,
     });
     tokio::spawn(traces::maintain(sources.clone()));

@@ -5,8 +5,8 @@ pub(crate) mod watch;
 
 use std::collections::BTreeSet;
 
-use crate::settings::Settings;
 use crate::settings::command_line::Args;
+use crate::settings::{ExtendedSettings, Settings, take_reloaded};
 
 /// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,23 +60,34 @@ impl Outcome {
     }
 }
 
-/// Settings are read only at start. Returns an outcome that says so if the settings have changed or become invalid.
+/// Most settings are read only at start. Returns an outcome that says so if they have changed or become invalid.
 #[must_use]
 pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
-    let outcome = match Settings::load(args, std::env::vars_os()) {
+    settings_with(args, in_force, |_| Vec::new()).pop()
+}
+
+/// As [`settings`], and passes valid settings to `apply`, which takes over those that can change at run time.
+pub(crate) fn settings_with(
+    args: &Args,
+    in_force: &Settings,
+    apply: impl FnOnce(&ExtendedSettings) -> Vec<Outcome>,
+) -> Vec<Outcome> {
+    match ExtendedSettings::load(args, std::env::vars_os()) {
         Ok(now) => {
-            let changed = changed(in_force, &now)?;
-            let why = format!("{changed} changed; restart the broker to apply that");
-            Outcome::waits("settings", "broker", why)
+            let mut outcomes = apply(&now);
+            outcomes.extend(changed(in_force, &now).map(|changed| {
+                let why = format!("{changed} changed; restart the broker to apply that");
+                Outcome::waits("settings", "broker", why)
+            }));
+            outcomes
         }
         Err(error) => {
             let problems: Vec<_> = error.problems().iter().map(ToString::to_string).collect();
             let problems = problems.join("; ");
             let why = format!("with what is written now it would not start: {problems}");
-            Outcome::kept("settings", "broker", why)
+            vec![Outcome::kept("settings", "broker", why)]
         }
-    };
-    Some(outcome)
+    }
 }
 
 /// The names of the settings that differ. The field `in_force` covers the keys that [`Settings`] has no field for.
@@ -86,7 +97,9 @@ fn changed(before: &Settings, now: &Settings) -> Option<String> {
         notices: Vec::new(),
         ..settings.clone()
     };
-    if meaning(before) == meaning(now) {
+    let mut reloaded = meaning(before);
+    take_reloaded(&mut reloaded.in_force, &now.in_force);
+    if reloaded == meaning(now) {
         return None;
     }
     let values = |settings: &Settings| -> BTreeSet<(String, String)> {

@@ -22,7 +22,7 @@ use self::storage::redis;
 use super::choices::{BridgeWay, Leave, Runtime};
 use super::error::Problem;
 use super::in_force;
-use super::layers::{Named, Origin, Sources, Values};
+use super::layers::{Named, Sources, Values};
 use super::value::Value;
 use super::{
     BridgeSettings, DashboardSettings, ExtendedSettings, Notice, Settings, SettingsError,
@@ -39,7 +39,6 @@ impl Sources<'_> {
         let layered = self.layered(problems);
         Builder {
             values: &layered.values,
-            listeners: layered.listeners,
             has_cluster_block: layered.has_cluster_block,
             host_name,
             problems: layered.problems,
@@ -51,8 +50,6 @@ impl Sources<'_> {
 
 pub(super) struct Builder<'a> {
     pub(super) values: &'a Values,
-    /// The blocks of `mqtt.listeners`.
-    pub(super) listeners: Vec<(Origin, Values)>,
     pub(super) has_cluster_block: bool,
     pub(super) host_name: &'a str,
     pub(super) problems: Vec<Problem>,
@@ -65,8 +62,8 @@ impl Builder<'_> {
         let node_name = self.node_name();
         let storage = self.storage(&node_name);
         let auth = self.auth();
-        let blocks = std::mem::take(&mut self.listeners);
-        let (listeners, of_listeners) = self.listeners(&blocks, &auth);
+        let blocks = self.values.items("mqtt.listeners");
+        let (listeners, of_listeners) = self.listeners(blocks, &auth);
         let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
         let access_warnings = self.access_warnings(&auth, &listeners);
@@ -119,8 +116,7 @@ impl Builder<'_> {
             in_force: serde_json::Value::Null,
             node_name,
         };
-        let of_blocks = blocks.iter().map(|(_, values)| values);
-        settings.in_force = in_force::document(&settings, values, of_blocks);
+        settings.in_force = in_force::document(&settings, values);
         let of_clients = settings.listeners.iter().filter_map(|listener| {
             let address = listener.socket.tcp_address()?.clone();
             Some((listener.id.as_str(), address))
@@ -169,13 +165,8 @@ impl Builder<'_> {
 
     /// Warns of each setting that corqtt ignores, if it is set to anything but false or off.
     fn warn_of_unused(&mut self) {
-        let blocks = self
-            .listeners
-            .iter()
-            .flat_map(|(_, values)| values.all_named());
-        let named: Vec<_> = self.values.all_named().chain(blocks).collect();
         let mut unused = Vec::new();
-        for (row, named) in named {
+        for (row, named) in self.values.all_named() {
             let is_off = matches!(named.value, Value::Bool(false) | Value::Off);
             if let Some(why) = row.unused
                 && !is_off

@@ -9,8 +9,8 @@ use super::table::{ROWS, Row};
 use super::value::{Kind, Value};
 use super::{ListenerSettings, Settings};
 
-/// The prefix of the keys in a listener's block.
-const LISTENER: &str = "mqtt.listeners[].";
+/// The lists of blocks whose changes take effect at SIGHUP, as JSON pointers into the document.
+const RELOADED: [&str; 2] = ["/mqtt/bridges", "/events/webhooks"];
 
 const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 
@@ -18,33 +18,8 @@ const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--unix", "unix")];
 
 /// Builds the document. A key is null if it has neither a value nor a default that is known here.
-pub(super) fn document<'a>(
-    settings: &Settings,
-    values: &Values,
-    listeners: impl Iterator<Item = &'a Values>,
-) -> Json {
-    let mut document = Map::new();
-    for row in ROWS {
-        let Some(key) = row.key.filter(|key| !key.starts_with(LISTENER)) else {
-            continue;
-        };
-        if is_left_out(settings, row) {
-            continue;
-        }
-        let named = values.named(key).is_some();
-        let derived = (!named).then(|| derived(settings, key)).flatten();
-        let value = derived.unwrap_or_else(|| of_row(values, row));
-        put(&mut document, key, value);
-    }
-    let of_listener = |values: &Values| {
-        let mut listener = Map::new();
-        for row in ROWS {
-            if let Some(key) = row.key.and_then(|key| key.strip_prefix(LISTENER)) {
-                put(&mut listener, key, of_row(values, row));
-            }
-        }
-        Json::Object(listener)
-    };
+pub(super) fn document(settings: &Settings, values: &Values) -> Json {
+    let mut document = Json::Object(block(settings, values, ""));
     let by_flag = LISTENERS.into_iter().filter_map(|(flag, kind)| {
         let named = values
             .named(flag)
@@ -55,9 +30,52 @@ pub(super) fn document<'a>(
         }
         Some(listener)
     });
-    let listeners: Vec<_> = listeners.map(of_listener).chain(by_flag).collect();
-    put(&mut document, "mqtt.listeners", Json::Array(listeners));
-    Json::Object(document)
+    if let Json::Array(listeners) = &mut document["mqtt"]["listeners"] {
+        listeners.extend(by_flag);
+    }
+    document
+}
+
+/// Replaces the parts of `document` that SIGHUP applies with those of `newer`.
+pub(crate) fn take_reloaded(document: &mut Json, newer: &Json) {
+    for pointer in RELOADED {
+        if let Some((old, new)) = document.pointer_mut(pointer).zip(newer.pointer(pointer)) {
+            old.clone_from(new);
+        }
+    }
+}
+
+/// The keys that begin with `prefix`, which is empty or the path of a list with `[].` behind it.
+fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json> {
+    let mut found = Map::new();
+    let mut last_list = "";
+    for row in ROWS.iter().filter(|row| !is_left_out(settings, row)) {
+        let Some((path, key)) = row
+            .key
+            .and_then(|path| Some((path, path.strip_prefix(prefix)?)))
+        else {
+            continue;
+        };
+        let Some((list, _)) = key.split_once("[].") else {
+            let derived = values
+                .named(path)
+                .is_none()
+                .then(|| derived(settings, path))
+                .flatten();
+            put(
+                &mut found,
+                key,
+                derived.unwrap_or_else(|| of_row(values, row)),
+            );
+            continue;
+        };
+        if std::mem::replace(&mut last_list, list) != list {
+            let items = values.items(&format!("{prefix}{list}")).iter();
+            let items = items.map(|(_, item)| block(settings, item, &format!("{prefix}{list}[].")));
+            put(&mut found, list, items.collect());
+        }
+    }
+    found
 }
 
 /// Whether to omit a row, because listing it would switch cluster mode on or cause a warning.

@@ -109,8 +109,6 @@ pub(super) struct Sources<'a> {
 /// The merged sources, with the problems and notices from merging them.
 pub(super) struct Layered {
     pub(super) values: Values,
-    /// The blocks of `mqtt.listeners`.
-    pub(super) listeners: Vec<(Origin, Values)>,
     pub(super) has_cluster_block: bool,
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
@@ -125,7 +123,7 @@ impl Sources<'_> {
         if let Some(FileText { name, text }) = self.file {
             file_settings = yaml::read(text, name, &mut problems);
             values.take_file(
-                std::mem::take(&mut file_settings.entries),
+                std::mem::take(&mut file_settings.scope),
                 name,
                 &mut problems,
             );
@@ -142,27 +140,8 @@ impl Sources<'_> {
             );
         }
         values.expand_paths(&mut notices, &mut problems);
-        let listeners = file_settings
-            .listeners
-            .into_iter()
-            .map(|entry| {
-                let name = self.file.map_or("", |file| &file.name);
-                let mut values = Values::default();
-                values.take_file(entry.entries, name, &mut problems);
-                values.expand_paths(&mut notices, &mut problems);
-                (
-                    Origin::File {
-                        file: name.to_owned(),
-                        line: entry.line,
-                        key: "mqtt.listeners",
-                    },
-                    values,
-                )
-            })
-            .collect();
         Layered {
             values,
-            listeners,
             has_cluster_block: file_settings.has_cluster_block,
             problems,
             notices,
@@ -317,7 +296,11 @@ pub(super) struct Named {
 
 /// The explicitly set values, by row index. All other rows have their default.
 #[derive(Debug, Default)]
-pub(super) struct Values(BTreeMap<usize, Named>);
+pub(super) struct Values {
+    rows: BTreeMap<usize, Named>,
+    /// The items of each list of blocks, by the list's path.
+    lists: BTreeMap<&'static str, Vec<(Origin, Self)>>,
+}
 
 /// Keys that only the log block of comqtt's older files has.
 const OLDER_LOG_KEYS: [&str; 6] = [
@@ -350,7 +333,7 @@ fn name_older_level(entries: &mut [yaml::Entry]) {
 impl Values {
     fn take_file(
         &mut self,
-        mut entries: Vec<yaml::Entry>,
+        yaml::Scope { mut entries, items }: yaml::Scope,
         file: &str,
         problems: &mut Vec<Problem>,
     ) {
@@ -362,6 +345,16 @@ impl Values {
                 key: ROWS[entry.index].key.unwrap_or_default(),
             };
             self.take(entry.index, &entry.raw, origin, problems);
+        }
+        for yaml::Item { list, line, scope } in items {
+            let mut values = Self::default();
+            values.take_file(scope, file, problems);
+            let origin = Origin::File {
+                file: file.to_owned(),
+                line,
+                key: list,
+            };
+            self.lists.entry(list).or_default().push((origin, values));
         }
     }
 
@@ -382,10 +375,10 @@ impl Values {
         };
         match ROWS[index].read(raw, origin.dialect()) {
             Ok(Value::Absent) => {
-                self.0.remove(&index);
+                self.rows.remove(&index);
             }
             Ok(value) => {
-                self.0.insert(
+                self.rows.insert(
                     index,
                     Named {
                         value,
@@ -404,7 +397,10 @@ impl Values {
 
     /// Expands `~` and variables in paths. Warns if a text value looks like a variable, since it is not expanded.
     fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
-        for (&index, Named { value, origin, .. }) in &mut self.0 {
+        for (_, item) in self.lists.values_mut().flatten() {
+            item.expand_paths(notices, problems);
+        }
+        for (&index, Named { value, origin, .. }) in &mut self.rows {
             let warning = match value {
                 Value::Path(path) => {
                     let written = path.to_string_lossy().into_owned();
@@ -442,8 +438,13 @@ impl Values {
         }
     }
 
+    /// The items of a list of blocks, such as `mqtt.listeners`.
+    pub(super) fn items(&self, list: &str) -> &[(Origin, Self)] {
+        self.lists.get(list).map_or(&[], Vec::as_slice)
+    }
+
     pub(super) fn named(&self, name: &str) -> Option<&Named> {
-        self.0.get(&table::index(name))
+        self.rows.get(&table::index(name))
     }
 
     /// Whether a flag or a variable sets `name`. Such a value can override a related key too: `--env` wins over
@@ -455,7 +456,9 @@ impl Values {
 
     /// Every named value with its row, in the order of the table.
     pub(super) fn all_named(&self) -> impl Iterator<Item = (&'static Row, &Named)> {
-        self.0.iter().map(|(&index, named)| (&ROWS[index], named))
+        self.rows
+            .iter()
+            .map(|(&index, named)| (&ROWS[index], named))
     }
 
     pub(super) fn shown(&self) -> Vec<NamedSetting> {
@@ -482,7 +485,7 @@ impl Values {
     /// The explicitly set value, else the table's default. `Absent` if the default is derived or there is none.
     fn value(&self, name: &str) -> Value {
         let index = table::index(name);
-        if let Some(named) = self.0.get(&index) {
+        if let Some(named) = self.rows.get(&index) {
             return named.value.clone();
         }
         match ROWS[index].default {

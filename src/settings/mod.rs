@@ -55,6 +55,7 @@ pub use value::{Address, Cidr, Host, Level, Secret};
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
 
+pub(crate) use in_force::take_reloaded;
 pub(crate) use nearest::{nearest, typo_distance_max};
 pub(crate) use value::read_bool;
 
@@ -101,7 +102,7 @@ pub struct Settings {
     /// Always empty: every build has every feature.
     #[expect(deprecated, reason = "a public field cannot be removed")]
     pub missing: Vec<Missing>,
-    /// The settings that were set explicitly outside `mqtt.listeners`, in the order of the table, with secrets masked.
+    /// The settings that were set explicitly outside lists of blocks, in the order of the table, with secrets masked.
     pub named: Vec<NamedSetting>,
     /// The effective settings in the shape of the YAML file, with secrets masked.
     pub in_force: serde_json::Value,

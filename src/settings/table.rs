@@ -526,3 +526,8 @@ pub(super) fn paths() -> impl Iterator<Item = &'static str> {
         blocks.chain([key])
     })
 }
+
+/// The path of every list of blocks, once for each of its rows.
+pub(super) fn lists() -> impl Iterator<Item = &'static str> {
+    keys().filter_map(|key| Some(key.rsplit_once("[].")?.0))
+}

@@ -18,18 +18,25 @@ pub(super) struct Entry {
     pub(super) line: usize,
 }
 
-/// One block of `mqtt.listeners`.
-#[derive(Debug)]
-pub(super) struct ListenerEntry {
-    pub(super) line: usize,
+/// The settings of the whole file, or of one item in a list of blocks.
+#[derive(Debug, Default)]
+pub(super) struct Scope {
     pub(super) entries: Vec<Entry>,
+    pub(super) items: Vec<Item>,
+}
+
+/// One block of a list such as `mqtt.listeners`.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) list: &'static str,
+    pub(super) line: usize,
+    pub(super) scope: Scope,
 }
 
 /// Everything that a file names.
 #[derive(Debug, Default)]
 pub(super) struct FileSettings {
-    pub(super) entries: Vec<Entry>,
-    pub(super) listeners: Vec<ListenerEntry>,
+    pub(super) scope: Scope,
     /// Whether the file has a `cluster` block, even an empty one.
     pub(super) has_cluster_block: bool,
 }
@@ -62,9 +69,9 @@ impl Walk<'_> {
         match root.content {
             Content::Map(pairs) => {
                 self.found.has_cluster_block = pairs.iter().any(|(key, _)| key == "cluster");
-                let mut entries = Vec::new();
-                self.block("", pairs, &mut entries);
-                self.found.entries = entries;
+                let mut scope = Scope::default();
+                self.block("", pairs, &mut scope);
+                self.found.scope = scope;
             }
             Content::Null => {}
             Content::Scalar(_) | Content::List(_) => {
@@ -74,16 +81,16 @@ impl Walk<'_> {
     }
 
     /// Takes the keys of the block at `path` ("" is the whole file, else it ends with a dot).
-    fn block(&mut self, path: &str, pairs: Vec<(String, Node)>, entries: &mut Vec<Entry>) {
+    fn block(&mut self, path: &str, pairs: Vec<(String, Node)>, scope: &mut Scope) {
         for (name, node) in pairs {
             let key = format!("{path}{name}");
             if let Some(index) = table::index_of_key(&key) {
-                self.entry(&key, index, node, entries);
-            } else if key == "mqtt.listeners" {
-                self.listeners(node);
+                self.entry(&key, index, node, &mut scope.entries);
+            } else if let Some(list) = table::lists().find(|list| *list == key) {
+                self.list(list, node, &mut scope.items);
             } else if is_block(&key) {
                 match node.content {
-                    Content::Map(pairs) => self.block(&format!("{key}."), pairs, entries),
+                    Content::Map(pairs) => self.block(&format!("{key}."), pairs, scope),
                     content if content.is_empty() => {}
                     _ => {
                         self.refuse(node.line, format!("{key} is a block of keys, not a value"));
@@ -135,29 +142,21 @@ impl Walk<'_> {
         }
     }
 
-    fn listeners(&mut self, node: Node) {
+    fn list(&mut self, list: &'static str, node: Node, found: &mut Vec<Item>) {
+        let name = list.replace("[]", "");
         let items = match node.content {
             Content::List(items) => items,
             content if content.is_empty() => return,
-            _ => {
-                return self.refuse(node.line, "mqtt.listeners is a list of blocks".to_owned());
-            }
+            _ => return self.refuse(node.line, format!("{name} is a list of blocks")),
         };
-        for item in items {
-            match item.content {
-                Content::Map(pairs) => {
-                    let mut entries = Vec::new();
-                    self.block("mqtt.listeners[].", pairs, &mut entries);
-                    self.found.listeners.push(ListenerEntry {
-                        line: item.line,
-                        entries,
-                    });
-                }
-                _ => self.refuse(
-                    item.line,
-                    "each item of mqtt.listeners is a block of keys".to_owned(),
-                ),
-            }
+        for Node { line, content } in items {
+            let Content::Map(pairs) = content else {
+                self.refuse(line, format!("each item of {name} is a block of keys"));
+                continue;
+            };
+            let mut scope = Scope::default();
+            self.block(&format!("{list}[]."), pairs, &mut scope);
+            found.push(Item { list, line, scope });
         }
     }
 

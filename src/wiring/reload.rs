@@ -12,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::edge::http::Login;
 use crate::reload::Outcome;
 use crate::reload::watch::FileSet;
+use crate::settings::ExtendedSettings;
 use crate::tls::ListenerCertificates;
 
 /// A component whose files are reloaded together.
@@ -59,6 +60,12 @@ impl Broker {
             .chain(of_auth)
             .chain(of_dashboard)
             .collect()
+    }
+
+    /// Takes over the settings that can change at SIGHUP.
+    pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
+        self.edge.show_reloaded(&settings.in_force);
+        Vec::new()
     }
 }
 

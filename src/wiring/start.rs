@@ -376,7 +376,7 @@ impl<'a> Node<'a> {
             bridge: bridge.as_ref().map(Bridge::metrics),
             counters: store_thread.as_ref().map(StoreThread::counters),
             resumes_counters: settings.compatibilities.restore_sys_info_restart,
-            settings: settings.in_force.clone(),
+            settings: tokio::sync::watch::Sender::new(settings.in_force.clone()),
             maxima: Maxima {
                 connections: config.limits.connections_max as u64,
                 memory_bytes: config.limits.memory_bytes_max,

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use axum::extract::FromRef;
 use corqtt_cluster::Proposer;
 use serde_json::Value;
+use tokio::sync::watch;
 
 use super::api_state::ApiState;
 use super::backup_source::BackupSource;
@@ -41,7 +42,7 @@ pub(crate) struct Sources {
     /// `None` if authentication is off.
     pub(crate) auth_admin: Option<Arc<crate::auth::Admin>>,
     /// The settings in force, with secrets masked.
-    pub(crate) settings: Value,
+    pub(crate) settings: watch::Receiver<Value>,
     pub(crate) maxima: Maxima,
     pub(crate) api: ApiState,
     pub(crate) login: Arc<Login>,

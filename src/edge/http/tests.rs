@@ -30,7 +30,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         cluster: None,
         auth: None,
         auth_admin: None,
-        settings: json!({"node": "a"}),
+        settings: tokio::sync::watch::channel(json!({"node": "a"})).1,
         maxima: Maxima::default(),
         api: ApiState::new(false, Vec::new(), Vec::new()),
         login: Arc::new(Login::closed()),

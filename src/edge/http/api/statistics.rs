@@ -47,13 +47,13 @@ async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failur
 /// The settings in force, with secrets masked.
 #[utoipa::path(get, path = "/api/v1/mqtt/config", tag = "settings", responses((status = OK, body = Object)))]
 async fn settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
-    Json(sources.settings.clone())
+    Json(sources.settings.borrow().clone())
 }
 
 /// The settings in force. With `comqtt-api`, only the block `cluster`.
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "settings", responses((status = OK, body = Object)))]
 async fn node_settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
-    let all = &sources.settings;
+    let all = &*sources.settings.borrow();
     Json(
         if sources.api.is_comqtt {
             &all["cluster"]

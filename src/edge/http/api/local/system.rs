@@ -87,6 +87,6 @@ pub(super) async fn describe(sources: &Sources) -> Result<System, Failure> {
             .collect(),
         auth,
         kafka,
-        settings: sources.settings.clone(),
+        settings: sources.settings.borrow().clone(),
     })
 }
