@@ -10,6 +10,7 @@ mod compat;
 mod edge;
 pub mod logging;
 mod metrics;
+mod mqtt_bridge;
 mod os;
 mod ports;
 pub mod process;

@@ -241,6 +241,12 @@ def mosquitto(full: bool) -> Iterator[Job]:
 
 
 @stage
+def bridges(_full: bool) -> Iterator[Job]:
+    """bridges to mosquitto and to corqtt"""
+    yield pytest("bridges", Variant(2, "epoll"), needs=[tools.MOSQUITTO], load=Load.EXCLUSIVE)
+
+
+@stage
 def docs(_full: bool) -> Iterator[Job]:
     """the README's commands, and the links between the Markdown pages"""
     yield pytest("docs", Variant(), needs=[tools.CURL, tools.IPROUTE, tools.MOSQUITTO_CLIENTS], load=Load.EXCLUSIVE, workers=2)

@@ -13,7 +13,7 @@ use crate::redis_client::Connector;
 use crate::settings::{
     ExtendedSettings, Level, Limit, Settings, SettingsError, StorageSync, StorageWay,
 };
-use crate::{auth, bridge, tls, wiring};
+use crate::{auth, bridge, mqtt_bridge, tls, wiring};
 
 /// What `--check` prints, and its exit code: 0 if no problem is found, else 1. Files and certificates are read; no address
 /// is bound, no server is contacted and no store is opened.
@@ -46,6 +46,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
                     .into_iter()
                     .map(anyhow::Error::msg),
             );
+            errors.extend(mqtt_bridge::check(&settings.mqtt_bridges));
             errors.extend(start_errors(settings));
             let roster_file = settings.roster_file.as_deref();
             errors.extend(roster_file.and_then(|path| crate::cluster::roster::read(path).err()));
@@ -160,6 +161,18 @@ fn would_run(
             text.push_str(&format!(", X-Forwarded-For from {}", ranges.join(" ")));
         }
         item("listener", format_args!("{text}"));
+    }
+    for of in &settings.mqtt_bridges {
+        item(
+            "mqtt bridge",
+            format_args!(
+                "{} to {}, rules: {} out, {} in",
+                of.name,
+                of.endpoints[0],
+                of.outbound.len(),
+                of.inbound.len()
+            ),
+        );
     }
     if let Some(http) = &settings.http {
         item("http", format_args!("{}", http.address));

@@ -33,6 +33,7 @@ use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;
 use crate::logging::LogHandle;
 use crate::metrics::{Node, PersistentCounters};
+use crate::mqtt_bridge::MqttBridges;
 use crate::os::notify::Notifier;
 use crate::ports::Edges;
 use crate::settings::{AuthWay, HttpSettings, Settings, take_reloaded};
@@ -49,6 +50,7 @@ pub(crate) struct Parts {
     pub(crate) clients: Arc<Clients>,
     pub(crate) sys_topic_interval: Duration,
     pub(crate) api: ApiState,
+    pub(crate) mqtt_bridges: Arc<MqttBridges>,
     pub(crate) has_dashboard: bool,
     pub(crate) http: Option<Http>,
     /// Answers health checks until the edge thread takes HTTP over.
@@ -388,6 +390,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         auth: parts.auth,
         has_dashboard: parts.has_dashboard,
         api: parts.api,
+        mqtt_bridges: Some(parts.mqtt_bridges),
         auth_admin: parts.auth_admin,
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),
         settings: parts.settings.subscribe(),

@@ -6,6 +6,7 @@
 
 mod access;
 mod auth;
+mod bridges;
 mod cluster;
 mod listeners;
 mod logging;
@@ -67,6 +68,7 @@ impl Builder<'_> {
         let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
         let access_warnings = self.access_warnings(&auth, &listeners);
+        let mqtt_bridges = self.mqtt_bridges(&listeners);
         let http = self.http();
         let bridge = self.bridge();
         let cluster = self.cluster();
@@ -149,6 +151,7 @@ impl Builder<'_> {
                 record_bytes_max,
                 roster_file,
                 replicas,
+                mqtt_bridges,
                 zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,

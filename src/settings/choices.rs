@@ -63,7 +63,24 @@ choices! {
 }
 
 choices! {
-    /// What identifies a client at login.
+    /// The MQTT version of a bridge.
+    pub(super) Protocol {
+        V31 = "3.1",
+        V311 = "3.1.1",
+        V5 = "5" | "5.0",
+    }
+}
+
+choices! {
+    /// Which way a bridge's rule carries messages.
+    pub(super) Direction {
+        Out = "out",
+        In = "in",
+        Both = "both",
+    }
+}
+
+choices! { /// What identifies a client at login.
     pub AuthWay {
         Anonymous = "anonymous" | "0",
         Username = "username" | "1",

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::PathBuf;
 
+use super::bridges::MqttBridgeSettings;
 use super::{Cidr, Limit, Settings, SettingsError, host_name, layers};
 use crate::settings::command_line::Args;
 
@@ -25,6 +26,7 @@ pub struct ExtendedSettings {
     pub replicas: Option<u8>,
     /// `cluster.zone`: what this node may fail together with.
     pub zone: Option<String>,
+    pub(crate) mqtt_bridges: Vec<MqttBridgeSettings>,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
     /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
@@ -105,6 +107,7 @@ impl From<Settings> for ExtendedSettings {
             roster_file: None,
             replicas: None,
             zone: None,
+            mqtt_bridges: Vec::new(),
             access_warnings: Vec::new(),
         }
     }

@@ -115,6 +115,14 @@ fn of_row(values: &Values, row: &Row) -> Json {
             .into_iter()
             .map(|(key, text)| (key, json!(text)))
             .collect(),
+        // a query may hold a token
+        (Value::Texts(urls), _) if row.key == Some("mqtt.bridges[].address") => urls
+            .iter()
+            .map(|url| {
+                url.split_once('?')
+                    .map_or_else(|| url.clone(), |(start, _)| format!("{start}?***"))
+            })
+            .collect(),
         (Value::Texts(texts), _) => json!(texts),
         (Value::Cpus(cpus), _) => json!(cpus),
         _ => json!(shown),

@@ -12,6 +12,7 @@
 //! exhaustive [`Settings`].
 
 mod auth_mode;
+pub(crate) mod bridges;
 mod build;
 mod choices;
 pub(crate) mod command_line;

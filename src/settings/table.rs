@@ -5,9 +5,9 @@
 //! order of the documentation, and the rows of one YAML block must be adjacent.
 
 use super::choices::{
-    AuthSource, AuthWay, BridgeWay, CertificateUser, DISCOVERY_WAYS, GroupStrategy, Leave,
-    ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull, QueueFull, RAFT_IMPLS,
-    RaftBootstrap, Runtime, StorageWay, TlsVersion,
+    AuthSource, AuthWay, BridgeWay, CertificateUser, DISCOVERY_WAYS, Direction, GroupStrategy,
+    Leave, ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull, Protocol, QueueFull,
+    RAFT_IMPLS, RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 use super::quantity;
 use super::value::{Dialect, Kind, Raw, Unit, Value};
@@ -279,6 +279,32 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth-mode of the data source"),
         "what identifies a client on this listener; 0 allows everything here"),
     key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here"),
+
+    key("mqtt.bridges[].name", Kind::Text, Preset::None, "name of a bridge to another broker; bridges are added, changed and removed at SIGHUP"),
+    key("mqtt.bridges[].address", Kind::Texts, Preset::None, "URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks"),
+    key("mqtt.bridges[].protocol", Kind::Choice(Protocol::CHOICES), Is("3.1.1"), "MQTT version towards the remote"),
+    key("mqtt.bridges[].client-id", Kind::Text, Derived("corqtt-<name>"), "client id at the remote; each site needs its own"),
+    key("mqtt.bridges[].username", Kind::Text, Preset::None, "user name at the remote"),
+    key("mqtt.bridges[].password", Kind::Secret, Preset::None, "password at the remote"),
+    key("mqtt.bridges[].password-file", Kind::Path, Preset::None, "file with the password, read for each connection; overrides password"),
+    key("mqtt.bridges[].keepalive", seconds(1, 65_535), Is("60s"), "time between pings; a link that is silent for 1.5 times as long is given up"),
+    key("mqtt.bridges[].clean-session", Kind::Bool, Is("false"), "whether the session at the remote ends with each connection"),
+    key("mqtt.bridges[].try-private", Kind::Bool, Is("true"), "before 5.0, whether CONNECT announces a bridge, which gets no echo of its own messages"),
+    key("mqtt.bridges[].max-qos", number(0, 2), Is("2"), "highest QoS on the link"),
+    key("mqtt.bridges[].max-inflight", number(1, 8192), Derived("2048; before 5.0, at most 20 of them at QoS 2"), "unacknowledged messages to the remote, if its Receive Maximum is not lower").zero_is_default(),
+    key("mqtt.bridges[].max-packet-size", bytes(0, 268_435_460), Is("0"), "largest packet sent; a larger message is counted and skipped; 0 = what the remote announces"),
+    key("mqtt.bridges[].rate", number(0, 100_000_000), Is("0"), "messages per second to the remote; 0 = no limit"),
+    key("mqtt.bridges[].retain", Kind::Bool, Is("true"), "false clears the retain flag of messages to the remote"),
+    key("mqtt.bridges[].notifications", Kind::Bool, Is("true"), "whether both brokers get 1 or 0 at $SYS/broker/connection/<client-id>/state"),
+    key("mqtt.bridges[].tls.ca-cert", Kind::Path, Preset::None, "authorities of the remote's certificate, in place of the system's"),
+    key("mqtt.bridges[].tls.client-cert", Kind::Path, Preset::None, "certificate that the bridge shows to the remote"),
+    key("mqtt.bridges[].tls.client-key", Kind::Path, Preset::None, "private key of that certificate"),
+    key("mqtt.bridges[].tls.alpn", Kind::Texts, Preset::None, "protocol names offered in the TLS handshake"),
+    key("mqtt.bridges[].topics[].filter", Kind::Text, Preset::None, "topic filter behind the prefixes; empty maps the topic local-prefix to the topic remote-prefix"),
+    key("mqtt.bridges[].topics[].direction", Kind::Choice(Direction::CHOICES), Is("out"), "out goes to the remote, in comes from it"),
+    key("mqtt.bridges[].topics[].qos", number(0, 2), Is("0"), "QoS of the rule's subscriptions; messages wait during an outage only with 1 or 2"),
+    key("mqtt.bridges[].topics[].local-prefix", Kind::Text, Preset::None, "start of the topics on this broker; no slash is added"),
+    key("mqtt.bridges[].topics[].remote-prefix", Kind::Text, Preset::None, "start of the topics at the remote; no slash is added"),
 
     key("mqtt.shared.strategy", Kind::Choice(GroupStrategy::CHOICES), Is("round-robin"),
         "how a shared group chooses the member for a message"),

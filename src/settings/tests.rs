@@ -166,6 +166,12 @@ fn full() -> Tree {
         ("log.filename", "a.log"),
         ("log.output", "both"),
         ("mqtt.listeners[].address", "\":8084\""),
+        ("mqtt.bridges[].name", "hub"),
+        ("mqtt.bridges[].address", "mqtts://hub.example"),
+        ("mqtt.bridges[].username", "site"),
+        ("mqtt.bridges[].tls.client-cert", "cert.pem"),
+        ("mqtt.bridges[].tls.client-key", "key.pem"),
+        ("mqtt.bridges[].topics[].filter", "a"),
         ("mqtt.listeners[].kind", "wss"),
         ("mqtt.tls.ca-cert", "ca.pem"),
         ("mqtt.tls.server-cert", "cert.pem"),
@@ -186,6 +192,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
     });
     let differs = |text: &String| Some(text.as_str()) != now;
     match row.key {
+        Some("mqtt.bridges[].address") => return "wss://hub.example".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("max-record-bytes") => return "1KiB".into(),
@@ -532,6 +539,14 @@ fn the_documented_defaults_are_the_defaults() {
             }
         })
         .collect();
+    // a bridge has keys without a default
+    let uncommented = uncommented
+        .replacen(
+            "- name:\n      address: \":1884\"",
+            "- name: a\n      address: mqtt://a",
+            1,
+        )
+        .replace("- filter:", "- filter: a");
     let mut documented = from_yaml(&uncommented);
     let mut default = from_yaml("cluster:");
     // listeners are not compared: an explicit `:1883` binds to all interfaces, and the default to loopback

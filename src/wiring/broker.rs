@@ -10,6 +10,7 @@ use crate::auth::Authority;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::edge::Edge;
+use crate::mqtt_bridge::MqttBridges;
 use crate::quic_listener::QuicListeners;
 use crate::settings::Leave;
 use crate::store::StoreThread;
@@ -24,6 +25,7 @@ pub struct Broker {
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
     pub(super) edge: Edge,
+    pub(super) mqtt_bridges: Arc<MqttBridges>,
     /// The QUIC listeners. A complete drain drops them after the shards have ended, so that the last packets reach the
     /// clients.
     pub(super) _quic: Option<QuicListeners>,

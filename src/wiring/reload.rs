@@ -65,7 +65,7 @@ impl Broker {
     /// Takes over the settings that can change at SIGHUP.
     pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         self.edge.show_reloaded(&settings.in_force);
-        Vec::new()
+        Vec::from_iter(self.mqtt_bridges.reload(&settings.mqtt_bridges))
     }
 }
 

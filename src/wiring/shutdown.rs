@@ -53,6 +53,7 @@ impl Broker {
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();
         }
+        self.mqtt_bridges.stop();
         let mut leaves = self.leave == Leave::Leave;
         if let Some(cluster) = &self.cluster {
             let departure = match self.leave {

@@ -29,6 +29,7 @@ use crate::edge::http::{ApiState, ListenerInfo, Maxima};
 use crate::edge::shard_queries::Phase;
 use crate::edge::{self, Edge, Http, StartupServer};
 use crate::logging::LogHandle;
+use crate::mqtt_bridge::{self, Host, MqttBridges};
 use crate::os::notify::{Notifier, SERVING};
 use crate::os::random;
 use crate::os::signals::Signals;
@@ -116,7 +117,8 @@ impl Broker {
             // now on
             signals.wait_for_broker();
         }
-        let shards = node.start_shards(receivers, restored, mailboxes.as_ref())?;
+        let admission = node.admission();
+        let shards = node.start_shards(receivers, restored, mailboxes.as_ref(), &admission)?;
         signals.wait_for_broker();
         let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
         let (joined, joining) = mpsc::channel();
@@ -124,14 +126,22 @@ impl Broker {
         if node.cluster.is_none() && node.store_thread.is_some() {
             open_to_clients(&node.inboxes);
         }
-        let edge = node.start_edge(http, startup_server, notifier, log)?;
-        node.announce_ready(&edge, notifier, joining, start_extension)?;
+        let mqtt_bridges = node.start_mqtt_bridges(admission)?;
+        let edge = node.start_edge(http, startup_server, mqtt_bridges.clone(), notifier, log)?;
+        node.announce_ready(
+            &edge,
+            mqtt_bridges.clone(),
+            notifier,
+            joining,
+            start_extension,
+        )?;
         Ok(Self {
             shards,
             inboxes: node.inboxes,
             clients: node.clients,
             certificates,
             edge,
+            mqtt_bridges,
             _quic: quic,
             authority: node.authority,
             store_thread: node.store_thread,
@@ -219,16 +229,8 @@ impl<'a> Node<'a> {
         Ok((node, restored))
     }
 
-    /// Starts a thread for each shard, and waits until all of them run.
-    fn start_shards(
-        &mut self,
-        receivers: Vec<Receiver<ToShard>>,
-        restored: Vec<Option<Restored>>,
-        mailboxes: Option<&ClusterMailboxes>,
-    ) -> anyhow::Result<Vec<Driven>> {
-        let Self {
-            config, inboxes, ..
-        } = self;
+    fn admission(&self) -> Arc<Admission> {
+        let config = &self.config;
         let before_login = self.settings.packet_bytes_max_before_login();
         let mut admission = Admission::new(config).with_packet_bytes_max_before_login(before_login);
         for (number, listener) in (0..).zip(&config.listeners) {
@@ -236,7 +238,25 @@ impl<'a> Node<'a> {
                 admission = admission.with_reverse_proxies(number, networks(ranges));
             }
         }
-        let admission = Arc::new(admission);
+        if self.settings.cluster.is_none() {
+            admission
+                .broker_id()
+                .get_or_init(|| mqtt_bridge::single_broker_id(self.settings, config.hash_seed));
+        }
+        Arc::new(admission)
+    }
+
+    /// Starts a thread for each shard, and waits until all of them run.
+    fn start_shards(
+        &mut self,
+        receivers: Vec<Receiver<ToShard>>,
+        restored: Vec<Option<Restored>>,
+        mailboxes: Option<&ClusterMailboxes>,
+        admission: &Arc<Admission>,
+    ) -> anyhow::Result<Vec<Driven>> {
+        let Self {
+            config, inboxes, ..
+        } = self;
         let to_others = mailboxes.map_or(&[][..], |mailboxes| &mailboxes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);
@@ -322,11 +342,27 @@ impl<'a> Node<'a> {
         .map(Some)
     }
 
+    fn start_mqtt_bridges(&self, admission: Arc<Admission>) -> anyhow::Result<Arc<MqttBridges>> {
+        let host = Host {
+            probes: self.probes.clone(),
+            owner: Box::new(owner(&self.config)),
+            cluster: self.cluster.as_ref().map(Cluster::proposer),
+            admission,
+            topic_levels_max: self.settings.limits.topic_levels,
+        };
+        let bridges = MqttBridges::start(host, &self.settings.mqtt_bridges)?;
+        if self.cluster.is_none() {
+            bridges.await_subscriptions();
+        }
+        Ok(Arc::new(bridges))
+    }
+
     /// Starts the edge thread, which takes over HTTP from the startup server.
     fn start_edge(
         &self,
         http: Option<Http>,
         startup_server: Option<StartupServer>,
+        mqtt_bridges: Arc<MqttBridges>,
         notifier: &Arc<Notifier>,
         log: &LogHandle,
     ) -> anyhow::Result<Edge> {
@@ -359,6 +395,7 @@ impl<'a> Node<'a> {
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
             api: ApiState::new(settings.comqtt_api, self.probes.clone(), listeners),
+            mqtt_bridges,
             has_dashboard: settings.dashboard.is_some(),
             http,
             startup_server,
@@ -388,6 +425,7 @@ impl<'a> Node<'a> {
     fn announce_ready(
         &self,
         edge: &Edge,
+        mqtt_bridges: Arc<MqttBridges>,
         notifier: &Arc<Notifier>,
         joining: mpsc::Receiver<()>,
         start_extension: mpsc::Sender<()>,
@@ -422,6 +460,8 @@ impl<'a> Node<'a> {
                 // an error means that the node will never join, or is stopping
                 if joining.recv().is_ok() {
                     open_to_clients(&inboxes);
+                    mqtt_bridges.name_cluster();
+                    mqtt_bridges.await_subscriptions();
                     if let Some(reference) = reference {
                         proposer.welcome(reference.to_string());
                     }

@@ -20,7 +20,7 @@ users:
 acl:
   "plant/#": 3
 """
-PAGES = ("overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
+PAGES = ("bridges", "overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
 PAGES += ("traces", "topics", "bans", "system")
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 

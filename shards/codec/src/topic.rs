@@ -233,6 +233,22 @@ impl<'a> TopicFilter<'a> {
         level_count(self.filter())
     }
 
+    /// Whether some topic name matches both filters.
+    #[must_use]
+    pub fn overlaps(self, other: TopicFilter<'_>) -> bool {
+        if self.filter().starts_with('$') != other.filter().starts_with('$') {
+            return false;
+        }
+        let (mut ours, mut theirs) = (self.levels(), other.levels());
+        loop {
+            match (ours.next(), theirs.next()) {
+                (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+                (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+                _ => return false,
+            }
+        }
+    }
+
     /// Whether the filter matches the topic name.
     #[must_use]
     pub fn matches(&self, name: TopicName<'_>) -> bool {

@@ -265,7 +265,7 @@ impl Session {
             }
             received.counted = true;
         }
-        if full {
+        if full && !self.is_quota_waived {
             return Err(RECEIVE_MAXIMUM);
         }
         // an MQTT 3 client has no Receive Maximum and could leave 65,535 QoS 2 messages without PUBREL, so limit their

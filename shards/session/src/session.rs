@@ -80,6 +80,8 @@ pub struct Session {
     /// PUBCOMPs sent on this connection for messages that were not counted in `received_unacked`. Each raises the client's
     /// quota, up to twice our Receive Maximum.
     pub(crate) received_credit: u16,
+    /// See [`Session::waive_receive_maximum`].
+    pub(crate) is_quota_waived: bool,
     pub(crate) inbound: Lazy<PacketIds<Received>>,
     pub(crate) acks: Lazy<AckRing>,
 
@@ -200,6 +202,7 @@ impl Session {
             filled: Filled::Never,
             received_unacked: 0,
             received_credit: 0,
+            is_quota_waived: false,
             inbound: Lazy::new(),
             acks: Lazy::new(),
             will: None,
@@ -363,6 +366,7 @@ impl Session {
         self.expires_at = None;
         self.received_unacked = 0;
         self.received_credit = 0;
+        self.is_quota_waived = false;
         // [MQTT5-3.3.4-7] [MQTT5-3.3.4-9] the Receive Maximum counts of both directions restart with each connection
         // (section 4.9)
         for (_, received) in self
@@ -385,6 +389,16 @@ impl Session {
         self.resend = self.outbound.slots();
         self.fresh = 0;
         self.connected = true;
+    }
+
+    /// Replaces the client's Receive Maximum on this connection. With 0, QoS 1 and 2 messages stay in the queue.
+    pub const fn set_receive_maximum(&mut self, messages: u16) {
+        self.receive_maximum = messages;
+    }
+
+    /// Lets the client exceed the broker's Receive Maximum on this connection, as an MQTT 3 client may.
+    pub const fn waive_receive_maximum(&mut self) {
+        self.is_quota_waived = true;
     }
 
     /// Ends the connection. Without `keep_will` the will is discarded, as after a normal DISCONNECT.
@@ -604,6 +618,12 @@ impl Session {
         if let Some(flight) = self.outbound.get_mut(id) {
             flight.release();
         }
+    }
+
+    /// Where the search for the next message's packet id begins.
+    #[must_use]
+    pub const fn next_packet_id(&self) -> u16 {
+        self.next_packet_id.value()
     }
 
     /// Makes `id`, or the first free id after it, the packet id of the next message to the client. Ignores 0.

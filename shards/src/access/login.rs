@@ -53,7 +53,9 @@ impl Shard {
         connect: &Connect<'_>,
         client_id: &str,
     ) -> Option<Question> {
-        if !self.access.is_on() && connect.authentication_method.is_none() {
+        if !self.access.is_on() && connect.authentication_method.is_none()
+            || self.connections[slot].is_own_bridge()
+        {
             return None;
         }
         let layers = self.connections[slot].layers.as_ref();

@@ -9,7 +9,7 @@
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -47,6 +47,7 @@ pub struct Admission {
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
     pub(crate) holders: Holders,
+    broker_id: OnceLock<String>,
 }
 
 #[derive(Debug)]
@@ -204,9 +205,16 @@ impl Admission {
             reverse_proxies: Vec::new(),
             bans: BanTable::default(),
             lines: Lines::default(),
+            broker_id: OnceLock::new(),
             shares: Shares::new(config.shards),
             holders: Holders::new(config.shards, config.hash_seed),
         }
+    }
+
+    /// The name of this broker or its cluster in [`crate::VIA_PROPERTY`].
+    #[must_use]
+    pub const fn broker_id(&self) -> &OnceLock<String> {
+        &self.broker_id
     }
 
     /// Connections of all shards.

@@ -3,13 +3,16 @@
 
 use std::num::NonZeroU16;
 
-use corqtt_codec::{ConnAck, ConnAckProperties, Connect, Packet, QoS, ReasonCode, Version, encode};
+use corqtt_codec::{
+    ConnAck, ConnAckProperties, Connect, Packet, PropertiesBuf, QoS, ReasonCode, Version, encode,
+};
 use corqtt_port::ConnectionKey;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Opening, Session, Will};
 
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
+use crate::mqtt::bridge::{VIA_PROPERTY, is_bridge_id};
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
@@ -366,7 +369,8 @@ impl Shard {
             _ => u32::MAX,
         };
         let maximum = self.config.capabilities.session_expiry_max_secs;
-        (wanted.min(maximum), wanted)
+        let is_granted = wanted <= maximum || is_bridge_id(connect.client_id);
+        (if is_granted { wanted } else { maximum }, wanted)
     }
 
     fn terms(
@@ -382,7 +386,8 @@ impl Shard {
         let too_long = keep_alive_max > 0
             && (connect.keep_alive_secs == 0 || connect.keep_alive_secs > keep_alive_max);
         // a client before 5.0 cannot be told a different keep-alive
-        let sends_keep_alive = too_long && connect.version.is_v5();
+        let sends_keep_alive =
+            too_long && connect.version.is_v5() && !is_bridge_id(connect.client_id);
         let keep_alive_secs = if sends_keep_alive {
             // [MQTT5-3.1.2-21] [MQTT5-3.2.2-21]
             keep_alive_max
@@ -397,11 +402,13 @@ impl Shard {
             packet_bytes_max: connect.maximum_packet_size.unwrap_or(u32::MAX),
             topic_alias_maximum: connect.topic_alias_maximum,
             problem_information: connect.request_problem_information,
-            will: will_of(connect).map(|will| {
-                let mut will = Will::new(will);
-                will.expiry_secs = self.config.capabilities.expiry_secs(will.expiry_secs);
-                Box::new(will)
-            }),
+            will: will_of(connect)
+                .map(Will::new)
+                .or_else(|| self.state_will(connect))
+                .map(|mut will| {
+                    will.expiry_secs = self.config.capabilities.expiry_secs(will.expiry_secs);
+                    Box::new(will)
+                }),
         };
         Terms {
             opening,
@@ -411,6 +418,10 @@ impl Shard {
             keep_alive_secs,
             sends_keep_alive,
             sends_expiry: session_expiry_secs != wanted_expiry,
+            sends_broker_id: connect
+                .user_properties
+                .iter()
+                .any(|(name, _)| name == VIA_PROPERTY),
             earlier_wills: Vec::new(),
             authentication,
         }
@@ -511,6 +522,13 @@ impl Shard {
     fn write_connack(&mut self, slot: ConnectionSlot, version: Version, terms: &Terms) -> usize {
         let capabilities = &self.config.capabilities;
         let limits = &self.config.session;
+        let mut via = PropertiesBuf::new();
+        if terms.sends_broker_id
+            && let Some(id) = self.limits.admission().broker_id().get()
+        {
+            // an id that is no MQTT string is left out
+            let _ = via.user_property(VIA_PROPERTY, id);
+        }
         let properties = if version.is_v5() {
             ConnAckProperties {
                 session_expiry_secs: terms
@@ -534,6 +552,7 @@ impl Shard {
                 server_keep_alive_secs: terms.sends_keep_alive.then_some(terms.keep_alive_secs),
                 authentication_method: terms.authentication.as_ref().map(|(method, _)| &**method),
                 authentication_data: terms.authentication.as_ref().map(|(_, data)| &**data),
+                user_properties: via.user_properties(),
                 ..ConnAckProperties::default()
             }
         } else {

@@ -12,6 +12,7 @@ use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
 use crate::limits::limited::Limited;
+use crate::mqtt::bridge::is_bridge_id;
 use crate::mqtt::pending::{Admitted, Pending, connect_of};
 use crate::net::connection::Stage;
 use crate::net::deadline::ANSWER_MS;
@@ -45,16 +46,18 @@ pub(crate) fn stored_will(will: &Will) -> store::Will {
     }
 }
 
-/// The client's will. The `$SYS/broker/connection/ID/state` will of a mosquitto bridge is ignored, so that the bridge is not
-/// refused for it.
+/// The client's will, unless it is for a bridge's state topic. No CONNECT is refused for such a will: the rules judge the
+/// client's own when it is sent, and any other is ignored.
 pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
-    let is_notice = |topic: &str| {
-        let id = topic.strip_prefix("$SYS/broker/connection/");
-        id.and_then(|id| id.strip_suffix("/state"))
-            .is_some_and(|id| !id.is_empty() && !id.contains('/'))
+    let is_state = |id: &str| {
+        id == connect.client_id
+            || is_bridge_id(connect.client_id)
+            || !id.is_empty() && !id.contains('/')
     };
     let will = connect.will.as_ref();
-    will.filter(|will| !is_notice(will.topic.as_str()))
+    will.filter(|will| {
+        !corqtt_topics::bridge_of_state_topic(will.topic.as_str()).is_some_and(is_state)
+    })
 }
 
 impl Shard {
@@ -97,7 +100,9 @@ impl Shard {
             connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
-            if let Err(limit) = self.limits.admission().connect(self.now.mono_ms) {
+            if !connection.is_own_bridge()
+                && let Err(limit) = self.limits.admission().connect(self.now.mono_ms)
+            {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
                 return self.refuse_limited(slot, &connect, limit, reason);
             }
@@ -110,6 +115,10 @@ impl Shard {
                 .refusal(None, None, self.connections[slot].peer.ip())
         {
             return self.refuse(slot, &connect, ReasonCode::BANNED, why);
+        }
+        if is_bridge_id(connect.client_id) && !self.connections[slot].is_own_bridge() {
+            let why = "client ids that begin with $bridge: belong to the broker's own bridges";
+            return self.refuse(slot, &connect, ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, why);
         }
         let assigned = match self.check_connect(&connect) {
             Ok(assigned) => assigned,

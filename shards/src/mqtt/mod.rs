@@ -3,6 +3,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod acks;
+pub(crate) mod bridge;
 pub(crate) mod connect;
 pub(crate) mod filters;
 pub(crate) mod packets;

@@ -73,6 +73,8 @@ pub(crate) struct Terms {
     /// CONNACK names the keep-alive or the session expiry, because it differs from what the client asked for.
     pub(super) sends_keep_alive: bool,
     pub(super) sends_expiry: bool,
+    /// The client is a bridge of another corqtt.
+    pub(super) sends_broker_id: bool,
     /// See [`Admitted::earlier_wills`].
     pub(super) earlier_wills: Vec<u64>,
     pub(super) authentication: Option<(Box<str>, Box<[u8]>)>,

@@ -12,6 +12,7 @@ use corqtt_topics::{Publisher, Stamp};
 
 use crate::access::table::Rules;
 use crate::limits::limited::Limited;
+use crate::mqtt::bridge::is_own_state;
 use crate::mqtt::pending::Pending;
 use crate::persist::forwards::Forward;
 use crate::route::completion::REFUSED;
@@ -192,7 +193,15 @@ impl Shard {
         let name = topic.as_str();
         // with a topic alias, a short packet can have a long topic
         self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
-        if corqtt_topics::is_system(name) {
+        if corqtt_topics::is_system(name)
+            && !is_own_state(
+                self.sessions[self.connections[slot].session]
+                    .session
+                    .client_id(),
+                name,
+                publish.payload,
+            )
+        {
             return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
         }
         let levels_max = self.config.limits.topic_levels_max;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
+use crate::mqtt::bridge::is_bridge_id;
 use crate::observe::activity::Activity;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;
@@ -91,6 +92,8 @@ pub(crate) struct Sessions {
     hasher: NameHasher,
     /// The slot that the sweep for expired messages looked at last.
     swept: usize,
+    /// The local sessions of bridges.
+    bridges: Vec<SessionSlot>,
 }
 
 impl Sessions {
@@ -103,6 +106,7 @@ impl Sessions {
             by_client: Index::default(),
             hasher: NameHasher::new(hash_seed),
             swept: 0,
+            bridges: Vec::new(),
         }
     }
 
@@ -129,6 +133,9 @@ impl Sessions {
             .free
             .pop()
             .unwrap_or_else(|| SessionSlot::new(self.slots.len()));
+        if is_bridge_id(session.client_id()) {
+            self.bridges.push(slot);
+        }
         self.begun += 1;
         let begun = self.begun;
         match self.slots.get_mut(slot.index()) {
@@ -190,6 +197,7 @@ impl Sessions {
         old.session = Session::over();
         old.used = false;
         old.connection = ConnectionSlot::NONE;
+        self.bridges.retain(|bridge| *bridge != slot);
         self.retired += 1;
     }
 
@@ -226,6 +234,12 @@ impl Sessions {
     pub(crate) fn is_same_session(&self, slot: SessionSlot, begun: u64) -> bool {
         let slot = &self.slots[slot.index()];
         slot.used && slot.begun <= begun
+    }
+
+    pub(crate) fn bridge_ids(&self) -> impl Iterator<Item = &str> {
+        self.bridges
+            .iter()
+            .map(|slot| self[*slot].session.client_id())
     }
 
     pub(crate) fn count(&self) -> usize {

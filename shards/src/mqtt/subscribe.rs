@@ -408,6 +408,9 @@ impl Shard {
         slot: ConnectionSlot,
         filter: TopicFilter<'a>,
     ) -> Result<TopicFilter<'a>, ReasonCode> {
+        if self.connections[slot].is_own_bridge() {
+            return Ok(filter);
+        }
         let capabilities = &self.config.capabilities;
         if filter.is_shared() && !capabilities.shared {
             return Err(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);

@@ -21,6 +21,7 @@ use corqtt_topics::{ShardId, Stamp};
 
 use crate::access::judge::Ruling;
 use crate::access::table::{Judged, Rules};
+use crate::mqtt::bridge::is_bridge_id;
 use crate::mqtt::connect::stored_will;
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;
@@ -75,7 +76,8 @@ impl Shard {
         if will.name != 0 {
             self.wills.begin(identity.client_id.clone());
         }
-        if !self.access.is_on() || rules == Rules::Unrestricted {
+        if !self.access.is_on() || rules == Rules::Unrestricted || is_bridge_id(&identity.client_id)
+        {
             self.trace_will(&identity, &will, None);
             return self.release_will(identity.client_id, will);
         }

@@ -27,7 +27,9 @@ impl Shard {
     pub(crate) fn forget(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         let address = connection.peer.ip().filter(|_| connection.address_counted);
-        self.limits.admission().leave(connection.listener, address);
+        if !connection.is_own_bridge() {
+            self.limits.admission().leave(connection.listener, address);
+        }
         if connection.stage == Stage::Lingering {
             self.metrics.lingered();
         }

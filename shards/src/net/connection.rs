@@ -15,6 +15,9 @@ use crate::slot::SessionSlot;
 
 const _: () = assert!(size_of::<Connection>() <= 144);
 
+/// In place of a listener's index: the connection is one of this broker's bridges.
+pub(crate) const BRIDGE_LISTENER: u16 = u16::MAX;
+
 /// Where a connection stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -89,6 +92,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    pub(crate) const fn is_own_bridge(&self) -> bool {
+        self.listener == BRIDGE_LISTENER
+    }
+
     /// A TLS handshake is under way.
     #[inline]
     pub(crate) fn is_handshaking(&self) -> bool {

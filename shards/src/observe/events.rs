@@ -191,7 +191,10 @@ impl Shard {
         let (session, version) = (connection.session, connection.version);
         let remote = connection.peer.to_string();
         let config = self.config.clone();
-        let listener = &config.listeners[usize::from(connection.listener)].id;
+        let listener = config
+            .listeners
+            .get(usize::from(connection.listener))
+            .map_or("bridge", |listener| &listener.id);
         let username = self.sessions[session].session.username();
         self.send_event(session, |client_id| Event::Connected {
             client_id,

@@ -4,7 +4,7 @@
 use corqtt_port::inspect::{
     LEVEL_SEPARATOR, Response, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
 };
-use corqtt_topics::{Partition, Retained, RouteIndex, StreamSet, is_system};
+use corqtt_topics::{Partition, Retained, RouteIndex, StreamSet, is_node_local};
 
 /// One step of a listing stops at this [`Cost`]. Looking at a short row costs 1 to 3, and a unit is some 20 to 100
 /// nanoseconds.
@@ -107,7 +107,7 @@ pub(crate) fn retained(
         }
         cost.add(2, topic.len());
         if let Some((message, stamp)) = live
-            && !is_system(topic)
+            && !is_node_local(topic)
             && search.finds(topic, &mut scratch)
         {
             cost.add(COPY_COST, 0);
@@ -175,7 +175,7 @@ impl<'a> TreeStep<'a> {
             }
             self.cost.add(2, topic.len());
             if live.is_some()
-                && !is_system(topic)
+                && !is_node_local(topic)
                 && let Some(ancestor) = self.add(topic, 0, true)
             {
                 // All other topics below that ancestor would give the same entry. `0` is the character after `/`.

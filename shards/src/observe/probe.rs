@@ -12,6 +12,7 @@ use futures_channel::oneshot;
 
 use crate::access::ban_table::Ban;
 use crate::config::Network;
+use crate::mqtt::bridge::BridgeRequest;
 use crate::observe::problems::Problem;
 use crate::observe::topic_rates::TopicRate;
 use crate::observe::trace::Trace;
@@ -48,6 +49,8 @@ pub enum Probe {
     ReadTap(u64, ReplyTo<Option<(Vec<Tapped>, u64)>>),
     /// Remembers for a while who publishes to a valid filter, and names those of these [`Tapped::publisher`]s that it knows.
     Publishers(Arc<str>, Arc<[u64]>, ReplyTo<Vec<(u64, Box<str>)>>),
+    /// From a bridge to another broker.
+    Bridge(BridgeRequest),
 }
 
 /// A session with its counters. They begin when the session begins on this node.

@@ -75,6 +75,7 @@ impl Shard {
             }
             Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
             Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
+            Probe::Bridge(request) => self.handle_bridge_request(request),
             Probe::Bans(to) => reply(to, self.limits.admission().bans.all()),
             Probe::Commit(to) => self.respond_when_durable(Caller::Probe(to)),
             Probe::Trace(trace, to) => {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corqtt_codec::SHARE_PREFIX;
+use corqtt_codec::TopicFilter;
 use corqtt_port::kernel::wall_ms;
 
 use crate::config::Network;
@@ -191,21 +191,7 @@ impl Trace {
 
 /// Whether some topic name matches both `filter` and `other`, which is a filter or a name.
 fn overlap(filter: &str, other: &str) -> bool {
-    let shared = other
-        .strip_prefix(SHARE_PREFIX)
-        .and_then(|rest| rest.split_once('/'));
-    let other = shared.map_or(other, |(_, filter)| filter);
-    if filter.starts_with('$') != other.starts_with('$') {
-        return false;
-    }
-    let (mut ours, mut theirs) = (filter.split('/'), other.split('/'));
-    loop {
-        match (ours.next(), theirs.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
-            _ => return false,
-        }
-    }
+    matches!((TopicFilter::parse(filter), TopicFilter::parse(other)), (Ok(filter), Ok(other)) if filter.overlaps(other))
 }
 
 #[cfg(test)]

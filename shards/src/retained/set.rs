@@ -47,11 +47,12 @@ impl Shard {
             self.sessions[SessionSlot::of(client)]
                 .session
                 .note_retained(message.topic.as_str(), stamp.time);
+            self.skip_own_retained(SessionSlot::of(client), outgoing.message().topic, stamp);
         }
         let shard = self.retained_shard(&message.topic);
-        let is_system = corqtt_topics::is_system(&message.topic);
+        let is_node_local = corqtt_topics::is_node_local(&message.topic);
         // notes that the topic's shard will have retained messages, so that SUBACKs wait for its pages; not for `$SYS`
-        if !is_system {
+        if !is_node_local {
             self.limits
                 .holders()
                 .add(ShardId(shard as u8), &message.topic);
@@ -73,7 +74,7 @@ impl Shard {
             }
             // The copy was sent at once, so that new subscribers get it. But a crash may lose it, and nobody would retain a
             // repeated QoS 2 message or a will again. The intent record therefore lists the retaining shard too.
-            let is_moved = routed.is_move && !is_system && !self.persistence.is_full();
+            let is_moved = routed.is_move && !is_node_local && !self.persistence.is_full();
             if self.persistence.has_store()
                 && (is_moved || self.needs_intent(qos, publisher, routed))
             {
@@ -119,14 +120,14 @@ impl Shard {
     /// Retains a message on this shard. Returns false if a limit or the store has no room for it.
     pub(crate) fn retain_here(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         self.budget.spend(RETAIN_WORK);
-        let is_system = corqtt_topics::is_system(&message.topic);
+        let is_node_local = corqtt_topics::is_node_local(&message.topic);
         let is_limited = self.is_retaining_limited(&message);
         if is_limited && let Err(limit) = self.room_for_retained(&message, stamp) {
             self.limited(limit, &message.topic);
             return false;
         }
         // `$SYS` messages are not stored, because they are published again after a restart
-        let is_stored = self.persistence.has_store() && !is_system;
+        let is_stored = self.persistence.has_store() && !is_node_local;
         if is_stored && !message.payload.is_empty() && !self.persistence.has_room_for_retained() {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
@@ -160,13 +161,13 @@ impl Shard {
                     .memory_for_retained(held(), message, message.size())
                     .is_ok()
         };
-        !corqtt_topics::is_system(&message.topic)
+        !corqtt_topics::is_node_local(&message.topic)
             && (self.config.limits.retained() || !has_memory())
     }
 
     /// Removes an expired retained message from the store.
     pub(crate) fn forget_stored(&mut self, message: Arc<Message>, stamp: Stamp) {
-        if self.persistence.has_store() && !corqtt_topics::is_system(&message.topic) {
+        if self.persistence.has_store() && !corqtt_topics::is_node_local(&message.topic) {
             self.persistence.push_retained(cleared(message), stamp);
         }
     }

@@ -93,7 +93,7 @@ impl Shard {
         routed: &mut Routed,
     ) -> bool {
         // each node publishes its `$SYS` topics to its own clients only
-        let among = if corqtt_topics::is_system(outgoing.message().topic.as_str()) {
+        let among = if corqtt_topics::is_node_local(outgoing.message().topic.as_str()) {
             among & self.config.local_shards()
         } else {
             among

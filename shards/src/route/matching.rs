@@ -198,7 +198,7 @@ impl Shard {
         });
         let mut shards = matches.streams() | copies;
         if !(shards - self.config.local_shards()).is_empty()
-            && corqtt_topics::is_system(outgoing.message().topic.as_str())
+            && corqtt_topics::is_node_local(outgoing.message().topic.as_str())
         {
             // each node publishes its `$SYS` topics to its own clients only
             shards &= self.config.local_shards();
@@ -223,7 +223,7 @@ impl Shard {
                 // a `$SYS` message goes to a member on this node, or to none
                 Choice::Shard { shard, .. }
                     if self.config.is_node(shard)
-                        && corqtt_topics::is_system(outgoing.message().topic.as_str()) =>
+                        && corqtt_topics::is_node_local(outgoing.message().topic.as_str()) =>
                 {
                     let (filter, here) = (&*group.filter, self.config.local_shards());
                     if !self.leave_to_shard(filter, outgoing, publisher, here, routed) {

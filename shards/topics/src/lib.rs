@@ -49,7 +49,8 @@ pub use matches::{Choice, GroupHit, Hit, Matches, Publisher};
 pub use nodes::Nodes;
 pub use partition::{Asker, Destinations, GROUPS_AT_ONCE, GroupsLeft, Listed, Partition, Step};
 pub use retained::{
-    Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey, is_system,
+    Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey,
+    bridge_of_state_topic, is_node_local, is_system,
 };
 pub use route_index::{RouteIndex, RouteReader};
 pub use stream_set::{StreamSet, Streams};

@@ -104,6 +104,21 @@ pub fn is_system(topic: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The client id in `$SYS/broker/connection/ID/state`, where a bridge reports whether it is connected.
+#[must_use]
+pub fn bridge_of_state_topic(topic: &str) -> Option<&str> {
+    topic
+        .strip_prefix("$SYS/broker/connection/")?
+        .strip_suffix("/state")
+}
+
+/// Whether the topic's messages stay on their node, and are neither stored nor limited when they are retained.
+#[inline]
+#[must_use]
+pub fn is_node_local(topic: &str) -> bool {
+    is_system(topic) && bridge_of_state_topic(topic).is_none()
+}
+
 /// The position of a scan through the topics. It stays valid whatever changes between two pages: a topic that exists
 /// throughout is found exactly once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -263,7 +278,7 @@ impl Retained {
         self.large_bytes += large_bytes(message);
         self.key_bytes += heap_bytes(&message.topic);
         self.expiring += usize::from(message.expires_at_ms.is_some());
-        if is_system(&message.topic) {
+        if is_node_local(&message.topic) {
             self.system += 1;
             self.system_bytes += size;
         } else if let Some(digests) = &self.digests {
@@ -277,7 +292,7 @@ impl Retained {
         self.large_bytes -= large_bytes(message);
         self.key_bytes -= heap_bytes(&message.topic);
         self.expiring -= usize::from(message.expires_at_ms.is_some());
-        if is_system(&message.topic) {
+        if is_node_local(&message.topic) {
             self.system -= 1;
             self.system_bytes -= size;
         } else if let Some(digests) = &self.digests {
@@ -399,7 +414,7 @@ impl Retained {
             work += 1;
             survey.removals = number + 1;
             let is_wanted = survey.all_removals && !self.removed.is_passed(stamp);
-            if (is_wanted || parts.contains(topic)) && !is_system(topic) {
+            if (is_wanted || parts.contains(topic)) && !is_node_local(topic) {
                 found.push((Arc::new(removal(topic)), stamp));
             }
         }
@@ -414,7 +429,7 @@ impl Retained {
                 return false;
             }
             work += 1;
-            if parts.contains(topic) && !is_system(topic) && !entry.expired(now_wall_ms) {
+            if parts.contains(topic) && !is_node_local(topic) && !entry.expired(now_wall_ms) {
                 work += entry.message.size() / 1024;
                 found.push(entry.stamped());
             }

@@ -4,6 +4,8 @@
 //!
 //! The format is written by hand, because client libraries would rename comqtt's `bytes_received` to `bytes_received_total`.
 
+pub(super) mod mqtt_bridges;
+
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

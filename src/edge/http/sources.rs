@@ -18,6 +18,7 @@ use super::login::Login;
 use super::login::routes::LoginState;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
+use crate::mqtt_bridge::{BridgeReport, MqttBridges};
 use crate::store::StoreMetrics;
 
 /// Where handlers get their data.
@@ -45,10 +46,18 @@ pub(crate) struct Sources {
     pub(crate) settings: watch::Receiver<Value>,
     pub(crate) maxima: Maxima,
     pub(crate) api: ApiState,
+    pub(crate) mqtt_bridges: Option<Arc<MqttBridges>>,
     pub(crate) login: Arc<Login>,
 }
 
 impl Sources {
+    pub(crate) async fn bridge_reports(&self) -> Vec<BridgeReport> {
+        match &self.mqtt_bridges {
+            Some(bridges) => bridges.reports().await,
+            None => Vec::new(),
+        }
+    }
+
     /// The cluster, or the 404 that a single node answers on a cluster route.
     pub(crate) fn proposer(&self) -> Result<&Proposer, Failure> {
         self.cluster.as_ref().ok_or_else(|| {

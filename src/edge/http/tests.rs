@@ -32,6 +32,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         auth_admin: None,
         settings: tokio::sync::watch::channel(json!({"node": "a"})).1,
         maxima: Maxima::default(),
+        mqtt_bridges: None,
         api: ApiState::new(false, Vec::new(), Vec::new()),
         login: Arc::new(Login::closed()),
     })

@@ -37,6 +37,7 @@ pub(crate) enum NodeRequest {
     Online,
     Draining,
     Links,
+    Bridges,
     Backup {
         id: u64,
         step: Step,
@@ -104,6 +105,7 @@ impl NodeRequest {
                 | Self::Online
                 | Self::Draining
                 | Self::Links
+                | Self::Bridges
                 | Self::History(_)
                 | Self::Describe(_)
                 | Self::Evidence(_)
@@ -166,6 +168,7 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Overall => json!(sources.queries.snapshot().await?.overall),
         NodeRequest::Online => json!(sources.queries.snapshot().await?.overall.clients_connected),
         NodeRequest::Draining => json!(membership::is_draining(sources)),
+        NodeRequest::Bridges => json!(sources.bridge_reports().await),
         NodeRequest::Links => json!(membership::links(sources)?),
         NodeRequest::Backup { id, step } => json!(backup::step(sources, *id, *step).await?),
         NodeRequest::Leave => json!(membership::leave(sources)?),

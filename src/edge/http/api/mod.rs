@@ -10,6 +10,7 @@
 mod backup;
 mod bans;
 mod blacklist;
+mod bridges;
 mod client;
 mod clients;
 mod diagnosis;
@@ -45,6 +46,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(history::routes())
         .merge(clients::routes())
         .merge(bans::routes())
+        .merge(bridges::routes())
         .merge(blacklist::routes())
         .merge(client::routes())
         .merge(topics::routes())

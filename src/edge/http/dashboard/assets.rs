@@ -35,6 +35,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/acl.js",
     "pages/auth.js",
     "pages/bans.js",
+    "pages/bridges.js",
     "pages/client.js",
     "pages/clients.js",
     "pages/login.js",

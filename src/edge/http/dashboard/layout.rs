@@ -37,9 +37,10 @@ impl Page {
     }
 }
 
-const NAVIGATION: [(&str, &str); 12] = [
+const NAVIGATION: &[(&str, &str)] = &[
     ("overview", "Overview"),
     ("nodes", "Nodes"),
+    ("bridges", "Bridges"),
     ("clients", "Clients"),
     ("traces", "Traces"),
     ("topics", "Topics"),
@@ -61,7 +62,7 @@ pub(super) fn frame(context: &Context, page: &Page) -> Markup {
                 div class="brand" { (brand()) @if let Some(node) = &context.node { span class="tag" { (node) } } }
                 @if !context.must_change {
                     nav aria-label="Main" {
-                        @for (name, label) in NAVIGATION {
+                        @for &(name, label) in NAVIGATION {
                             a href={ "/dashboard/" (name) } aria-current=[(name == page.name).then_some("page")] { (label) }
                         }
                     }

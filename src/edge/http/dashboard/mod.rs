@@ -33,6 +33,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/", page(pages::overview))
         .route("/dashboard/overview", page(pages::overview))
         .route("/dashboard/nodes", page(pages::nodes))
+        .route("/dashboard/bridges", page(pages::bridges))
         .route("/dashboard/clients", page(client_pages::clients))
         .route("/dashboard/traces", page(client_pages::traces))
         .route("/dashboard/bans", page(client_pages::bans))

@@ -71,6 +71,22 @@ fn chart(name: &str, title: &str) -> Markup {
     }
 }
 
+pub(super) fn bridges(_: &Context) -> Page {
+    let columns = [
+        ("name", "Bridge", ""),
+        ("state", "State", ""),
+        ("queue", "Queue", "end"),
+        ("out", "Out", "end wide"),
+        ("in", "In", "end wide"),
+        ("skipped", "Not forwarded", "wide"),
+    ];
+    let content = html! {
+        (table("bridges", "Bridges to other brokers", &columns))
+        p class="hint" { "Bridges are set in mqtt.bridges. SIGHUP applies changes, and makes a waiting bridge try again." }
+    };
+    Page::new("bridges", "Bridges", content)
+}
+
 pub(super) fn nodes(context: &Context) -> Page {
     let members = [
         ("name", "Node", ""),

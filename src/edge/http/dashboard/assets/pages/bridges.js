@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+// The bridges to other brokers.
+
+import { list } from '../lib/api.js';
+import { find, h } from '../lib/dom.js';
+import { bytes, count, rate } from '../lib/format.js';
+import { pagedTable } from '../lib/table.js';
+import { link, literal, muted, status, time } from '../lib/widgets.js';
+
+/** @typedef {{messages: number, per_second: number, skipped: Record<string, number>}} Traffic */
+/**
+ * @typedef {{name: string, node: string, state: string, since: string, address: string, session: string, queued: number,
+ *   queued_bytes: number, queue_dropped: number, out: Traffic, in: Traffic, last_error: string | null, last_error_at: string}} Bridge
+ */
+
+/** @type {Record<string, [import('../lib/widgets.js').Tone, string]>} */
+const STATES = {
+  connected: ['good', 'Connected'],
+  connecting: ['warn', 'Connecting'],
+  disconnected: ['bad', 'Disconnected'],
+  standby: ['bad', 'Not running'],
+};
+
+/** @param {...import('../lib/dom.js').Child} parts */
+const lines = (...parts) => h('div', {}, ...parts.map((part) => part && h('div', {}, part)));
+
+/**
+ * @param {string} direction
+ * @param {Traffic} traffic
+ */
+const skipped = (direction, traffic) =>
+  Object.entries(traffic.skipped).map(([reason, amount]) => amount > 0 && `${count(amount)} ${reason} (${direction})`);
+
+/** @param {Bridge} bridge */
+function row(bridge) {
+  const error = bridge.last_error && h('span', {}, 'Last error, ', time(bridge.last_error_at), ': ', literal(bridge.last_error, 1000));
+  const cells = {
+    name: lines(literal(bridge.name), muted(bridge.address), bridge.node && muted(`on ${bridge.node}`)),
+    state: lines(h('span', {}, status(...STATES[bridge.state]), ' since ', time(bridge.since)), error),
+    queue: lines(link('clients', { id: bridge.session }, count(bridge.queued)), muted(bytes(bridge.queued_bytes))),
+    out: lines(rate(bridge.out.per_second), muted(count(bridge.out.messages))),
+    in: lines(rate(bridge.in.per_second), muted(count(bridge.in.messages))),
+    skipped: lines(bridge.queue_dropped > 0 && `${count(bridge.queue_dropped)} by the queue`, ...skipped('out', bridge.out), ...skipped('in', bridge.in)),
+  };
+  return { key: bridge.name, cells };
+}
+
+pagedTable({ panel: find('#bridges'), load: (_, signal) => list('/api/v1/bridges', {}, signal), row, emptyText: 'There is no bridge.' });

@@ -1,0 +1,159 @@
+// SPDX-License-Identifier: Apache-2.0
+//! CONNECT and CONNACK, towards either broker.
+
+use std::io;
+use std::num::NonZeroU16;
+
+use corqtt_codec::{
+    ConnAck, Connect, Message, PACKET_BYTES_MAX, Packet, PublishProperties, QoS, ReasonCode,
+    TopicName, UserProperties, Version, Will,
+};
+use corqtt_shards::VIA_PROPERTY;
+
+use super::limits::Limits;
+use super::link::{Incoming, Link};
+
+/// An MQTT 3 CONNACK with return code 1, which is no valid packet in 5.0.
+const WRONG_VERSION: [u8; 4] = [0x20, 2, 0, 1];
+const REASON_STRING_CHARS_MAX: usize = 200;
+
+/// What a broker has said in its CONNACK.
+pub(super) struct Accepted {
+    pub(super) has_session: bool,
+    pub(super) limits: Limits,
+    pub(super) keep_alive_secs: Option<u16>,
+    /// The broker's name in [`VIA_PROPERTY`], if it is a corqtt.
+    pub(super) broker_id: Option<String>,
+}
+
+pub(super) enum Failure {
+    /// The code, and its description for the log.
+    Refused(ReasonCode, String),
+    Io(io::Error),
+    NoMqtt,
+}
+
+/// The CONNECT of a session that never expires, with a will of `0` if there is a state topic.
+pub(super) fn connect<'a>(
+    version: Version,
+    client_id: &'a str,
+    state_topic: Option<&'a str>,
+) -> Connect<'a> {
+    Connect {
+        version,
+        bridge: false,
+        clean_start: false,
+        keep_alive_secs: 0,
+        client_id,
+        will: state_topic.map(|topic| Will {
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            topic: TopicName::trusted(topic),
+            payload: b"0",
+            delay_secs: 0,
+            properties: PublishProperties::EMPTY,
+        }),
+        username: None,
+        password: None,
+        session_expiry_secs: Some(u32::MAX),
+        receive_maximum: NonZeroU16::MAX,
+        maximum_packet_size: None,
+        topic_alias_maximum: 0,
+        request_response_information: false,
+        request_problem_information: true,
+        authentication_method: None,
+        authentication_data: None,
+        user_properties: UserProperties::EMPTY,
+    }
+}
+
+/// The message that replaces the will of [`connect`].
+pub(super) fn state_message(topic: &str, state: &'static str) -> Message {
+    Message {
+        topic: topic.into(),
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        properties: Box::default(),
+        expires_at_ms: None,
+        payload: state.into(),
+    }
+}
+
+/// Sends CONNECT and waits for CONNACK. Later packets stay in the link's input.
+pub(super) async fn perform(link: &mut Link, connect: Connect<'_>) -> Result<Accepted, Failure> {
+    let version = connect.version;
+    link.send(&Packet::Connect(connect));
+    loop {
+        link.exchange().await.map_err(Failure::Io)?;
+        if link.input.rest().starts_with(&WRONG_VERSION) {
+            return Err(refused(ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, None));
+        }
+        if link
+            .input
+            .rest()
+            .first()
+            .is_some_and(|first| *first != WRONG_VERSION[0])
+        {
+            return Err(Failure::NoMqtt);
+        }
+        match link.input.next_packet() {
+            Ok(None) => {}
+            Ok(Some(Incoming::Other(packet))) => {
+                return match &*packet {
+                    Packet::ConnAck(ack) => accepted(ack, version),
+                    _ => Err(Failure::NoMqtt),
+                };
+            }
+            _ => return Err(Failure::NoMqtt),
+        }
+    }
+}
+
+fn accepted(ack: &ConnAck<'_>, version: Version) -> Result<Accepted, Failure> {
+    let of = &ack.properties;
+    if ack.reason.is_error() {
+        return Err(refused(ack.reason, of.reason_string));
+    }
+    let inflight_max = usize::from(of.receive_maximum.map_or(u16::MAX, NonZeroU16::get));
+    Ok(Accepted {
+        has_session: ack.session_present,
+        limits: Limits {
+            version,
+            inflight_max,
+            qos2_inflight_max: inflight_max,
+            qos_max: of.maximum_qos.unwrap_or(QoS::ExactlyOnce),
+            retain: of.retain_available.unwrap_or(true),
+            packet_bytes_max: of
+                .maximum_packet_size
+                .unwrap_or(u32::MAX)
+                .min(PACKET_BYTES_MAX),
+        },
+        keep_alive_secs: of.server_keep_alive_secs.filter(|secs| *secs > 0),
+        broker_id: of
+            .user_properties
+            .iter()
+            .find(|(name, _)| *name == VIA_PROPERTY)
+            .map(|(_, id)| id.to_owned()),
+    })
+}
+
+fn refused(reason: ReasonCode, text: Option<&str>) -> Failure {
+    Failure::Refused(reason, describe(reason, text))
+}
+
+/// A reason code for people, with the start of the broker's Reason String.
+pub(super) fn describe(reason: ReasonCode, text: Option<&str>) -> String {
+    let text = text.map(|text| {
+        format!(
+            " ({:?})",
+            text.chars()
+                .take(REASON_STRING_CHARS_MAX)
+                .collect::<String>()
+        )
+    });
+    format!(
+        "{reason} {}{}",
+        reason.name().replace('-', " "),
+        text.unwrap_or_default()
+    )
+}

@@ -1,0 +1,70 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Which node runs a bridge.
+//!
+//! The cluster admits one connection per client id, so the connection to the local session is the lock. The session's holder
+//! goes first, since it has the queue. The other nodes follow one by one, in case the holder is draining or lacks the bridge.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_cluster::Proposer;
+use xxhash_rust::xxh3::xxh3_64;
+
+const HOLDER_LEAD: Duration = Duration::from_secs(2);
+const STAGGER: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+pub(super) struct Placement {
+    cluster: Option<Proposer>,
+    client_id: Arc<str>,
+}
+
+impl Placement {
+    pub(super) const fn new(cluster: Option<Proposer>, client_id: Arc<str>) -> Self {
+        Self { cluster, client_id }
+    }
+
+    /// How long the session must have been without a connection before this node connects. `None`: another node runs the
+    /// bridge, or this node has no lease and cannot know.
+    pub(super) fn delay(&self) -> Option<Duration> {
+        let Some(cluster) = &self.cluster else {
+            return Some(Duration::ZERO);
+        };
+        let status = Some(cluster.status()).filter(|status| status.is_current())?;
+        let mut nodes: Vec<_> = status
+            .members
+            .iter()
+            .map(|member| &member.row)
+            .filter(|row| !row.is_dead)
+            .collect();
+        let row = cluster.client(&self.client_id).0;
+        if let Some((node, _)) = row.as_ref().and_then(|row| row.connected)
+            && node != status.node
+            && nodes.iter().any(|row| row.node == node)
+        {
+            return None;
+        }
+        // rendezvous hashing spreads new bridges over the nodes
+        nodes.sort_by_cached_key(|row| {
+            xxh3_64(format!("{} {}", row.name, self.client_id).as_bytes())
+        });
+        let rank = nodes.iter().position(|row| row.node == status.node)? as u32;
+        Some(match row.and_then(|row| row.holder()) {
+            Some(holder) if holder == status.node => Duration::ZERO,
+            Some(_) => HOLDER_LEAD + STAGGER * rank,
+            None => STAGGER * rank,
+        })
+    }
+
+    /// Whether this node is known to hold the session.
+    pub(super) fn is_here(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| {
+            cluster.status().is_current()
+                && cluster
+                    .client(&self.client_id)
+                    .0
+                    .and_then(|row| row.holder())
+                    == Some(cluster.me())
+        })
+    }
+}

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""No acknowledged message is lost, no QoS 2 message comes twice, and the order holds."""
+
+import os
+import signal
+
+import pytest
+
+from bridges.brokers import bridge, report, rule, set_bridges
+from bridges.traffic import Traffic
+from harness import V5
+from harness.cluster import Cluster
+from harness.http import Api
+
+BOTH = rule("#", "both", 2)
+ROUNDS = int(os.environ.get("CORQTT_TEST_ROUNDS", "1"))
+
+
+@pytest.mark.parametrize("transport", ["tcp", "mtls", "ws"])
+def test_the_link_is_cut_the_remote_restarts_and_the_site_is_killed(bed, kind, version, transport):
+    remote = bed.broker(kind, transport)
+    link = bed.link(remote, round_trip=0.004)
+    site = bed.site(bridge(link.port, BOTH, version=version, transport=transport))
+    with Traffic((site, remote, "up"), (remote, site, "down")) as traffic:
+        for steps in ROUNDS * ([link.cut], [remote.stop, remote.start], [site.kill, site.start]):
+            for step in steps:
+                step()
+            traffic.await_progress()
+        traffic.verify()
+
+
+def test_a_silent_link_is_given_up(bed):
+    remote = bed.broker("corqtt", "wss")
+    link = bed.link(remote)
+    site = bed.site(bridge(link.port, BOTH, transport="wss", keepalive="2s"), shards=32, arguments=["--runtime=epoll"])
+    with Traffic((site, remote, "up"), (remote, site, "down")) as traffic:
+        link.silence()
+        traffic.await_progress()
+        traffic.verify()
+    assert report(site)["connects"] >= 2
+
+
+def test_a_fallback_serves_until_the_first_address_is_back(bed):
+    remote = bed.broker()
+    links = [bed.link(remote, round_trip=0.004) for _ in range(2)]
+    addresses = [bridge(link.port)["address"] for link in links]
+    site = bed.site(bridge(0, BOTH, address=addresses))
+    with Traffic((site, remote, "up"), (remote, site, "down")) as traffic:
+        links[0].cut(stays_down=True)
+        report(site, lambda found: found["address"] == addresses[1])
+        links[0].is_up = True
+        report(site, lambda found: found["address"] == addresses[0])
+        traffic.await_progress()
+        traffic.verify()
+
+
+def three_nodes(bed, block, **cluster):
+    made = Cluster(3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]})
+    bed.callback(made.kill)
+    bed.brokers += made.nodes
+    made.await_votes()
+    name = report(made.nodes[0])["node"]
+    running = made.nodes[int(name.removeprefix("node")) - 1]
+    return name, running, [node for node in made.nodes if node is not running]
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP], ids=["dies", "stops", "pauses"])
+def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
+    remote = bed.broker("mosquitto")
+    name, running, others = three_nodes(bed, bridge(remote.bridge_port, BOTH, version=V5), **{"lease": "2s", "dead-node-timeout": "6s"})
+    assert [node.metric("corqtt_mqtt_bridge_active") for node in (running, *others)] == [1, 0, 0]
+    with Traffic(*((node, remote, f"from{at}") for at, node in enumerate((running, *others)))) as traffic:
+        traffic.verify(qos1_repeats=False)
+    with Traffic((others[0], remote, "up"), (remote, others[1], "down")) as traffic:
+        running.process.send_signal(fault)
+        report(others[0], lambda found: found["state"] == "connected" and found["node"] != name, 60)
+        if fault == signal.SIGSTOP:
+            running.process.send_signal(signal.SIGCONT)
+            running.await_lines(lambda _: running.starts == 2, "the node rejoins", 60)
+        traffic.await_progress()
+        traffic.verify()
+    if fault == signal.SIGTERM:
+        assert running.wait() == 0
+        for node in others:
+            set_bridges(node)
+        assert Api(others[0]).get("/api/v1/client", id="$bridge:hub")["client"] is None

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The packets of a bridge, at moments that a real remote cannot be held at."""
+
+import socket
+
+import pytest
+
+from bridges.brokers import bridge, rule
+from harness import DEADLINE, V311, wire
+from harness.transport import LOOPBACK
+from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire
+
+
+@pytest.fixture
+def server():
+    with socket.create_server((LOOPBACK, 0)) as made:
+        made.settimeout(DEADLINE)
+        yield made
+
+
+def start(bed, server, *rules):
+    return bed.broker(bridges=[bridge(server.getsockname()[1], *rules, version=V311, notifications=False)])
+
+
+def short_packet(connection):
+    first, length = connection.recv(2, socket.MSG_WAITALL)
+    return first >> 4, connection.recv(length, socket.MSG_WAITALL)
+
+
+def accept(server, *, present=False, code=0, level=0x84, filters=()):
+    connection = server.accept()[0]
+    connection.settimeout(DEADLINE)
+    assert short_packet(connection)[1][6] == level
+    connection.sendall(bytes([0x20, 2, present, code]))
+    for wanted in filters:
+        kind, body = short_packet(connection)
+        assert (kind, body[2:-1]) == (wire.SUBSCRIBE, wire.utf8(wanted))
+        connection.sendall(wire.packet(wire.SUBACK, 0, body[:2] + body[-1:]))
+    return Wire(None, V311, opened=connection)
+
+
+def test_return_code_1_is_answered_without_the_bridge_bit(bed, server):
+    site = start(bed, server, rule("a", "both"), rule("b", "in"))
+    accept(server, code=1).close()
+    accept(server, level=4, filters=["a", "b"]).close()
+    site.spawned.await_line("returns its messages", "use protocol 5")
+
+
+def test_a_remote_that_lost_its_session_gets_again_what_was_in_flight(bed, server):
+    site = start(bed, server, rule("#", qos=2))
+    remote, here = accept(server), bed.client(site)
+    for topic in ("received", "sent"):
+        here.publish(topic, qos=2)
+    first, second = remote.expect(PUBLISH), remote.expect(PUBLISH)
+    remote.send(wire.ack(PUBREC, first.pid))
+    remote.expect(PUBREL)
+    remote.close()
+    remote = accept(server, present=True)
+    assert (remote.expect(PUBREL).pid, remote.expect(PUBLISH).pid) == (first.pid, second.pid)
+    remote.close()
+    remote = accept(server, present=False)
+    assert [remote.expect(PUBLISH).topic for _ in range(2)] == ["received", "sent"]
+    remote.close()
+
+
+def test_the_packet_ids_of_a_lost_session_hide_no_new_message(bed, server):
+    site = start(bed, server, rule("#", "in", 2))
+    remote = accept(server, filters=["#"])
+    remote.send(wire.publish(V311, "old", qos=2, pid=1))
+    remote.expect(PUBREC)
+    site.kill()
+    remote.close()
+    site.start()
+    here, remote = bed.client(site, "#"), accept(server, filters=["#"])
+    remote.send(wire.publish(V311, "new", qos=2, pid=1, dup=True))
+    remote.expect(PUBREC)
+    remote.send(wire.ack(PUBREL, 1))
+    remote.expect(PUBCOMP)
+    assert here.receive().topic == "new"
+    remote.close()

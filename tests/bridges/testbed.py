@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts brokers, links and clients, and stops them in the end."""
+
+import contextlib
+
+from harness import V5, unique
+from harness.client import World
+
+from .brokers import Corqtt, Mosquitto, report
+from .link import Link
+
+
+class Bed(contextlib.ExitStack):
+    def __init__(self, directory):
+        super().__init__()
+        self.directory, self.brokers = directory, []
+
+    def broker(self, kind="corqtt", *arguments, **settings):
+        made = {"corqtt": Corqtt, "mosquitto": Mosquitto}[kind](self.directory / unique(), *arguments, **settings)
+        self.brokers.append(made)
+        self.callback(made.stop)
+        return made
+
+    def site(self, bridge, **settings):
+        """A corqtt whose bridge is connected."""
+        made = self.broker(bridges=[bridge], **settings)
+        report(made)
+        return made
+
+    def link(self, remote, round_trip=0.0):
+        return self.enter_context(contextlib.closing(Link(remote.bridge_port, round_trip)))
+
+    def client(self, broker, *filters, **settings):
+        made = self.enter_context(contextlib.closing(World(broker, V5))).connect(**settings)
+        if filters:
+            made.subscribe(*filters, qos=1, as_published=True)
+        return made
+
+
+def until(client, last):
+    """The topics and payloads that arrive before a message on the topic `last`."""
+    found = []
+    while (message := client.receive()).topic != last:
+        found.append((message.topic, message.payload))
+    return found
