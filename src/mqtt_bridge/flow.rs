@@ -12,10 +12,11 @@ use std::collections::VecDeque;
 use std::num::NonZeroU16;
 
 use corqtt_codec::packet_type::{PUBACK, PUBREC};
-use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode, encode_ack};
+use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
 
 use super::limits::Limits;
 use super::pacing::{Backoff, Rate};
+use super::releases::write;
 use super::status::{Counts, Skip};
 
 /// The memory for acknowledged messages, and again for QoS 0 messages.
@@ -263,13 +264,21 @@ impl Flow {
 
     /// Writes the acknowledgements that are due to the source.
     pub(super) fn acknowledge(&mut self, output: &mut Vec<u8>) {
+        while let Some((kind, id)) = self.poll_ack() {
+            write(kind, id, output);
+        }
+    }
+
+    /// The type and packet id of the next acknowledgement for the source.
+    pub(super) fn poll_ack(&mut self) -> Option<(u8, PacketId)> {
         while let Some(entry) = self.begun.pop_front_if(|entry| entry.step == Step::Done) {
             self.cursor = self.cursor.saturating_sub(1);
             self.takes_others = false;
             if let Some(kind) = entry.ack {
-                encode_ack(kind, entry.id, ReasonCode::SUCCESS, Version::V5, output);
+                return Some((kind, entry.id));
             }
         }
+        None
     }
 
     /// When the rate allows the next message, if one waits for that.

@@ -5,6 +5,7 @@
 //!  shard: persistent session ◄── socket pair ──► relay ◄── TCP, TLS or WebSocket ──► remote: persistent session
 //! ```
 
+mod ack_order;
 mod dial;
 mod driver;
 mod flow;

@@ -347,10 +347,7 @@ impl<'a> Relay<'a> {
             },
             now_ms,
         );
-        match &mut self.remote {
-            Some(remote) => flow.acknowledge(&mut remote.link.output),
-            None => flow.acknowledge(&mut Vec::new()),
-        }
+        acknowledge_inbound(flow, &mut self.remote);
     }
 
     fn send_outbound(&mut self, now_ms: u64) {
@@ -411,6 +408,15 @@ impl<'a> Relay<'a> {
             .repeated_ids()
             .chain(self.outbound.releases.ids())
             .collect()
+    }
+}
+
+fn acknowledge_inbound(flow: &mut Flow, remote: &mut Option<Remote>) {
+    // without a remote, the flow has forgotten its acknowledgements
+    while let Some((kind, id)) = flow.poll_ack()
+        && let Some(remote) = remote
+    {
+        remote.acknowledge(kind, id);
     }
 }
 

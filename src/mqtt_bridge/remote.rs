@@ -10,6 +10,7 @@ use std::num::NonZeroU16;
 use corqtt_codec::packet_type::PUBREL;
 use corqtt_codec::{PacketId, QoS};
 
+use super::ack_order::AckOrder;
 use super::dial::Dialed;
 use super::handshake::state_message;
 use super::limits::Limits;
@@ -31,6 +32,7 @@ pub(super) struct Remote {
     /// Messages were ignored while this broker had no room. Only a new connection brings them again.
     pub(super) has_gap: bool,
     keep_alive_ms: u64,
+    ack_order: AckOrder,
     heard_ms: u64,
     pinged_ms: u64,
 }
@@ -86,11 +88,16 @@ impl Remote {
             requests: Requests::default(),
             is_established: false,
             has_gap: false,
+            ack_order: AckOrder::default(),
             // [MQTT5-3.1.2-21]
             keep_alive_ms: 1000 * u64::from(accepted.keep_alive_secs.unwrap_or(keep_alive_secs)),
             heard_ms: now_ms,
             pinged_ms: now_ms,
         }
+    }
+
+    pub(super) fn acknowledge(&mut self, kind: u8, id: PacketId) {
+        self.ack_order.send(kind, id, &mut self.link.output);
     }
 
     /// `message_id` is the packet id of the latest message.

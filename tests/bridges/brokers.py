@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Brokers that keep their ports and data over restarts, and the settings of a bridge between them."""
 
-import contextlib
 import getpass
 import os
 import shutil
-import socket
 import subprocess
 import threading
 
@@ -94,7 +92,7 @@ class Mosquitto(Broker):
             "mtls": [f"cafile {file('ca.pem')}", f"certfile {file('server.pem')}", f"keyfile {file('server.key')}", "require_certificate true"],
             "ws": ["protocol websockets", "socket_domain ipv4"],
         }
-        self.database, self._conf = directory / "mosquitto.db", directory / "mosquitto.conf"
+        self._conf = directory / "mosquitto.conf"
         general = [f"user {getpass.getuser()}", "allow_anonymous true", "max_queued_messages 1000000", "set_tcp_nodelay true"]
         general += ["persistence true", f"persistence_location {directory}/"]
         listeners = [f"listener {port} {LOOPBACK}", f"listener {self.bridge_port} {LOOPBACK}", *layer.get(transport, [])]
@@ -114,9 +112,3 @@ class Mosquitto(Broker):
     def stop(self):
         self.process.terminate()
         self.process.wait()
-
-
-def end(*sockets):
-    for each in sockets:
-        with contextlib.suppress(OSError):
-            each.shutdown(socket.SHUT_RDWR)

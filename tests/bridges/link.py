@@ -9,8 +9,6 @@ import time
 
 from harness.transport import LOOPBACK
 
-from .brokers import end
-
 
 class Link:
     """A TCP proxy. What is on its way at a cut is lost."""
@@ -63,3 +61,9 @@ class Link:
                 time.sleep(max(0, due - time.monotonic()))
                 sink.sendall(data)
         end(sink)
+
+
+def end(*sockets):
+    for each in sockets:
+        with contextlib.suppress(OSError):
+            each.shutdown(socket.SHUT_RDWR)

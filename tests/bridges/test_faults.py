@@ -7,9 +7,9 @@ import signal
 import pytest
 
 from bridges.brokers import bridge, report, rule, set_bridges
+from bridges.testbed import three_nodes
 from bridges.traffic import Traffic
 from harness import V5
-from harness.cluster import Cluster
 from harness.http import Api
 
 BOTH = rule("#", "both", 2)
@@ -52,16 +52,6 @@ def test_a_fallback_serves_until_the_first_address_is_back(bed):
         report(site, lambda found: found["address"] == addresses[0])
         traffic.await_progress()
         traffic.verify()
-
-
-def three_nodes(bed, block, **cluster):
-    made = Cluster(3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]})
-    bed.callback(made.kill)
-    bed.brokers += made.nodes
-    made.await_votes()
-    name = report(made.nodes[0])["node"]
-    running = made.nodes[int(name.removeprefix("node")) - 1]
-    return name, running, [node for node in made.nodes if node is not running]
 
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP], ids=["dies", "stops", "pauses"])

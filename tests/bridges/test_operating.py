@@ -22,7 +22,7 @@ SECRET = "open-sesame"
 def with_login(directory):
     """The flags of a broker whose only user is `site`."""
     users = directory / "users.yml"
-    subprocess.run([binary(), "passwd", users, "site", "--acl=#:3"], input=SECRET, text=True, check=True, capture_output=True)
+    subprocess.run([binary(), "passwd", users, "site", "--acl=#=3"], input=SECRET, text=True, check=True, capture_output=True)
     return ["--auth-way=1", "--auth-ds=file", f"--auth-path={users}"]
 
 

@@ -5,6 +5,7 @@ import contextlib
 
 from harness import V5, unique
 from harness.client import World
+from harness.cluster import Cluster
 
 from .brokers import Corqtt, Mosquitto, report
 from .link import Link
@@ -43,3 +44,14 @@ def until(client, last):
     while (message := client.receive()).topic != last:
         found.append((message.topic, message.payload))
     return found
+
+
+def three_nodes(bed, block, **cluster):
+    """The name of the node that runs the bridge, that node, and the two others."""
+    made = Cluster(3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]})
+    bed.callback(made.kill)
+    bed.brokers += made.nodes
+    made.await_votes()
+    name = report(made.nodes[0])["node"]
+    running = made.nodes[int(name.removeprefix("node")) - 1]
+    return name, running, [node for node in made.nodes if node is not running]

@@ -4,12 +4,11 @@
 use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
 use corqtt_codec::{Disconnect, Packet, QoS, ReasonCode};
 
-use super::{Lost, Relay};
+use super::{Lost, Relay, acknowledge_inbound};
 use crate::mqtt_bridge::dial::advice;
 use crate::mqtt_bridge::flow::BYTES_MAX;
 use crate::mqtt_bridge::handshake::describe;
 use crate::mqtt_bridge::link::Incoming;
-use crate::mqtt_bridge::releases;
 use crate::mqtt_bridge::status::Skip;
 
 impl Relay<'_> {
@@ -61,14 +60,12 @@ impl Relay<'_> {
                     if inbound.releases.handle_pubcomp()
                         && let Some(remote) = remote
                     {
-                        releases::write(PUBCOMP, id, &mut remote.link.output);
+                        remote.acknowledge(PUBCOMP, id);
                     }
                 }
                 Incoming::Ack(kind, id, reason) => {
                     inbound.flow.handle_ack(kind, id, reason, now_ms);
-                    if let Some(remote) = remote {
-                        inbound.flow.acknowledge(&mut remote.link.output);
-                    }
+                    acknowledge_inbound(&mut inbound.flow, remote);
                 }
                 Incoming::Other(packet) => match *packet {
                     Packet::SubAck(_) | Packet::UnsubAck(_) => local.changes_open -= 1,
