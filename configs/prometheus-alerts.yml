@@ -124,6 +124,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.store }} lacks a current copy, and may not survive the loss of another node"
+      - alert: CorqttMqttBridgeDown
+        expr: corqtt_mqtt_bridge_connected < corqtt_mqtt_bridge_active
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The bridge {{ $labels.bridge }} of {{ $labels.instance }} cannot reach its remote"
       - alert: CorqttLinkDown
         expr: corqtt_link_up == 0
         for: 2m

@@ -19,6 +19,7 @@ mod placement;
 mod relay;
 mod releases;
 mod remote;
+mod repeats;
 mod status;
 mod subscriptions;
 mod task;

@@ -176,7 +176,7 @@ impl<'a> Relay<'a> {
             .handle_connected(has_session, has_moved);
         self.inbound
             .releases
-            .handle_connected(has_session, &mut self.local.link.output);
+            .handle_connected(has_session, has_moved, &mut self.local.link.output);
         self.inbound.mapping.set_source(remote.broker_id.as_deref());
         if !has_session {
             self.subscriptions.forget(endpoint, |_| true);

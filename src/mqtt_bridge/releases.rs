@@ -5,9 +5,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
-use corqtt_codec::{Message, PacketId, QoS, ReasonCode, Version, encode_ack};
+use corqtt_codec::{Message, PacketId, Publish, QoS, ReasonCode, Version, encode_ack};
 
 use super::limits::Limits;
+use super::repeats::Repeats;
 
 pub(super) fn write(kind: u8, id: PacketId, output: &mut Vec<u8>) {
     encode_ack(kind, id, ReasonCode::SUCCESS, Version::V5, output);
@@ -159,6 +160,7 @@ pub(super) struct Inbound {
     unreleased: BTreeSet<PacketId>,
     /// For each PUBCOMP that the local session owes, in order: whether the remote waits for it.
     awaited: VecDeque<bool>,
+    repeats: Repeats,
 }
 
 impl Inbound {
@@ -166,14 +168,25 @@ impl Inbound {
         Self {
             unreleased: unreleased.into_iter().collect(),
             awaited: VecDeque::new(),
+            repeats: Repeats::default(),
         }
     }
 
-    pub(super) fn handle_publish(&mut self, id: PacketId, dup: bool, local: &mut Vec<u8>) {
+    /// Returns false for a message that has been delivered and released.
+    pub(super) fn handle_publish(
+        &mut self,
+        id: PacketId,
+        publish: &Publish<'_>,
+        local: &mut Vec<u8>,
+    ) -> bool {
+        if self.repeats.note(id, publish) && !self.unreleased.contains(&id) {
+            return false;
+        }
         // [MQTT-3.3.1-1] without DUP the message is new, so the id is left over from another session
-        if !self.unreleased.insert(id) && !dup {
+        if publish.qos == QoS::ExactlyOnce && !self.unreleased.insert(id) && !publish.dup {
             self.release(id, false, local);
         }
+        true
     }
 
     pub(super) fn handle_pubrel(&mut self, id: PacketId, local: &mut Vec<u8>) {
@@ -186,7 +199,15 @@ impl Inbound {
         self.awaited.pop_front() == Some(true)
     }
 
-    pub(super) fn handle_connected(&mut self, has_session: bool, local: &mut Vec<u8>) {
+    pub(super) fn handle_connected(
+        &mut self,
+        has_session: bool,
+        has_moved: bool,
+        local: &mut Vec<u8>,
+    ) {
+        if has_moved || !has_session {
+            self.repeats = Repeats::default();
+        }
         self.awaited
             .iter_mut()
             .for_each(|is_awaited| *is_awaited = false);

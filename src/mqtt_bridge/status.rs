@@ -20,6 +20,7 @@ pub(super) enum Skip {
     Overflow,
     Expired,
     Loop,
+    Duplicate,
     NoRule,
     InvalidTopic,
     TooLarge,
@@ -28,7 +29,7 @@ pub(super) enum Skip {
 }
 
 /// By [`Skip`]: its name, and the warning if an operator should act.
-const SKIPS: [(&str, Option<&str>); 9] = [
+const SKIPS: [(&str, Option<&str>); 10] = [
     ("offline", None),
     (
         "overflow",
@@ -36,6 +37,7 @@ const SKIPS: [(&str, Option<&str>); 9] = [
     ),
     ("expired", None),
     ("loop", None),
+    ("duplicate", None),
     ("no-rule", None),
     (
         "invalid-topic",

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
+from bridges.brokers import bridge, rule
 from harness import Deadline
 from harness.broker import ROOT
 from harness.cluster import Cluster, free_ports
@@ -34,7 +35,8 @@ def node(tmp_path_factory):
         "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
         "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
     }
-    cluster = Cluster(2, directory=directory, at_once=True, more=more, listeners=[("tls", listener("tls"))])
+    mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))]}
+    cluster = Cluster(2, directory=directory, at_once=True, mqtt=mqtt, more=more, listeners=[("tls", listener("tls"))])
     try:
         cluster.await_ready()
         yield cluster.nodes[0], token

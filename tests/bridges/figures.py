@@ -58,7 +58,7 @@ def distance(bed, rounds):
     for version in (V311, V5):
         remote = bed.broker()
         site = bed.site(bridge(bed.link(remote, round_trip=0.1).port, rule("#"), version=version))
-        rate = load(bed, site, site, remote, "--qos=1", f"--rounds={rounds}")["messages_per_second"]
+        rate = load(bed, site, site, remote, "--qos=1", f"--rounds={rounds}")["messages_per_s"]
         yield f"{VERSION_NAMES[version]}, 100 ms: {rate:.0f} messages/s", rate >= 8000
 
 

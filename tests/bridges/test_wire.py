@@ -78,3 +78,15 @@ def test_the_packet_ids_of_a_lost_session_hide_no_new_message(bed, server):
     remote.expect(PUBCOMP)
     assert here.receive().topic == "new"
     remote.close()
+
+
+def test_a_repeat_after_pubrel_is_skipped_unless_the_remote_reuses_packet_ids(bed, server):
+    site = start(bed, server, rule("#", "in", 2))
+    here, remote = bed.client(site, "#"), accept(server, filters=["#"])
+    for topic, dup in (("a", False), ("a", True), ("b", False), ("b", True), ("end", False)):
+        remote.send(wire.publish(V311, topic, qos=2, pid=1, dup=dup))
+        remote.expect(PUBREC)
+        remote.send(wire.ack(PUBREL, 1))
+        remote.expect(PUBCOMP)
+    assert [message.topic for message in here.receive(4)] == ["a", "b", "b", "end"]
+    remote.close()

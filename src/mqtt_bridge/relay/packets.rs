@@ -104,16 +104,17 @@ impl Relay<'_> {
                     remote.requests.postpone(now_ms);
                     let is_full = inbound.flow.is_refused()
                         && inbound.flow.bytes() + inbound.flow.qos0_bytes() >= BYTES_MAX;
+                    let mut is_new = true;
                     if let Some(id) = publish.packet_id {
                         remote.has_gap |= is_full;
                         if remote.has_gap || self.is_draining {
                             continue;
                         }
-                        if publish.qos == QoS::ExactlyOnce {
-                            inbound.releases.handle_publish(id, publish.dup, to_local);
-                        }
+                        is_new = inbound.releases.handle_publish(id, &publish, to_local);
                     }
-                    let message = if is_full {
+                    let message = if !is_new {
+                        Err(Skip::Duplicate)
+                    } else if is_full {
                         Err(Skip::Overflow)
                     } else {
                         inbound.mapping.apply(&publish, now_ms)
