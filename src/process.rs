@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 use nix::sys::signal::Signal;
 
 use crate::cli::args::{self, Args};
-use crate::cli::{backup, check, health, outcome, recover, restore};
+use crate::cli::{backup, check, health, import, outcome, recover, restore};
 use crate::os::notify::{Notifier, SERVING};
 pub use crate::os::signals::Signals;
 use crate::os::{memory, restart, signals};
@@ -27,6 +27,7 @@ pub fn main(edges: Edges) -> ExitCode {
         Some(word) if word == "health" => return health::main(words),
         Some(word) if word == "backup" => return backup::main(words),
         Some(word) if word == "restore" => return restore::main(words),
+        Some(word) if word == "import" => return import::main(words),
         Some(word) if word == "dashboard" => return crate::edge::http::dashboard_command(words),
         _ => {}
     }

@@ -6,6 +6,7 @@ pub mod args;
 pub(crate) mod backup;
 pub mod check;
 pub(crate) mod health;
+pub(crate) mod import;
 pub(crate) mod outcome;
 mod progress;
 pub(crate) mod recover;

@@ -17,6 +17,7 @@ pub fn help() -> String {
          \x20      corqtt dashboard passwd|token FILE NAME [--flag=value]... (users and tokens of the HTTP API)\n\
          \x20      corqtt backup FILE [--flag=value]... (a running broker or cluster; corqtt backup --help has the flags)\n\
          \x20      corqtt restore FILE [--flag=value]... (a new broker, or the first node of a new cluster)\n\
+         \x20      corqtt import mosquitto FILE --out=DIR (settings from a mosquitto.conf)\n\
          \x20      corqtt store check|dump|load FILE|compact [--flag=value]... (a store that no broker uses)\n\
          \x20      corqtt cluster recover [--confirm] [--flag=value]... (a stopped node whose majority is lost)\n\n\
          Each setting has an environment variable (--storage-way is CORQTT_STORAGE_WAY). Flags override the environment,\n\

@@ -535,7 +535,7 @@ impl Settings {
 }
 
 /// The host name if it is a valid node name, otherwise `corqtt`.
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     if build::is_node_name(name) {

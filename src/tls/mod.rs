@@ -4,7 +4,7 @@
 mod diagnosis;
 pub(crate) mod expiry;
 mod listener;
-mod pem;
+pub(crate) mod pem;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};

@@ -20,7 +20,7 @@ const DASHES: &str = "-----";
 const SEQUENCE: u8 = 0x30;
 
 /// The certificates of a file, at least one.
-pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+pub(crate) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let file = File::read(path)?;
     let mut found = file.sections(&["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"])?;
     for der in &mut found {

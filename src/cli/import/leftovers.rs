@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reports the directives that were not carried over, and knows which of them restrict access.
+
+use super::directive::Section;
+use super::report::Report;
+
+/// What follows from doing without a directive.
+#[derive(Clone, Copy)]
+enum Loss {
+    Harmless,
+    /// The operator has to decide, but everything stays in force.
+    Doubtful,
+    ExposesListener,
+    ExposesBridge,
+}
+
+use Loss::{Doubtful, ExposesBridge, ExposesListener, Harmless};
+
+/// Reports and removes all that is left in a section. Returns whether its listeners or its bridge must be commented out.
+pub(super) fn list(section: &mut Section, report: &mut Report) -> bool {
+    let mut is_exposed = false;
+    for line in section.0.drain(..) {
+        let is_named = |pattern: &str| match pattern.strip_suffix('*') {
+            Some(prefix) => line.name.starts_with(prefix),
+            None => line.name == pattern,
+        };
+        let row = ROWS
+            .iter()
+            .find(|(names, ..)| names.split(' ').any(is_named));
+        let &(_, idle, loss, text) = row.expect("the last row matches every name");
+        if idle.contains(&line.first_word()) {
+            continue;
+        }
+        match loss {
+            Harmless => report.note(&line, text),
+            Doubtful => report.problem(&line, text),
+            ExposesListener => {
+                report.problem(&line, format!("its listeners are commented out: {text}"))
+            }
+            ExposesBridge => report.problem(&line, format!("the bridge is commented out: {text}")),
+        }
+        is_exposed |= matches!(loss, ExposesListener | ExposesBridge);
+    }
+    is_exposed
+}
+
+const ON: &[&str] = &["true", "1"];
+const OFF: &[&str] = &["false", "0"];
+const UNKNOWN: &str =
+    "the directive is unknown, and may restrict access; correct it, or remove it if it does not";
+
+/// Names, the values with which nothing is lost, the loss, and its explanation. The first row with a name counts.
+#[rustfmt::skip]
+const ROWS: &[(&str, &[&str], Loss, &str)] = &[
+    ("plugin auth_plugin global_plugin", &[], ExposesListener, "corqtt loads no plugins; set up an auth source, see docs/access.md"),
+    ("psk_hint", &[], ExposesListener, "corqtt has no TLS-PSK; use certificates"),
+    ("mount_point", &[], ExposesListener, "corqtt has no mount points; separate the clients with an ACL"),
+    ("bind_interface", &[], ExposesListener, "corqtt binds to addresses; name the address of the interface"),
+    ("clientid_prefixes", &[], ExposesListener, "corqtt admits every client id; use passwords"),
+    ("use_username_as_clientid", OFF, ExposesListener, "clients choose their ids; write %u instead of %c in the ACL"),
+    ("use_subject_as_username", OFF, ExposesListener, "corqtt takes only the common name; change to use_identity_as_username"),
+    ("tls_engine* tls_keyform", &["pem"], ExposesListener, "corqtt has no OpenSSL engines; put the key into a file"),
+    ("allow_zero_length_clientid", ON, Doubtful, "corqtt assigns an id to a client without one; remove the line to accept that"),
+
+    ("certfile keyfile cafile capath tls_version require_certificate use_identity_as_username", OFF, Harmless,
+        "unused: without both certfile and keyfile, the listener has no TLS with certificates"),
+    ("crlfile", &[], Harmless, "unused, since the listener asks for no client certificate"),
+    ("ciphers ciphers_tls1.3 dhparamfile", &[], Harmless, "corqtt offers a fixed set of ECDHE suites with AES-GCM and ChaCha20"),
+    ("psk_file", &[], Harmless, "corqtt has no TLS-PSK"),
+    ("plugin_opt_* auth_opt_* auth_plugin_deny_special_chars", &[], Harmless, "corqtt loads no plugins"),
+    ("http_dir", &[], Harmless, "corqtt serves no files; use a web server"),
+    ("include_dir", &[], Harmless, "ignored in an included file, as in mosquitto"),
+    ("pid_file", &[], Harmless, "corqtt stays in the foreground, and writes no pid file"),
+    ("user", &[], Harmless, "corqtt does not change its user; start it as the user that it should run as"),
+    ("autosave_*", &[], Harmless, "corqtt stores each change before it acknowledges it"),
+    ("connection_messages log_* websockets_log_level", &[], Harmless, "log.level and log.format decide what corqtt logs"),
+    ("auto_id_prefix", &[], Harmless, "assigned client ids have corqtt's own form"),
+    ("check_retain_source", OFF, Doubtful, "a retained message stays when its publisher loses access; remove the line to accept that"),
+    ("max_inflight_bytes", OFF, Harmless, "corqtt limits the number of messages in flight, not their bytes"),
+    ("queue_qos0_messages", OFF, Harmless, "corqtt queues no QoS 0 messages for offline clients"),
+    ("upgrade_outgoing_qos", OFF, Harmless, "corqtt never raises the QoS of a message"),
+    ("allow_duplicate_messages set_tcp_nodelay websockets_headers_size retry_interval store_clean_interval", &[], Harmless,
+        "corqtt has no such setting"),
+
+    ("bridge_psk bridge_identity", &[], ExposesBridge, "corqtt has no TLS-PSK; use certificates"),
+    ("bridge_require_ocsp", OFF, ExposesBridge, "corqtt checks no OCSP status; remove the line to accept that"),
+    ("bridge_tls_version", &["tlsv1.1", "tlsv1.2"], ExposesBridge, "corqtt offers TLS 1.3 and 1.2; remove the line to accept that"),
+    ("bridge_bind_address", &[], ExposesBridge, "the routing table chooses the local address; add a route to the remote"),
+    ("bridge_insecure", OFF, Harmless, "corqtt connects only if the remote's certificate names the host of the address"),
+    ("bridge_certfile bridge_keyfile bridge_alpn", &[], Harmless, "unused: without bridge_cafile or bridge_capath, the bridge has no TLS"),
+    ("bridge_attempt_unsubscribe", ON, Harmless, "corqtt unsubscribes only from rules that you have removed"),
+    ("remote_password", &[], Harmless, "unused without remote_username"),
+    ("local_clientid local_username local_password", &[], Harmless, "the local side of a bridge needs no login"),
+    ("local_cleansession", OFF, Harmless, "outgoing messages always wait for the remote"),
+    ("round_robin", OFF, Harmless, "corqtt prefers the first address"),
+    ("restart_timeout", &[], Harmless, "corqtt reconnects after 1 to 30 s"),
+    ("start_type idle_timeout threshold", &["automatic"], Harmless, "corqtt keeps a bridge connected at all times"),
+
+    ("bridge_*", &[], ExposesBridge, UNKNOWN),
+    ("*", &[], Doubtful, UNKNOWN),
+];
