@@ -7,6 +7,7 @@ import os
 import pytest
 
 from auth.deployment import Site
+from auth.migration import Migration
 from auth.sources import SOURCES, UsersFile
 from harness.login import bearer, dashboard_command
 
@@ -51,3 +52,8 @@ def open_editable(open_site, tmp_path):
         return site, bearer(site.broker, token)
 
     return start
+
+
+@pytest.fixture
+def migration(tmp_path):
+    return Migration(tmp_path / "site")

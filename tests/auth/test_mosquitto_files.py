@@ -3,7 +3,6 @@
 
 import contextlib
 import getpass
-import shutil
 import socket
 import subprocess
 from types import SimpleNamespace
@@ -11,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from auth.deployment import ACCEPTED, NOT_AUTHORIZED, eventually, may_publish
+from auth.migration import MOSQUITTO
 from auth.sources import BOTH, DENY, READ, MosquittoFiles, Settings
 from harness import DEADLINE, V5
 from harness.broker import ExitedAtStart
@@ -18,7 +18,6 @@ from harness.cluster import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, PINGREQ, PINGRESP, PUBLISH, SUBACK, Wire, connect, disconnect, packet, subscribe, will_of
 
-MOSQUITTO = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
 ACL = """\
 topic readwrite public/#
 
