@@ -45,7 +45,7 @@ def test_limits_and_the_log(migration):
 
 def test_the_options_of_a_bridge(migration):
     migration.run(
-        "connection ../hub\naddresses localhost ::1:8883 # fallback\nclientid 007\nbridge_protocol_version mqttv50\n"
+        "port 1884\nconnection ../hub\naddresses localhost ::1:8883 # fallback\nclientid 007\nbridge_protocol_version mqttv50\n"
         "keepalive_interval 1\ncleansession true\ntry_private false\nbridge_outgoing_retain false\nbridge_max_packet_size 900\n"
         "notification_topic state\nbridge_capath /etc/ssl/certs/\nbridge_alpn mqtt\n"
         'topic "" IN 2 here there\ntopic "a b/#" both # why\n'

@@ -243,6 +243,6 @@ def test_paths_stay_text(tmp_path):
 
 @pytest.mark.parametrize(("line", "status"), [("plugin auth.so", 1), ("clientid_prefixes safe-", 1), ("allow_anonymous false", 0)])
 def test_a_restriction_in_local_only_mode_admits_nobody(migration, network, line, status):
-    migration.run(line, status)
+    assert f":1: {line.split()[0]}: " in migration.run(line, status)
     with migration.corqtt(network):
         assert on_port_1883(network) == [False] * 4

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::directive::Section;
 use super::files::Files;
+use super::report::Report;
 use super::yaml::Map;
 
 /// Whom a listener of mosquitto admits, and with which rules.
@@ -37,10 +38,21 @@ impl Login {
 }
 
 impl Access {
-    pub(super) fn read(section: &mut Section, is_local_only: bool) -> anyhow::Result<Self> {
+    pub(super) fn read(
+        section: &mut Section,
+        is_local_only: bool,
+        report: &mut Report,
+    ) -> anyhow::Result<Self> {
+        let mut allows_anonymous = is_local_only;
+        if let Some(line) = section.last("allow_anonymous") {
+            allows_anonymous = line.switch()?;
+            if is_local_only && !allows_anonymous {
+                report.note(&line, "corqtt refuses anonymous clients; without a listener, mosquitto may have admitted them");
+            }
+        }
         let login = Login {
             passwords: section.path("password_file")?,
-            allows_anonymous: section.switch("allow_anonymous")?.unwrap_or(is_local_only),
+            allows_anonymous,
         };
         Ok(Self {
             login,

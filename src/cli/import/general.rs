@@ -181,16 +181,19 @@ pub(super) fn limits(
 
 fn packet_bytes_max(section: &mut Section, report: &mut Report) -> anyhow::Result<Option<i64>> {
     let of_packet = section
-        .number("max_packet_size", 20..=i64::MAX)?
+        .number("max_packet_size", 0..=i64::MAX)?
         .map(|max| max.min(PACKET_BYTES_MAX));
     let Some(directive) = section.last("message_size_limit") else {
         return Ok(of_packet);
     };
     let of_payload = directive.number(0..=PACKET_BYTES_MAX)?;
-    if of_payload == 0 || of_packet.is_some_and(|max| max <= of_payload) {
+    if of_payload == 0 || of_packet.is_some_and(|max| (1..=of_payload).contains(&max)) {
         return Ok(of_packet.or(Some(0)));
     }
-    report.note(&directive, "maximum-packet-size counts the whole of every packet, and disconnects the sender; add room for topics and logins");
+    report.note(
+        &directive,
+        "maximum-packet-size counts whole packets and disconnects; add room for topics and logins",
+    );
     Ok(Some(of_payload))
 }
 

@@ -34,9 +34,10 @@ pub(super) fn list(section: &mut Section, report: &mut Report) -> bool {
         match loss {
             Harmless => report.note(&line, text),
             Doubtful => report.problem(&line, text),
-            ExposesListener => {
-                report.problem(&line, format!("its listeners are commented out: {text}"))
-            }
+            ExposesListener => report.problem(
+                &line,
+                format!("each listener that it applies to is commented out: {text}"),
+            ),
             ExposesBridge => report.problem(&line, format!("the bridge is commented out: {text}")),
         }
         is_exposed |= matches!(loss, ExposesListener | ExposesBridge);
@@ -52,7 +53,8 @@ const UNKNOWN: &str =
 /// Names, the values with which nothing is lost, the loss, and its explanation. The first row with a name counts.
 #[rustfmt::skip]
 const ROWS: &[(&str, &[&str], Loss, &str)] = &[
-    ("plugin auth_plugin global_plugin", &[], ExposesListener, "corqtt loads no plugins; set up an auth source, see docs/access.md"),
+    ("plugin auth_plugin global_plugin", &[], ExposesListener,
+        "corqtt loads no plugins; set up an auth source, see docs/access.md"),
     ("psk_hint", &[], ExposesListener, "corqtt has no TLS-PSK; use certificates"),
     ("mount_point", &[], ExposesListener, "corqtt has no mount points; separate the clients with an ACL"),
     ("bind_interface", &[], ExposesListener, "corqtt binds to addresses; name the address of the interface"),
@@ -75,7 +77,8 @@ const ROWS: &[(&str, &[&str], Loss, &str)] = &[
     ("autosave_*", &[], Harmless, "corqtt stores each change before it acknowledges it"),
     ("connection_messages log_* websockets_log_level", &[], Harmless, "log.level and log.format decide what corqtt logs"),
     ("auto_id_prefix", &[], Harmless, "assigned client ids have corqtt's own form"),
-    ("check_retain_source", OFF, Doubtful, "a retained message stays when its publisher loses access; remove the line to accept that"),
+    ("check_retain_source", OFF, Doubtful,
+        "a retained message stays when its publisher loses access; remove the line to accept that"),
     ("max_inflight_bytes", OFF, Harmless, "corqtt limits the number of messages in flight, not their bytes"),
     ("queue_qos0_messages", OFF, Harmless, "corqtt queues no QoS 0 messages for offline clients"),
     ("upgrade_outgoing_qos", OFF, Harmless, "corqtt never raises the QoS of a message"),
@@ -87,11 +90,12 @@ const ROWS: &[(&str, &[&str], Loss, &str)] = &[
     ("bridge_tls_version", &["tlsv1.1", "tlsv1.2"], ExposesBridge, "corqtt offers TLS 1.3 and 1.2; remove the line to accept that"),
     ("bridge_bind_address", &[], ExposesBridge, "the routing table chooses the local address; add a route to the remote"),
     ("bridge_insecure", OFF, Harmless, "corqtt connects only if the remote's certificate names the host of the address"),
-    ("bridge_certfile bridge_keyfile bridge_alpn", &[], Harmless, "unused: without bridge_cafile or bridge_capath, the bridge has no TLS"),
+    ("bridge_certfile bridge_keyfile bridge_alpn", &[], Harmless,
+        "unused: without bridge_cafile or bridge_capath, the bridge has no TLS"),
     ("bridge_attempt_unsubscribe", ON, Harmless, "corqtt unsubscribes only from rules that you have removed"),
     ("remote_password", &[], Harmless, "unused without remote_username"),
     ("local_clientid local_username local_password", &[], Harmless, "the local side of a bridge needs no login"),
-    ("local_cleansession", OFF, Harmless, "outgoing messages always wait for the remote"),
+    ("local_cleansession", OFF, Harmless, "outgoing QoS 1 and 2 messages always wait for the remote"),
     ("round_robin", OFF, Harmless, "corqtt prefers the first address"),
     ("restart_timeout", &[], Harmless, "corqtt reconnects after 1 to 30 s"),
     ("start_type idle_timeout threshold", &["automatic"], Harmless, "corqtt keeps a bridge connected at all times"),

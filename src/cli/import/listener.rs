@@ -182,7 +182,7 @@ impl Listener {
                 .into_iter()
                 .flat_map(|name| section.all(name))
             {
-                report.note(&line, "unused without require_certificate; the certfile itself must hold any intermediate certificates");
+                report.note(&line, "unused without require_certificate; put intermediate certificates into the certfile");
             }
             if uses_identity {
                 self.comment_out(

@@ -24,7 +24,7 @@ pub(super) fn translate(
     }
     let mut sections = sections(conf, report)?;
     let is_local_only = sections.iter().all(|(origin, ..)| origin.is_none());
-    let common = Access::read(&mut conf.security, is_local_only)?;
+    let common = Access::read(&mut conf.security, is_local_only, report)?;
     let all_are_unprotected = leftovers::list(&mut conf.security, report);
     let qos = lowest(&mut sections, "max_qos", 2, report)?;
     let aliases = lowest(&mut sections, "max_topic_alias", 65_535, report)?;
@@ -32,7 +32,7 @@ pub(super) fn translate(
     let mut listeners = Vec::new();
     for (origin, socket, mut section) in sections {
         let access = match conf.per_listener_settings {
-            true => Access::read(&mut section, is_local_only)?,
+            true => Access::read(&mut section, is_local_only, report)?,
             false => common.clone(),
         };
         let mut listener = Listener::read(origin, socket, access, &mut section, files, report)?;
@@ -171,8 +171,11 @@ fn share_source(listeners: &mut [Listener], report: &mut Report) -> Vec<Access> 
         if served.iter().all(|other| listener.access.fits(other)) {
             served.push(listener.access.clone());
         } else {
-            listener.comment_out("corqtt has one password_file, acl_file, allow_anonymous and use_identity_as_username for all listeners \
-                 that check clients; make them agree", report);
+            listener.comment_out(
+                "corqtt has one password_file, acl_file, allow_anonymous and use_identity_as_username for all listeners \
+                 that check clients; make them agree",
+                report,
+            );
         }
     }
     served
