@@ -21,11 +21,21 @@ STATE = "$SYS/broker/connection/corqtt-hub/state"
 
 
 def rule(topic_filter, direction="out", qos=1, **prefixes):
-    return {"filter": topic_filter, "direction": direction, "qos": qos, **{f"{side}-prefix": text for side, text in prefixes.items()}}
+    return {
+        "filter": topic_filter,
+        "direction": direction,
+        "qos": qos,
+        **{f"{side}-prefix": text for side, text in prefixes.items()},
+    }
 
 
 def bridge(port, *rules, version=V5, transport="tcp", **keys):
-    block = {"name": "hub", "address": f"{SCHEMES[transport]}://{LOOPBACK}:{port}", "protocol": PROTOCOLS[version], "topics": list(rules)}
+    block = {
+        "name": "hub",
+        "address": f"{SCHEMES[transport]}://{LOOPBACK}:{port}",
+        "protocol": PROTOCOLS[version],
+        "topics": list(rules),
+    }
     if transport in ("mtls", "wss"):
         files = {"ca-cert": "ca.pem", "client-cert": "client.pem", "client-key": "client.key"}
         block["tls"] = {key: str(certificates.authority().file(name)) for key, name in files.items()}
@@ -89,7 +99,12 @@ class Mosquitto(Broker):
         directory.mkdir()
         file = certificates.authority().file
         layer = {
-            "mtls": [f"cafile {file('ca.pem')}", f"certfile {file('server.pem')}", f"keyfile {file('server.key')}", "require_certificate true"],
+            "mtls": [
+                f"cafile {file('ca.pem')}",
+                f"certfile {file('server.pem')}",
+                f"keyfile {file('server.key')}",
+                "require_certificate true",
+            ],
             "ws": ["protocol websockets", "socket_domain ipv4"],
         }
         self._conf = directory / "mosquitto.conf"

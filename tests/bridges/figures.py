@@ -38,7 +38,12 @@ def cpu_ns(directory, kind, direction, flags):
         if kind == "corqtt":
             site = bed.site(bridge(remote.bridge_port, rule("#", direction), version=V311))
         else:
-            lines = ["connection hub", f"address {LOOPBACK}:{remote.bridge_port}", "remote_clientid corqtt-hub", f"topic # {direction} 1"]
+            lines = [
+                "connection hub",
+                f"address {LOOPBACK}:{remote.bridge_port}",
+                "remote_clientid corqtt-hub",
+                f"topic # {direction} 1",
+            ]
             site = bed.broker(kind, lines=lines)
         assert bed.client(remote, STATE).receive().payload == b"1"
         pin(site, 0)
@@ -51,7 +56,10 @@ def cpu(bed, rounds):
         runs = [[cpu_ns(bed.directory, kind, direction, flags) for kind in ("corqtt", "mosquitto")] for _ in range(rounds)]
         ours, theirs = map(statistics.median, zip(*runs, strict=True))
         # the bound is for pipelined load
-        yield f"{direction} {' '.join(flags)}: {ours:.0f} ns against {theirs:.0f} ns, {ours / theirs:.2f}", ours <= theirs / 5 or "--window=1" in flags
+        yield (
+            f"{direction} {' '.join(flags)}: {ours:.0f} ns against {theirs:.0f} ns, {ours / theirs:.2f}",
+            ours <= theirs / 5 or "--window=1" in flags,
+        )
 
 
 def distance(bed, rounds):

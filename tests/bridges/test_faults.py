@@ -57,7 +57,9 @@ def test_a_fallback_serves_until_the_first_address_is_back(bed):
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP], ids=["dies", "stops", "pauses"])
 def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
     remote = bed.broker("mosquitto")
-    name, running, others = three_nodes(bed, bridge(remote.bridge_port, BOTH, version=V5), **{"lease": "2s", "dead-node-timeout": "6s"})
+    name, running, others = three_nodes(
+        bed, bridge(remote.bridge_port, BOTH, version=V5), **{"lease": "2s", "dead-node-timeout": "6s"}
+    )
     assert [node.metric("corqtt_mqtt_bridge_active") for node in (running, *others)] == [1, 0, 0]
     with Traffic(*((node, remote, f"from{at}") for at, node in enumerate((running, *others)))) as traffic:
         traffic.verify(qos1_repeats=False)

@@ -42,7 +42,11 @@ def test_a_ring_delivers_each_message_once(bed):
 
 def test_prefixes_are_exchanged_and_properties_stay(bed):
     remote = bed.broker("mosquitto")
-    rules = [rule("a/#", local="l/", remote="r"), rule("", local="one", remote="other"), rule("cmd/+", "in", 0, remote="$share/sites/7/")]
+    rules = [
+        rule("a/#", local="l/", remote="r"),
+        rule("", local="one", remote="other"),
+        rule("cmd/+", "in", 0, remote="$share/sites/7/"),
+    ]
     site = bed.site(bridge(remote.bridge_port, *rules, retain=False))
     here, there = bed.client(site, "cmd/#"), bed.client(remote, "#")
     here.publish("a/unmatched", qos=1)
@@ -65,7 +69,10 @@ def test_retained_messages_cross_once_per_change(bed, kind, version):
         here.publish(topic, b"old", qos=1, retain=True)
     there.publish("down/stays", b"old", qos=1, retain=True)
     site.set_bridges(bridge(link.port, rule("up/#", qos=0), rule("down/#", "in"), version=version))
-    assert {(message.topic, message.qos, message.retain) for message in there.receive(2)} == {("up/stays", 0, True), ("up/goes", 0, True)}
+    assert {(message.topic, message.qos, message.retain) for message in there.receive(2)} == {
+        ("up/stays", 0, True),
+        ("up/goes", 0, True),
+    }
     report(site, lambda found: found["in"]["messages"] == 1 and found["queued"] == 0)
     link.cut(stays_down=True)
     report(site, is_down)
@@ -113,7 +120,10 @@ def test_a_message_at_which_an_mqtt_3_remote_closes_blocks_nothing(bed, kind):
 
 def test_what_this_broker_cannot_take_is_skipped(bed, version):
     remote = bed.broker()
-    limits = {"options": {"capabilities": {"maximum-packet-size": 300, "receive-maximum": 2}}, "limits": {"topic-levels": 6, "publish-rate": 1}}
+    limits = {
+        "options": {"capabilities": {"maximum-packet-size": 300, "receive-maximum": 2}},
+        "limits": {"topic-levels": 6, "publish-rate": 1},
+    }
     site = bed.site(bridge(remote.bridge_port, rule("#", "in", 2), version=version), **limits)
     here, there = bed.client(site, "#"), bed.client(remote)
     for topic, payload in (("a", bytes(500_000)), ("a/b/c/d/e/f/g", b""), *100 * [("a", b"fits")]):

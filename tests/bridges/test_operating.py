@@ -88,12 +88,22 @@ def test_both_brokers_have_the_state(bed, kind, version):
 def test_a_mosquitto_that_bridges_in_has_its_state_here(bed, protocol):
     hub = bed.broker()
     watcher = bed.client(hub, "$SYS/broker/connection/#", client_id="watcher")
-    lines = ["connection up", f"address {LOOPBACK}:{hub.bridge_port}", "remote_clientid plant", f"bridge_protocol_version {protocol}", "topic # out 1"]
+    lines = [
+        "connection up",
+        f"address {LOOPBACK}:{hub.bridge_port}",
+        "remote_clientid plant",
+        f"bridge_protocol_version {protocol}",
+        "topic # out 1",
+    ]
     plant = bed.broker("mosquitto", lines=lines)
     topic = "$SYS/broker/connection/plant/state"
     message = watcher.receive()
     assert (message.topic, message.payload) == (topic, b"1")
-    for forbidden, payload in ((topic, b"1"), ("$SYS/broker/connection/watcher/state", b"text"), ("$SYS/broker/connection/watcher", b"1")):
+    for forbidden, payload in (
+        (topic, b"1"),
+        ("$SYS/broker/connection/watcher/state", b"text"),
+        ("$SYS/broker/connection/watcher", b"1"),
+    ):
         assert watcher.publish(forbidden, payload, qos=1) == 0x87
     plant.process.kill()
     assert watcher.receive().payload == b"0"
@@ -104,7 +114,14 @@ def test_a_mosquitto_that_bridges_in_has_its_state_here(bed, protocol):
 
 @pytest.mark.parametrize(
     ("mistake", "words"),
-    [("port", "check address"), ("scheme", "scheme and port"), ("ca", "tls.ca-cert"), ("identity", "tls.client-cert"), ("password", "the password"), ("file", "password-file")],
+    [
+        ("port", "check address"),
+        ("scheme", "scheme and port"),
+        ("ca", "tls.ca-cert"),
+        ("identity", "tls.client-cert"),
+        ("password", "the password"),
+        ("file", "password-file"),
+    ],
 )
 def test_a_mistake_is_logged_once_and_messages_wait(bed, mistake, words):
     login, file = with_login(bed.directory), certificates.authority().file

@@ -48,7 +48,9 @@ def until(client, last):
 
 def three_nodes(bed, block, **cluster):
     """The name of the node that runs the bridge, that node, and the two others."""
-    made = Cluster(3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]})
+    made = Cluster(
+        3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]}
+    )
     bed.callback(made.kill)
     bed.brokers += made.nodes
     made.await_votes()

@@ -83,7 +83,9 @@ class Traffic:
 
     def __init__(self, *routes):
         self._streams = [
-            (Publisher(source, f"{topic}/{qos}", qos), Subscriber(sink, f"{topic}/{qos}", qos)) for source, sink, topic in routes for qos in (1, 2)
+            (Publisher(source, f"{topic}/{qos}", qos), Subscriber(sink, f"{topic}/{qos}", qos))
+            for source, sink, topic in routes
+            for qos in (1, 2)
         ]
 
     def __enter__(self):
@@ -118,5 +120,7 @@ class Traffic:
         for publisher, subscriber in self._streams:
             deadline = Deadline("", 60)
             while not fact(publisher, subscriber):
-                deadline.what = f"{publisher.topic} goes on; {publisher.sent} were sent, and the last to arrive are {subscriber.numbers[-3:]}"
+                deadline.what = (
+                    f"{publisher.topic} goes on; {publisher.sent} were sent, and the last to arrive are {subscriber.numbers[-3:]}"
+                )
                 deadline.pause()
