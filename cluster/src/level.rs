@@ -40,8 +40,10 @@ impl ProtocolLevel {
     pub(crate) const FREQUENT_PULSE: Self = Self(4);
     /// Stores can have replicas on other nodes, and hand-overs and adoptions have further requests.
     pub const REPLICAS: Self = Self(5);
+    /// The tables have a ledger of the connections that presence events have reported.
+    pub const LEDGER: Self = Self(6);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::REPLICAS;
+    pub const SUPPORTED: Self = Self::LEDGER;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

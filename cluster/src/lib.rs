@@ -57,8 +57,8 @@ pub use handover::{HandOvers, Holder};
 pub use lease::Lease;
 pub use level::ProtocolLevel;
 pub use machine::{
-    Answer, ClientRow, InvalidSnapshot, Kind, Machine, MemberRowCounts, NodeRow, Output, Record,
-    Refusal, TableMetrics, Verdict,
+    Answer, ClientRow, InvalidSnapshot, Kind, LedgerRow, Machine, MemberRowCounts, NodeRow,
+    OrphanCursor, Output, Record, Refusal, TableMetrics, Verdict,
 };
 pub use member::{Mailboxes, Member, MemberSettings};
 pub use own::{ConnectDecision, ConnectRequest, OwnClients, OwnRoutes, OwnWills};

@@ -36,7 +36,7 @@ FILTERS_PER_CLIENT = 1000
 # of the scenarios that do not use corqtt-bench
 SMALL_FLEET = 600
 # the highest that the binary under test speaks
-PROTOCOL_LEVEL = 5
+PROTOCOL_LEVEL = 6
 # a node that has just started keeps joining all others through gossip
 STARTING_SECONDS = 32
 IDLE_SECONDS = 15

@@ -43,7 +43,6 @@ pub(super) struct Announcer {
     pub(super) taken: u64,
     /// Deltas of the previous incarnation that may not be in the log, and that must not be lost; see [`is_confirmation`].
     pub(super) confirmations: Vec<Delta>,
-    pub(super) settling: watch::Sender<Option<ToSettle>>,
     /// The callback that collects all rows. Only this task locks the mutex, which makes the struct `Sync` across awaits.
     pub(super) provide: Mutex<Provide>,
     pub(super) gossip: Arc<dyn Presence>,
@@ -253,7 +252,7 @@ impl Announcer {
     }
 
     fn agreed(&self, index: u64, ticket: u64) {
-        self.settling.send_replace(Some(ToSettle {
+        self.shared.announced.send_replace(Some(ToSettle {
             index,
             ticket,
             agreed_at: Instant::now(),

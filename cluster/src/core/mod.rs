@@ -25,6 +25,7 @@ mod join;
 mod leader;
 mod lease;
 mod leave;
+mod ledger;
 mod link_health;
 mod local_node;
 mod metrics;

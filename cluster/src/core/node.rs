@@ -212,6 +212,7 @@ pub(super) async fn begin_with(
         changing_members: tokio::sync::Mutex::default(),
         applied,
         shards_applied: watch::Sender::new(0),
+        announced: watch::Sender::new(None),
         queued_bytes: AtomicUsize::new(0),
     });
     log::info!("cluster node created");
@@ -280,7 +281,7 @@ impl Opened {
         // only proposers push deltas, and they have their own senders
         drop(pushed);
         let local_node = Arc::new(Mutex::new(local_node));
-        let (settling, to_settle) = watch::channel::<Option<ToSettle>>(None);
+        let to_settle = shared.announced.subscribe();
         let mut announced = to_settle.clone();
         let (calling, called) = mpsc::channel(CALLED_MAX);
         let mut tasks = JoinSet::new();
@@ -325,7 +326,6 @@ impl Opened {
             deltas,
             taken: 0,
             confirmations: Vec::new(),
-            settling,
             provide: Mutex::new(provide),
             gossip: gossip.clone(),
         };
@@ -333,7 +333,7 @@ impl Opened {
         // a dropped sender also means stop
         let mode = stopped.await.unwrap_or(StopMode::Stays);
         let is_led = || shared.is_member() && shared.raft.leader().is_some();
-        if is_led() {
+        if is_led() && !announcing.is_finished() {
             // announce the last deltas first, or other nodes would publish this node's already published wills again
             sleep(LAST_DELTAS_WAIT).await;
             let last = *lock(&tickets);

@@ -88,6 +88,8 @@ pub(super) struct Shared {
     pub(super) applied: watch::Receiver<u64>,
     /// The index up to which all shards have applied the log.
     pub(super) shards_applied: watch::Sender<u64>,
+    /// The last committed entry with this node's rows.
+    pub(super) announced: watch::Sender<Option<ToSettle>>,
     /// The estimated memory of the deltas (changes of this node's rows) that wait in the announcer's queue.
     pub(super) queued_bytes: AtomicUsize,
 }

@@ -7,7 +7,6 @@ use super::Machine;
 use super::clients::Kind;
 use super::nodes::Node;
 use super::will_rows::{DUE_MAX, will_key};
-use crate::entry::{Incarnation, NodeId};
 
 /// The checks read whole tables after each entry. With more rows they are skipped: tests of that size would take too long.
 const ROWS_MAX: usize = 1024;
@@ -112,11 +111,5 @@ impl Machine {
                 );
             }
         }
-    }
-
-    /// Whether this is a member's current incarnation, and has not ended.
-    fn is_running(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let row = self.state.nodes.get(&node);
-        row.is_some_and(|row| row.incarnation == Some(incarnation) && !row.is_dead)
     }
 }

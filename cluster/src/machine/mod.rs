@@ -9,6 +9,7 @@ mod announcements;
 mod bypass;
 mod clients;
 mod invariants;
+mod ledger;
 mod moves;
 mod nodes;
 mod output;
@@ -36,6 +37,9 @@ use crate::entry::{ClientEntry, Entry, NodeId, Timeouts};
 use crate::level::ProtocolLevel;
 use bypass::Bypasses;
 pub use clients::{ClientRow, Kind};
+use ledger::Ledger;
+pub(crate) use ledger::LedgerUpdate;
+pub use ledger::{LedgerRow, OrphanCursor};
 pub(crate) use moves::Move;
 use nodes::Node;
 pub use nodes::NodeRow;
@@ -90,6 +94,8 @@ struct State {
     will_stamp_ns: u64,
     #[serde(skip)]
     bypasses: Bypasses,
+    #[serde(skip)]
+    ledger: Ledger,
 }
 
 impl Machine {
@@ -158,6 +164,9 @@ impl Machine {
             Entry::ProtocolLevel(level) => {
                 self.state.protocol_level = level.max(self.state.protocol_level);
                 Ok(())
+            }
+            Entry::SetRecord { key, value, .. } if self.is_ledger_key(&key) => {
+                self.update_ledger(&value)
             }
             Entry::SetRecord {
                 key,

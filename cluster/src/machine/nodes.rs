@@ -98,6 +98,12 @@ impl Machine {
         Ok(())
     }
 
+    /// Whether this is a member's current incarnation, and has not ended.
+    pub(super) fn is_running(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let row = self.state.nodes.get(&node);
+        row.is_some_and(|row| row.incarnation == Some(incarnation) && !row.is_dead)
+    }
+
     /// The row of `node`, if the given incarnation is its current one and has not ended.
     pub(super) fn current(
         &mut self,

@@ -32,7 +32,7 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-/// A version 4 snapshot holds the protocol level, the tables of version 3, and then the newer tables.
+/// A version 4 snapshot holds the protocol level, the tables of version 3, and then the newer tables of that level.
 const SNAPSHOT_VERSION: u8 = 4;
 
 /// A version 3 snapshot holds only the original tables. It is written at [`ProtocolLevel::INITIAL`], where a member may know
@@ -71,6 +71,10 @@ impl Machine {
                 state.bypasses,
             ) = later;
         }
+        if protocol_level >= ProtocolLevel::LEDGER {
+            (state.ledger, rest) =
+                postcard::take_from_bytes(rest).map_err(|_| InvalidSnapshot::Malformed)?;
+        }
         if !rest.is_empty() {
             return Err(InvalidSnapshot::Malformed);
         }
@@ -95,7 +99,7 @@ impl Machine {
             ProtocolLevel(level) => vec![SNAPSHOT_VERSION, level],
         };
         // postcard fails only for sequences of unknown length, and this value has none
-        let bytes = if self.state.protocol_level >= ProtocolLevel::RECORDS {
+        let mut bytes = if self.state.protocol_level >= ProtocolLevel::RECORDS {
             let State {
                 records,
                 recent_wills,
@@ -108,6 +112,9 @@ impl Machine {
         } else {
             postcard::to_extend(&self.state, header)
         };
+        if self.state.protocol_level >= ProtocolLevel::LEDGER {
+            bytes = bytes.and_then(|bytes| postcard::to_extend(&self.state.ledger, bytes));
+        }
         bytes.expect("tables are plain values")
     }
 

@@ -2,6 +2,7 @@
 mod batches;
 mod hand_overs;
 mod invariants;
+mod ledger;
 mod wills;
 
 use corqtt_port::handover;
