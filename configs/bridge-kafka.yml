@@ -43,6 +43,9 @@ rules:
 # true adds node, qos, retain and properties to the records.
 #extra-fields: false
 
+# true adds sequence to connect and disconnect, and reports the clients of a dead node as disconnected.
+#sequence: false
+
 # A publish takes the first route whose filter matches, otherwise kafka-options.topic.
 #routes:
 #  - {filter: plant/+/temp, topic: temperatures, key: "%c", value: raw}

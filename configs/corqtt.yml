@@ -145,6 +145,84 @@ mqtt:
       # Origins of browsers that may use WebSocket here
       # takes a list of texts; default: none
       #allowed-origins:
+  #bridges:
+      # name of a bridge to another broker; bridges are added, changed and removed at SIGHUP
+      # takes a text; default: none
+    #- name:
+      # URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks
+      # takes a list of texts; default: none
+      #address:
+      # MQTT version towards the remote
+      # takes 3.1, 3.1.1, 5/5.0
+      #protocol: 3.1.1
+      # client id at the remote; each site needs its own
+      # takes a text; default: corqtt-<name>
+      #client-id:
+      # user name at the remote
+      # takes a text; default: none
+      #username:
+      # password at the remote
+      # takes a text; default: none
+      #password:
+      # file with the password, read for each connection; overrides password
+      # takes a path; default: none
+      #password-file:
+      # time between pings; a link that is silent for 1.5 times as long is given up
+      # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 65535 seconds
+      #keepalive: 60s
+      # whether the session at the remote ends with each connection
+      # takes true or false
+      #clean-session: false
+      # before 5.0, whether CONNECT announces a bridge, which gets no echo of its own messages
+      # takes true or false
+      #try-private: true
+      # highest QoS on the link
+      # takes a whole number from 0 to 2
+      #max-qos: 2
+      # unacknowledged messages to the remote, if its Receive Maximum is not lower
+      # takes a whole number from 1 to 8192; default: 2048; before 5.0, at most 20 of them at QoS 2
+      #max-inflight:
+      # largest packet sent; a larger message is counted and skipped; 0 = what the remote announces
+      # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 268435460 bytes
+      #max-packet-size: 0
+      # messages per second to the remote; 0 = no limit
+      # takes a whole number from 0 to 100000000
+      #rate: 0
+      # false clears the retain flag of messages to the remote
+      # takes true or false
+      #retain: true
+      # whether both brokers get 1 or 0 at $SYS/broker/connection/<client-id>/state
+      # takes true or false
+      #notifications: true
+      #tls:
+        # authorities of the remote's certificate, in place of the system's
+        # takes a path; default: none
+        #ca-cert:
+        # certificate that the bridge shows to the remote
+        # takes a path; default: none
+        #client-cert:
+        # private key of that certificate
+        # takes a path; default: none
+        #client-key:
+        # protocol names offered in the TLS handshake
+        # takes a list of texts; default: none
+        #alpn:
+      #topics:
+          # topic filter behind the prefixes; empty maps the topic local-prefix to the topic remote-prefix
+          # takes a text; default: none
+        #- filter:
+          # out goes to the remote, in comes from it
+          # takes out, in, both
+          #direction: out
+          # QoS of the rule's subscriptions; messages wait during an outage only with 1 or 2
+          # takes a whole number from 0 to 2
+          #qos: 0
+          # start of the topics on this broker; no slash is added
+          # takes a text; default: none
+          #local-prefix:
+          # start of the topics at the remote; no slash is added
+          # takes a text; default: none
+          #remote-prefix:
   shared:
     # how a shared group chooses the member for a message
     # takes round-robin, random, sticky, hash-client, hash-topic, local-first
@@ -454,6 +532,65 @@ mqtt:
     # DNS name that every node's certificate has
     # takes a text
     #name: corqtt
+
+events:
+  # publish connects and disconnects below $SYS/brokers/NODE/clients/
+  # takes true or false; flag --event-topics
+  #topics: false
+  # directory of the webhooks' buffers, and of a single broker's record of reported connections
+  # takes a path; default: <storage-path>/events
+  #path:
+  #webhooks:
+      # name of the webhook in the API, the metrics and the log, and of its buffer
+      # takes a text; default: none
+    #- name:
+      # where the events are posted
+      # takes a URL that begins with http:// or https://; default: none
+      #url:
+      # the events that are sent; there are also session.subscribed, session.unsubscribed and message.publish
+      # takes a list of texts
+      #events: client.connected, client.disconnected
+      # the topics of message.publish
+      # takes a list of MQTT topic filters without $share; default: every topic
+      #topics:
+      # file with the secrets that sign each request, one per line: whsec_ and base64
+      # takes a path; default: none
+      #secret-file:
+      # further headers of each request
+      # takes a block of keys with texts; default: none
+      #headers:
+      # most events in one request; above 1, the body is a JSON array
+      # takes a whole number from 1 to 10000
+      #batch: 1
+      # most requests at once; the events of one client never overlap
+      # takes a whole number from 1 to 1024
+      #concurrency: 100
+      # time for one request, after which it is sent again
+      # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 300 seconds
+      #timeout: 10s
+      #tls:
+        # PEM file with the authorities of the receiver's certificate
+        # takes a path; default: the system's authorities
+        #ca-cert:
+        # PEM file with the certificate that the broker shows
+        # takes a path; default: none
+        #client-cert:
+        # PEM file with the key of client-cert
+        # takes a path; default: none
+        #client-key:
+      #buffer:
+        # events that wait in memory
+        # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1125899906842624 bytes
+        #memory-bytes: 64MiB
+        # events that wait on disk; 0 = memory only
+        # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1125899906842624 bytes
+        #disk-bytes: 1GiB
+        # directory of the buffer
+        # takes a path; default: <events.path>/webhooks/<name>
+        #path:
+        # what a full buffer does; refuse turns QoS 1 and 2 publishes down, and drops other new events
+        # takes drop-oldest, refuse
+        #full: drop-oldest
 
 redis:
   options:

@@ -80,6 +80,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} admits only cached users"
+      - alert: CorqttWebhookBacklogOld
+        expr: corqtt_webhook_buffer_age_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has held events for the webhook {{ $labels.webhook }} for over five minutes"
+      - alert: CorqttEventsLost
+        expr: >-
+          increase(corqtt_webhook_events_total{outcome=~"rejected|dropped_full"}[10m]) > 0
+          or increase(corqtt_events_topics_total{outcome=~"rejected|dropped_full"}[10m]) > 0
+          or increase(corqtt_events_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost events, so a consumer's view of presence may be wrong"
       - alert: CorqttBridgeDown
         expr: corqtt_bridge_up == 0
         for: 2m

@@ -4,10 +4,12 @@
 mod auth;
 mod backup;
 mod bridge;
+mod buffer;
 mod cli;
 mod cluster;
 mod compat;
 mod edge;
+mod events;
 pub mod logging;
 mod metrics;
 mod mqtt_bridge;

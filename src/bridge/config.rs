@@ -11,8 +11,9 @@ use corqtt_port::bridge::Rules;
 use kafka_protocol::records::Compression;
 
 use super::routes::{KeyTemplate, Route, Routes, Value};
+use crate::buffer::{Limits, Writes};
 use crate::settings::side_file::{self, Block, Field};
-use crate::settings::{Address, Host, Secret, Settings, SettingsError};
+use crate::settings::{Address, BufferFull, Host, Secret, Settings, SettingsError};
 use crate::tls;
 
 const DEFAULT_PORT: u16 = 9092;
@@ -34,9 +35,10 @@ pub(crate) struct Config {
     /// Whether a publish's acknowledgement waits until its record is durable (`async: false`).
     pub(super) acks_wait: bool,
     pub(super) has_extra_fields: bool,
+    pub(super) has_sequence: bool,
     pub(super) topics: Rules,
     pub(super) filters: Rules,
-    pub(super) routes: Routes,
+    pub(super) routes: Arc<Routes>,
     pub(super) buffer: BufferOptions,
 }
 
@@ -71,18 +73,8 @@ pub(super) struct Sasl {
 
 #[derive(Debug)]
 pub(super) struct BufferOptions {
-    pub(super) memory_bytes: u64,
-    /// 0: the disk is not used.
-    pub(super) disk_bytes: u64,
+    pub(super) limits: Limits,
     pub(super) directory: PathBuf,
-    pub(super) full: Full,
-}
-
-/// What a full buffer does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Full {
-    DropOldest,
-    Refuse,
 }
 
 impl Config {
@@ -103,9 +95,13 @@ impl Config {
 
     /// The most that the buffer holds. Where acknowledgements wait, all of it is on disk.
     pub(super) const fn capacity_bytes(&self) -> u64 {
+        self.buffer.limits.capacity_bytes(self.writes())
+    }
+
+    pub(super) const fn writes(&self) -> Writes {
         match self.acks_wait {
-            true => self.buffer.disk_bytes,
-            false => self.buffer.disk_bytes + self.buffer.memory_bytes,
+            true => Writes::AtOnce,
+            false => Writes::Overflow,
         }
     }
 
@@ -133,9 +129,10 @@ impl Config {
             keeps_order: root.take("keep-order").bool().unwrap_or(true),
             acks_wait,
             has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
+            has_sequence: root.take("sequence").bool().unwrap_or(false),
             topics: rule_list(rules.take("topics")),
             filters: rule_list(rules.take("filters")),
-            routes: Routes::new(topic, routes),
+            routes: Arc::new(Routes::new(topic, routes)),
             buffer: buffer(&mut root.take("buffer").block(), node, acks_wait),
         }
     }
@@ -147,7 +144,7 @@ impl fmt::Display for Config {
         let (topic, brokers) = (self.routes.default_topic(), self.kafka.brokers.join(","));
         let is_async = !self.acks_wait;
         write!(f, "Kafka topic {topic} at {brokers}, async: {is_async}, ")?;
-        match self.buffer.disk_bytes {
+        match self.buffer.limits.disk_bytes {
             0 => write!(f, "buffer in memory only"),
             _ => write!(f, "buffer in {}", self.buffer.directory.display()),
         }
@@ -273,17 +270,22 @@ fn buffer(block: &mut Block<'_>, node: &str, acks_wait: bool) -> BufferOptions {
     } else if disk_bytes == Some(0) && memory_bytes == Some(0) {
         disk.refuse("must not be 0 while memory-bytes is 0");
     }
-    let policies = [("drop-oldest", Full::DropOldest), ("refuse", Full::Refuse)];
+    let policies = [
+        ("drop-oldest", BufferFull::DropOldest),
+        ("refuse", BufferFull::Refuse),
+    ];
     let default_policy = match acks_wait {
-        true => Full::Refuse,
-        false => Full::DropOldest,
+        true => BufferFull::Refuse,
+        false => BufferFull::DropOldest,
     };
     let directory = block.take("path").path();
     BufferOptions {
-        memory_bytes: memory_bytes.unwrap_or(DEFAULT_MEMORY_BYTES),
-        disk_bytes: disk_bytes.unwrap_or(DEFAULT_DISK_BYTES),
         directory: directory.unwrap_or_else(|| Path::new("data").join(node).join("bridge")),
-        full: choice(&block.take("full"), &policies).unwrap_or(default_policy),
+        limits: Limits {
+            memory_bytes: memory_bytes.unwrap_or(DEFAULT_MEMORY_BYTES),
+            disk_bytes: disk_bytes.unwrap_or(DEFAULT_DISK_BYTES),
+            full: choice(&block.take("full"), &policies).unwrap_or(default_policy),
+        },
     }
 }
 
@@ -318,11 +320,11 @@ mod tests {
         assert_eq!(config.balancer, Balancer::LeastBytes);
         assert!(config.acks_wait && config.keeps_order && !config.has_extra_fields);
         assert_eq!(config.buffer.directory, Path::new("data/n1/bridge"));
-        assert_eq!(config.buffer.full, Full::Refuse);
+        assert_eq!(config.buffer.limits.full, BufferFull::Refuse);
         assert_eq!(config.capacity_bytes(), 1 << 30);
 
         let config = with("async: true", "").expect("valid");
-        assert_eq!(config.buffer.full, Full::DropOldest);
+        assert_eq!(config.buffer.limits.full, BufferFull::DropOldest);
         assert_eq!(config.capacity_bytes(), (1 << 30) + (64 << 20));
     }
 

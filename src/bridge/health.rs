@@ -3,29 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::config::Config;
 use super::kafka::Failure;
 use super::metrics::{Cause, Metrics};
 use super::reserve::Reserve;
-
-/// The interval between two log lines about a recurring problem.
-const REPEAT_AFTER: Duration = Duration::from_secs(60);
-
-/// Lets a recurring line through once a minute.
-#[derive(Debug, Default)]
-pub(super) struct Throttle(Option<Instant>);
-
-impl Throttle {
-    pub(super) fn is_due(&mut self) -> bool {
-        let is_due = self.0.is_none_or(|last| last.elapsed() >= REPEAT_AFTER);
-        if is_due {
-            self.0 = Some(Instant::now());
-        }
-        is_due
-    }
-}
+use crate::buffer::Throttle;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -104,7 +88,7 @@ impl Health {
             Cause::MissingTopic => {
                 log::error!(topic = topic; "the Kafka topic does not exist and is not created automatically; {advice}, its records wait in the bridge's buffer");
             }
-            Cause::Kafka | Cause::Quota | Cause::Disk => {
+            Cause::Kafka | Cause::Quota => {
                 log::warn!(topic = topic, error = error; "Kafka cannot take records now, retrying; they wait in the bridge's buffer; {advice}");
             }
         }
@@ -112,7 +96,7 @@ impl Health {
 
     /// Kafka refused one record for good.
     pub(super) fn rejected(&mut self, topic: &str, error: &str) {
-        let total = self.metrics.rejected.fetch_add(1, Relaxed) + 1;
+        let total = self.metrics.buffer.rejected.fetch_add(1, Relaxed) + 1;
         if self.rejections.is_due() {
             log::error!(topic = topic, error = error, total = total; "Kafka rejects records as too large or invalid, and they are dropped; check max.message.bytes, segment.bytes and socket.request.max.bytes");
         }
@@ -137,6 +121,6 @@ impl Health {
         let mut are_up = self.states.iter().map(|state| *state == State::Up);
         self.reserve.update(are_up.clone());
         let is_up = are_up.all(|is_up| is_up);
-        self.metrics.is_up.store(is_up, Relaxed);
+        self.metrics.buffer.is_up.store(is_up, Relaxed);
     }
 }

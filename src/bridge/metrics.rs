@@ -2,13 +2,14 @@
 //! The bridge's counters and gauges.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use corqtt_port::bridge::Backlog;
-use corqtt_port::kernel::wall_ms;
 
-/// Why an attempt to deliver or store records failed.
+use crate::buffer;
+
+/// Why an attempt to deliver records failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Cause {
     /// No connection, or no answer in time.
@@ -20,40 +21,34 @@ pub(super) enum Cause {
     Kafka,
     /// Kafka held the next request back.
     Quota,
-    Disk,
 }
 
 /// The labels of [`Cause`], in its order.
-const CAUSES: [&str; 7] = [
+const CAUSES: [&str; 6] = [
     "connection",
     "authentication",
     "authorization",
     "missing_topic",
     "kafka",
     "quota",
-    "disk",
 ];
 
 /// Written by the bridge's threads, read for `/metrics`.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    pub(super) backlog: Arc<Backlog>,
+    pub(super) buffer: Arc<buffer::Metrics>,
     /// The brokers and the default topic.
     place: String,
-    pub(super) sent: AtomicU64,
-    pub(super) retried: AtomicU64,
-    pub(super) rejected: AtomicU64,
-    pub(super) disk_bytes: AtomicU64,
-    /// The time of the oldest record in the buffer (ms since 1970); 0: it is empty.
-    pub(super) oldest_ms: AtomicU64,
-    pub(super) is_up: AtomicBool,
     errors: [AtomicU64; CAUSES.len()],
 }
 
 impl Metrics {
     pub(super) fn new(backlog: Arc<Backlog>, place: String) -> Self {
         Self {
-            backlog,
+            buffer: Arc::new(buffer::Metrics {
+                backlog,
+                ..Default::default()
+            }),
             place,
             ..Self::default()
         }
@@ -68,43 +63,36 @@ impl Metrics {
     }
 
     pub(crate) fn waiting_bytes(&self) -> u64 {
-        self.backlog.total_bytes()
+        self.buffer.backlog.total_bytes()
     }
 
     /// Records since start, by outcome.
     pub(crate) fn records(&self) -> [(&'static str, u64); 5] {
-        [
-            ("sent", self.sent.load(Relaxed)),
-            ("retried", self.retried.load(Relaxed)),
-            ("dropped_full", self.backlog.dropped()),
-            ("refused_full", self.backlog.refused()),
-            ("rejected", self.rejected.load(Relaxed)),
-        ]
+        self.buffer.outcomes()
     }
 
     /// Failed attempts since start, by cause.
     pub(crate) fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counts = self.errors.iter().map(|count| count.load(Relaxed));
-        CAUSES.into_iter().zip(counts)
+        CAUSES
+            .into_iter()
+            .zip(counts)
+            .chain([("disk", self.buffer.disk_errors.load(Relaxed))])
     }
 
     /// Name, help text and value of each gauge.
     #[rustfmt::skip]
     pub(crate) fn gauges(&self) -> [(&'static str, &'static str, u64); 4] {
-        let age_ms = match self.oldest_ms.load(Relaxed) {
-            0 => 0,
-            oldest_ms => wall_ms().saturating_sub(oldest_ms),
-        };
         [
-            ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.is_up.load(Relaxed).into()),
+            ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.buffer.is_up.load(Relaxed).into()),
             ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.waiting_bytes()),
-            ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.disk_bytes.load(Relaxed)),
-            ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", age_ms / 1000),
+            ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.buffer.disk_bytes.load(Relaxed)),
+            ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", self.buffer.age_secs()),
         ]
     }
 
     /// Whether Kafka takes records for all topics of the bridge.
     pub(crate) fn is_up(&self) -> bool {
-        self.is_up.load(Relaxed)
+        self.buffer.is_up.load(Relaxed)
     }
 }

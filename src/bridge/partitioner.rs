@@ -29,7 +29,8 @@ impl Partitioner {
             (Balancer::Fnv, _) | (_, true) => fnv,
             (Balancer::RoundRobin, false) => return self.next_in_turn(count),
             (Balancer::LeastBytes, false) => {
-                let bytes = record::record(entry, route, config).bytes();
+                let bytes =
+                    record::record(entry, record::Presence::default(), route, config).bytes();
                 return self.least_loaded(bytes as u64, count);
             }
         };

@@ -6,31 +6,27 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use corqtt_port::bridge::Entry;
-use corqtt_port::mailbox;
 use futures_util::future::join_all;
-use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::sleep;
 
-use super::buffer::Input;
 use super::config::Config;
 use super::health::Health;
 use super::kafka::{Failure, Kafka, METADATA_AGE_MAX};
 use super::metrics::{Cause, Metrics};
 use super::partitioner::Partitioner;
-use super::queue::Loan;
+use super::record::Presence;
 use super::reserve::Reserve;
 use super::sender::{Item, Partition, Sender};
+use crate::buffer::{Loan, Reader, Sink, backoff};
 
+const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_BELOW_BYTES: usize = 256 << 10;
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// What the producers share.
@@ -39,30 +35,31 @@ pub(super) struct Parts {
     pub(super) config: Arc<Config>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) reserve: Arc<Reserve>,
-    pub(super) buffer: mailbox::Sender<Input>,
-    pub(super) is_stopping: watch::Receiver<bool>,
 }
 
-/// Starts the thread with a producer for each of the buffer's queues.
-pub(super) fn start(parts: Parts, queues: usize) -> io::Result<()> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().build()?;
-    let run = move || {
-        let (config, metrics) = (parts.config.clone(), parts.metrics.clone());
-        let health = Health::new(config, metrics, parts.reserve.clone(), queues);
-        let health = RefCell::new(health);
-        let producers = (0..queues).map(|queue| Producer::new(&parts, &health, queue).run());
-        runtime.block_on(join_all(producers));
-    };
-    let thread = std::thread::Builder::new().name("bridge-kafka".to_owned());
-    thread.spawn(run).map(drop)
+/// Runs a producer for each of the buffer's queues.
+pub(super) async fn run(parts: &Parts, readers: &[Reader]) {
+    let (config, metrics) = (parts.config.clone(), parts.metrics.clone());
+    let health = RefCell::new(Health::new(
+        config,
+        metrics,
+        parts.reserve.clone(),
+        readers.len(),
+    ));
+    join_all(
+        readers
+            .iter()
+            .map(|reader| reader.feed(Producer::new(parts, &health, reader))),
+    )
+    .await;
 }
 
 #[derive(Debug)]
 struct Producer<'a> {
     parts: &'a Parts,
     health: &'a RefCell<Health>,
-    queue: usize,
+    reader: &'a Reader,
+    probe_after: Duration,
     kafka: Kafka<'a>,
     /// By topic. A queue has entries for several topics only if the routes changed since they were stored.
     partitioners: HashMap<&'a str, Partitioner>,
@@ -70,48 +67,50 @@ struct Producer<'a> {
     failures: HashMap<Cause, u32>,
 }
 
+impl Sink for Producer<'_> {
+    fn loan_bytes(&self) -> usize {
+        LOAN_BYTES
+    }
+
+    async fn deliver(&mut self, loan: &Loan) {
+        self.produce(loan).await;
+        self.probe_after = METADATA_AGE_MAX;
+        if loan.bytes() < LINGER_BELOW_BYTES {
+            sleep(LINGER).await;
+        }
+    }
+
+    fn probe_after(&self) -> Duration {
+        self.probe_after
+    }
+
+    async fn probe(&mut self) {
+        self.probe_after = self.check_topic().await;
+    }
+}
+
 impl<'a> Producer<'a> {
-    fn new(parts: &'a Parts, health: &'a RefCell<Health>, queue: usize) -> Self {
+    fn new(parts: &'a Parts, health: &'a RefCell<Health>, reader: &'a Reader) -> Self {
         Self {
             parts,
             health,
-            queue,
+            reader,
+            probe_after: Duration::ZERO,
             kafka: Kafka::new(&parts.config.kafka),
             partitioners: HashMap::new(),
             failures: HashMap::new(),
         }
     }
 
-    /// Runs until the buffer has ended.
-    async fn run(mut self) {
-        let mut probe_at = Instant::now();
-        loop {
-            let (queue, (reply, mut next)) = (self.queue, oneshot::channel());
-            self.parts.buffer.push(Input::Next { queue, reply });
-            let loan = loop {
-                match timeout_at(probe_at, &mut next).await {
-                    Ok(Ok(loan)) => break loan,
-                    Ok(Err(_)) => return,
-                    Err(_) => {
-                        let pause = self.probe().await;
-                        probe_at = Instant::now() + pause;
-                    }
-                }
-            };
-            self.deliver(&loan).await;
-            probe_at = Instant::now() + METADATA_AGE_MAX;
-            if loan.entries.len() < LINGER_BELOW_BYTES {
-                sleep(LINGER).await;
-            }
-        }
-    }
-
-    /// Asks for the queue's topic while there is nothing to send, so that a problem shows before records wait for it.
-    /// Returns the time until the next probe.
-    async fn probe(&mut self) -> Duration {
+    /// Asks for the queue's topic. Returns the time until the next probe.
+    async fn check_topic(&mut self) -> Duration {
         let routes = &self.parts.config.routes;
         let others = routes.other_topics();
-        let own = self.queue.checked_sub(1).and_then(|at| others.get(at));
+        let own = self
+            .reader
+            .queue()
+            .checked_sub(1)
+            .and_then(|at| others.get(at));
         let topic = own.copied().unwrap_or_else(|| routes.default_topic());
         match self.kafka.leaders(topic).await {
             Err(failure) => self.failed(topic, &failure),
@@ -123,59 +122,47 @@ impl<'a> Producer<'a> {
     }
 
     /// Returns when each entry is in Kafka, rejected by it, or dropped by the buffer.
-    async fn deliver(&mut self, loan: &Loan) {
+    async fn produce(&mut self, loan: &Loan) {
         let items = self.items(loan);
         let mut pending: Vec<_> = items.iter().collect();
         loop {
             let head = loan.dropped_below();
             let dropped = pending.drain(..pending.partition_point(|item| item.offset < head));
-            let backlog = &self.parts.metrics.backlog;
+            let backlog = &self.parts.metrics.buffer.backlog;
             backlog.count_dropped(dropped.count() as u64);
             let Some(topic) = pending.first().map(|item| item.topic) else {
                 return;
             };
-            let was_stopping = *self.parts.is_stopping.borrow();
+            let was_stopping = self.reader.is_stopping();
             let Err(failure) = self.attempt(topic, &mut pending).await else {
                 self.succeeded();
                 continue;
             };
-            let retried = &self.parts.metrics.retried;
+            let retried = &self.parts.metrics.buffer.retried;
             retried.fetch_add(pending.len() as u64, Relaxed);
             let pause = self.failed(topic, &failure);
-            if was_stopping {
-                if self.is_lasting(failure.cause) {
-                    self.parts.buffer.push(Input::Failed { queue: self.queue });
-                }
-                sleep(pause).await;
-            } else {
-                // a broker that begins to stop tries again at once
-                let mut is_stopping = self.parts.is_stopping.clone();
-                let _ = timeout(pause, is_stopping.wait_for(|is| *is)).await;
+            if was_stopping && self.is_lasting(failure.cause) {
+                self.reader.give_up();
             }
+            self.reader.pause(pause, was_stopping).await;
         }
     }
 
     fn items<'loan>(&self, loan: &'loan Loan) -> Vec<Item<'a, 'loan>> {
         let routes = &self.parts.config.routes;
-        let mut end = loan.offset;
-        let items = Entry::all(&loan.entries).map(|(entry, bytes)| {
-            let (offset, route) = (end, routes.find(&entry));
-            end += bytes.len() as u64;
+        self.reader.decode(loan, |offset, event, _| {
+            let presence = Presence::of(&event);
+            let entry = event.into();
+            let route = routes.find(&entry);
             Item {
                 offset,
                 entry,
+                presence,
                 route,
                 topic: route.map_or_else(|| routes.default_topic(), |route| &route.topic),
                 is_restamped: Cell::new(false),
             }
-        });
-        let items = items.collect();
-        let bytes = loan.offset + loan.entries.len() as u64 - end;
-        if bytes > 0 {
-            self.parts.metrics.count_error(Cause::Disk);
-            log::error!(bytes = bytes; "a part of the bridge's buffer is damaged and is skipped");
-        }
-        items
+        })
     }
 
     /// Sends the pending entries for `topic`, to all brokers at once. What is left stays in `pending`, in order.
@@ -226,7 +213,7 @@ impl<'a> Producer<'a> {
 
     fn succeeded(&mut self) {
         self.failures.clear();
-        self.health.borrow_mut().succeeded(self.queue);
+        self.health.borrow_mut().succeeded(self.reader.queue());
     }
 
     /// Returns the time to wait before the next attempt.
@@ -237,7 +224,7 @@ impl<'a> Producer<'a> {
             self.kafka.disconnect();
         }
         let times = self.failures.entry(cause).or_default();
-        let pause = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(*times));
+        let pause = backoff(*times, BACKOFF_MAX);
         *times = times.saturating_add(1);
         if self.is_lasting(cause) {
             if matches!(
@@ -247,9 +234,9 @@ impl<'a> Producer<'a> {
                 self.kafka.change_contact();
             }
             let mut health = self.health.borrow_mut();
-            health.failed(self.queue, topic, failure);
+            health.failed(self.reader.queue(), topic, failure);
         }
-        pause.min(BACKOFF_MAX)
+        pause
     }
 
     /// Whether `cause` has come up more often than it does with a healthy Kafka.
@@ -259,7 +246,7 @@ impl<'a> Producer<'a> {
             Cause::Connection => 1,
             // asking for a topic creates it, and leaders take a moment to start or change
             Cause::MissingTopic | Cause::Kafka => 5,
-            Cause::Authentication | Cause::Authorization | Cause::Quota | Cause::Disk => 0,
+            Cause::Authentication | Cause::Authorization | Cause::Quota => 0,
         };
         self.failures
             .get(&cause)

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use corqtt_codec::PublishProperties;
-use corqtt_port::bridge::{Action, Entry, Publish};
+use corqtt_port::bridge::{Action, Entry, Event, Kind, Publish};
 use serde::{Serialize, Serializer};
 
 use super::config::Config;
@@ -33,13 +33,38 @@ impl Record {
     }
 }
 
+/// What a connect or disconnect has beside its [`Entry`], with `sequence: true`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Presence<'a> {
+    sequence: Option<u64>,
+    dead_node: Option<&'a str>,
+}
+
+impl<'a> Presence<'a> {
+    pub(super) const fn of(event: &Event<'a>) -> Self {
+        let dead_node = match event.kind {
+            Kind::Disconnected { node, .. } => node,
+            _ => None,
+        };
+        Self {
+            sequence: event.sequence(),
+            dead_node,
+        }
+    }
+}
+
 /// The record of `entry`, which takes `route`.
-pub(super) fn record(entry: &Entry<'_>, route: Option<&Route>, config: &Config) -> Record {
+pub(super) fn record(
+    entry: &Entry<'_>,
+    presence: Presence<'_>,
+    route: Option<&Route>,
+    config: &Config,
+) -> Record {
     let (value, headers) = match (&entry.action, route) {
         (Action::Publish(publish), Some(route)) if route.value == Value::Raw => {
             (publish.payload.to_vec(), headers(entry, publish))
         }
-        _ => (json(entry, config), Vec::new()),
+        _ => (json(entry, presence, config), Vec::new()),
     };
     Record {
         key: key(entry, route),
@@ -112,6 +137,8 @@ struct Json<'a> {
     retain: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     properties: Option<Properties<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sequence: Option<u64>,
 }
 
 #[derive(Default, PartialEq, Serialize)]
@@ -143,15 +170,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-fn json(entry: &Entry<'_>, config: &Config) -> Vec<u8> {
+fn json(entry: &Entry<'_>, presence: Presence<'_>, config: &Config) -> Vec<u8> {
     let mut json = Json {
         clientid: entry.client_id,
         username: entry.username,
         ts: entry.at_ms / 1000,
+        sequence: presence.sequence,
         ..Json::default()
     };
     if config.has_extra_fields {
-        json.node = &config.node;
+        json.node = presence.dead_node.unwrap_or(&config.node);
     }
     match &entry.action {
         Action::Connect {

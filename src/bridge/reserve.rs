@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_port::bridge::Backlog;
 
-use super::config::{Config, Full};
+use super::config::Config;
+use crate::settings::BufferFull;
 
 /// The reserve is `1 / PARTS` of the buffer.
 const PARTS: u64 = 4;
@@ -31,9 +32,9 @@ impl Reserve {
         let names = [routes.default_topic()].into_iter();
         let names = names.chain(routes.other_topics());
         let topics = names.map(|name| (name.to_owned(), false.into())).collect();
-        let start_bytes = match config.buffer.full {
-            Full::Refuse => capacity - capacity / PARTS,
-            Full::DropOldest => u64::MAX,
+        let start_bytes = match config.buffer.limits.full {
+            BufferFull::Refuse => capacity - capacity / PARTS,
+            BufferFull::DropOldest => u64::MAX,
         };
         Self {
             config,

@@ -11,7 +11,7 @@ use super::config::Config;
 use super::health::Health;
 use super::kafka::{Failure, Fit, Leader, Outcome, Request};
 use super::metrics::Metrics;
-use super::record::record;
+use super::record::{Presence, record};
 use super::routes::Route;
 
 /// An entry of a loan, and where the current settings send it.
@@ -19,6 +19,7 @@ use super::routes::Route;
 pub(super) struct Item<'a, 'loan> {
     pub(super) offset: u64,
     pub(super) entry: Entry<'loan>,
+    pub(super) presence: Presence<'loan>,
     pub(super) route: Option<&'a Route>,
     pub(super) topic: &'a str,
     /// Kafka refused the entry's time, so its record gets the time of sending.
@@ -72,7 +73,7 @@ impl Sender<'_> {
     fn fill(&self, request: &mut Request, partitions: &[&mut Partition<'_, '_, '_>]) {
         for partition in partitions {
             for item in &partition.items {
-                let mut record = record(&item.entry, item.route, self.config);
+                let mut record = record(&item.entry, item.presence, item.route, self.config);
                 if item.is_restamped.get() {
                     record.timestamp_ms = wall_ms();
                 }
@@ -94,11 +95,11 @@ impl Sender<'_> {
     ) -> Result<(), Failure> {
         match outcome {
             Outcome::Stored => {
-                self.metrics.sent.fetch_add(count as u64, Relaxed);
+                self.metrics.buffer.sent.fetch_add(count as u64, Relaxed);
                 items.drain(..count);
             }
             Outcome::Split => {
-                self.metrics.retried.fetch_add(count as u64, Relaxed);
+                self.metrics.buffer.retried.fetch_add(count as u64, Relaxed);
             }
             Outcome::Rejected(error) => {
                 self.health.borrow_mut().rejected(self.topic, &error);
@@ -109,7 +110,7 @@ impl Sender<'_> {
                 if !restamp(&items[..count], &positions) {
                     return Err(failure);
                 }
-                self.metrics.retried.fetch_add(count as u64, Relaxed);
+                self.metrics.buffer.retried.fetch_add(count as u64, Relaxed);
                 let mut health = self.health.borrow_mut();
                 health.restamped(self.topic, &failure.error);
             }
@@ -146,6 +147,7 @@ mod tests {
                 username: "",
                 action: Action::Disconnect { cause: "" },
             },
+            presence: Presence::default(),
             route: None,
             topic: "t",
             is_restamped: Cell::new(false),

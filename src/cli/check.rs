@@ -12,8 +12,9 @@ use crate::edge::Http;
 use crate::redis_client::Connector;
 use crate::settings::{
     ExtendedSettings, Level, Limit, Settings, SettingsError, StorageSync, StorageWay,
+    without_secrets,
 };
-use crate::{auth, bridge, mqtt_bridge, tls, wiring};
+use crate::{auth, bridge, events, mqtt_bridge, tls, wiring};
 
 /// What `--check` prints, and its exit code: 0 if no problem is found, else 1. Files and certificates are read; no address
 /// is bound, no server is contacted and no store is opened.
@@ -48,6 +49,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
             );
             errors.extend(mqtt_bridge::check(&settings.mqtt_bridges));
             errors.extend(start_errors(settings));
+            errors.extend(events::Config::read(&settings.events).err());
             let roster_file = settings.roster_file.as_deref();
             errors.extend(roster_file.and_then(|path| crate::cluster::roster::read(path).err()));
             let auth = auth::Config::read(settings).map_err(|error| errors.push(error));
@@ -69,7 +71,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
 }
 
 /// Looks for errors in certificates, allowed origins, cluster secrets and directories that would stop a start.
-fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
+fn start_errors(settings: &ExtendedSettings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
     for listener in &settings.listeners {
         let id = &listener.id;
@@ -115,7 +117,20 @@ fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
             settings.log.file.as_deref().and_then(Path::parent),
         ),
     ];
-    for (flag, directory) in directories {
+    let events = &settings.events;
+    let of_ledger = (
+        "events.path",
+        (events.has_topics || !events.webhooks.is_empty()).then_some(&*events.directory),
+    );
+    let of_webhooks = events
+        .webhooks
+        .iter()
+        .map(|of| ("events.webhooks.buffer.path", Some(&*of.directory)));
+    for (flag, directory) in directories
+        .into_iter()
+        .chain([of_ledger])
+        .chain(of_webhooks)
+    {
         let existing = directory.and_then(|path| path.ancestors().find(|path| path.exists()));
         if let Some(file) = existing.filter(|path| !path.is_dir()) {
             errors.push(anyhow!(
@@ -212,6 +227,27 @@ fn would_run(
     }
     if let Some(bridge) = bridge {
         item("bridge", format_args!("{bridge}"));
+    }
+    if settings.events.has_topics {
+        item("events", format_args!("below $SYS/brokers/"));
+    }
+    for webhook in &settings.events.webhooks {
+        let events: Vec<_> = webhook
+            .selection
+            .events
+            .iter()
+            .map(|name| name.name())
+            .collect();
+        let (name, url) = (&webhook.name, without_secrets(webhook.url.expose()));
+        let signed = if webhook.secret_file.is_some() {
+            "signed"
+        } else {
+            "not signed"
+        };
+        item(
+            "webhook",
+            format_args!("{name} to {url}, {signed}: {}", events.join(" ")),
+        );
     }
     match settings.limits.connections {
         Limit::Derived if settings.has_quic() => item(

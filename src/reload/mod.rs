@@ -6,7 +6,7 @@ pub(crate) mod watch;
 use std::collections::BTreeSet;
 
 use crate::settings::command_line::Args;
-use crate::settings::{ExtendedSettings, Settings, take_reloaded};
+use crate::settings::{ExtendedSettings, Settings, is_reloaded, take_reloaded};
 
 /// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +111,7 @@ fn changed(before: &Settings, now: &Settings) -> Option<String> {
     let names: BTreeSet<String> = values(before)
         .symmetric_difference(&values(now))
         .map(|(name, _)| name.clone())
+        .filter(|name| !is_reloaded(name))
         .collect();
     if names.is_empty() {
         // `named` omits the listener blocks and masks secrets, so one of those has changed

@@ -8,6 +8,7 @@ mod access;
 mod auth;
 mod bridges;
 mod cluster;
+mod events;
 mod listeners;
 mod logging;
 mod login;
@@ -78,6 +79,7 @@ impl Builder<'_> {
         let shared = self.shared();
         let limits = self.limits();
         let login = self.login(&storage.path);
+        let events = self.events(&storage.path);
         let log = self.log();
         let values = self.values;
         let dashboard = values.bool("dashboard-enable").then(|| DashboardSettings {
@@ -149,6 +151,7 @@ impl Builder<'_> {
                 base: settings,
                 forwarded_from,
                 record_bytes_max,
+                events,
                 roster_file,
                 replicas,
                 mqtt_bridges,

@@ -120,6 +120,25 @@ choices! {
 }
 
 choices! {
+    /// What a full buffer of events does.
+    pub(crate) BufferFull {
+        DropOldest = "drop-oldest",
+        Refuse = "refuse",
+    }
+}
+
+choices! {
+    /// The events that a webhook can take.
+    pub(crate) EventName {
+        Connected = "client.connected",
+        Disconnected = "client.disconnected",
+        Subscribed = "session.subscribed",
+        Unsubscribed = "session.unsubscribed",
+        Publish = "message.publish",
+    }
+}
+
+choices! {
     /// The driver that runs a shard's event loop.
     pub Runtime {
         /// glommio, or epoll where io_uring is denied or the memlock limit is too low.

@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 
 use super::bridges::MqttBridgeSettings;
+use super::events::EventSettings;
 use super::{Cidr, Limit, Settings, SettingsError, host_name, layers};
 use crate::settings::command_line::Args;
 
@@ -22,6 +23,7 @@ pub struct ExtendedSettings {
     /// The file with the names of the nodes that the cluster is meant to have. `None` if it is not set, or outside
     /// cluster mode.
     pub roster_file: Option<PathBuf>,
+    pub(crate) events: EventSettings,
     /// `cluster.replicas`: 1 or 3. `None`: the cluster keeps its value.
     pub replicas: Option<u8>,
     /// `cluster.zone`: what this node may fail together with.
@@ -101,6 +103,11 @@ impl From<Settings> for ExtendedSettings {
     fn from(base: Settings) -> Self {
         Self {
             stored_queues: StoredQueueLimits::of(&base, Limit::Derived),
+            events: EventSettings {
+                has_topics: false,
+                directory: base.storage.path.join("events"),
+                webhooks: Vec::new(),
+            },
             base,
             forwarded_from: BTreeMap::new(),
             record_bytes_max: BTreeMap::new(),

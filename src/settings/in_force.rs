@@ -9,8 +9,8 @@ use super::table::{ROWS, Row};
 use super::value::{Kind, Value};
 use super::{ListenerSettings, Settings};
 
-/// The lists of blocks whose changes take effect at SIGHUP, as JSON pointers into the document.
-const RELOADED: [&str; 2] = ["/mqtt/bridges", "/events/webhooks"];
+/// The settings whose changes take effect at SIGHUP, as JSON pointers into the document.
+const RELOADED: [&str; 3] = ["/mqtt/bridges", "/events/topics", "/events/webhooks"];
 
 const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 
@@ -34,6 +34,13 @@ pub(super) fn document(settings: &Settings, values: &Values) -> Json {
         listeners.extend(by_flag);
     }
     document
+}
+
+/// Whether SIGHUP applies the setting with this key.
+pub(crate) fn is_reloaded(key: &str) -> bool {
+    RELOADED
+        .iter()
+        .any(|pointer| pointer[1..].split('/').eq(key.split('.')))
 }
 
 /// Replaces the parts of `document` that SIGHUP applies with those of `newer`.
@@ -111,6 +118,10 @@ fn of_row(values: &Values, row: &Row) -> Json {
         // use the level's name, since flags and files number the levels differently
         (Value::Level(level), _) => json!(level.filter().as_str().to_lowercase()),
         (Value::Choice(index), Kind::Choice(choices)) => json!(choices[index].name()),
+        (Value::Map(pairs), Kind::SecretMap) => pairs
+            .into_iter()
+            .map(|(key, _)| (key, json!(shown)))
+            .collect(),
         (Value::Map(pairs), _) => pairs
             .into_iter()
             .map(|(key, text)| (key, json!(text)))

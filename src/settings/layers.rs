@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::encoding::{Comments, decode};
 use super::error::Problem;
+use super::events::without_secrets;
 use super::nearest::nearest;
 use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
@@ -363,7 +364,8 @@ impl Values {
     fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
         let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
-            (Kind::Secret, _) => "***".to_owned(),
+            (Kind::Url, Raw::Scalar(text)) => without_secrets(text),
+            (Kind::Secret | Kind::SecretMap | Kind::Url, _) => "***".to_owned(),
             (Kind::RedisAddress, Raw::Scalar(text)) => without_password(text),
             (_, Raw::Scalar(text)) => text.clone(),
             (_, Raw::List(items)) => items.join(","),

@@ -19,6 +19,7 @@ pub(crate) mod command_line;
 mod document;
 mod encoding;
 mod error;
+mod events;
 mod extended;
 mod in_force;
 mod layers;
@@ -56,7 +57,9 @@ pub use value::{Address, Cidr, Host, Level, Secret};
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
 
-pub(crate) use in_force::take_reloaded;
+pub(crate) use choices::{BufferFull, EventName};
+pub(crate) use events::{EventSettings, Selection, WebhookSettings, without_secrets};
+pub(crate) use in_force::{is_reloaded, take_reloaded};
 pub(crate) use nearest::{nearest, typo_distance_max};
 pub(crate) use value::read_bool;
 

@@ -5,9 +5,9 @@
 //! order of the documentation, and the rows of one YAML block must be adjacent.
 
 use super::choices::{
-    AuthSource, AuthWay, BridgeWay, CertificateUser, DISCOVERY_WAYS, Direction, GroupStrategy,
-    Leave, ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull, Protocol, QueueFull,
-    RAFT_IMPLS, RaftBootstrap, Runtime, StorageWay, TlsVersion,
+    AuthSource, AuthWay, BridgeWay, BufferFull, CertificateUser, DISCOVERY_WAYS, Direction,
+    GroupStrategy, Leave, ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull,
+    Protocol, QueueFull, RAFT_IMPLS, RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 use super::quantity;
 use super::value::{Dialect, Kind, Raw, Unit, Value};
@@ -463,6 +463,27 @@ pub(super) const ROWS: &[Row] = &[
         "PEM file with this node's certificate chain, valid as server and client for cluster.tls.name"),
     key("cluster.tls.node-key", Kind::Path, Preset::None, "PEM file with this node's private key"),
     key("cluster.tls.name", Kind::Text, Is("corqtt"), "DNS name that every node's certificate has"),
+
+    key("events.topics", Kind::Bool, Is("false"), "publish connects and disconnects below $SYS/brokers/NODE/clients/").flag("event-topics"),
+    key("events.path", Kind::Path, Derived("<storage-path>/events"), "directory of the webhooks' buffers, and of a single broker's record of reported connections"),
+    key("events.webhooks[].name", Kind::Text, Preset::None, "name of the webhook in the API, the metrics and the log, and of its buffer"),
+    key("events.webhooks[].url", Kind::Url, Preset::None, "where the events are posted"),
+    key("events.webhooks[].events", Kind::Texts, Is("client.connected, client.disconnected"),
+        "the events that are sent; there are also session.subscribed, session.unsubscribed and message.publish"),
+    key("events.webhooks[].topics", Kind::Filters, Derived("every topic"), "the topics of message.publish"),
+    key("events.webhooks[].secret-file", Kind::Path, Preset::None, "file with the secrets that sign each request, one per line: whsec_ and base64"),
+    key("events.webhooks[].headers", Kind::SecretMap, Preset::None, "further headers of each request"),
+    key("events.webhooks[].batch", number(1, 10_000), Is("1"), "most events in one request; above 1, the body is a JSON array"),
+    key("events.webhooks[].concurrency", number(1, 1024), Is("100"), "most requests at once; the events of one client never overlap"),
+    key("events.webhooks[].timeout", seconds(1, 300), Is("10s"), "time for one request, after which it is sent again"),
+    key("events.webhooks[].tls.ca-cert", Kind::Path, Derived("the system's authorities"), "PEM file with the authorities of the receiver's certificate"),
+    key("events.webhooks[].tls.client-cert", Kind::Path, Preset::None, "PEM file with the certificate that the broker shows"),
+    key("events.webhooks[].tls.client-key", Kind::Path, Preset::None, "PEM file with the key of client-cert"),
+    key("events.webhooks[].buffer.memory-bytes", bytes(0, 1 << 50), Is("64MiB"), "events that wait in memory"),
+    key("events.webhooks[].buffer.disk-bytes", bytes(0, 1 << 50), Is("1GiB"), "events that wait on disk; 0 = memory only"),
+    key("events.webhooks[].buffer.path", Kind::Path, Derived("<events.path>/webhooks/<name>"), "directory of the buffer"),
+    key("events.webhooks[].buffer.full", Kind::Choice(BufferFull::CHOICES), Is("drop-oldest"),
+        "what a full buffer does; refuse turns QoS 1 and 2 publishes down, and drops other new events"),
 
     key("redis.options.addr", Kind::RedisAddress, Is("127.0.0.1:6379"),
         "redis; named without storage-way it selects the redis store").flag("redis"),

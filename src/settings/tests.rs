@@ -163,6 +163,10 @@ fn full() -> Tree {
         ("cluster.tls.node-key", "key.pem"),
         ("dashboard.tls.server-cert", "cert.pem"),
         ("dashboard.tls.server-key", "key.pem"),
+        ("events.webhooks[].name", "backend"),
+        ("events.webhooks[].url", "https://b.example"),
+        ("events.webhooks[].tls.client-cert", "cert.pem"),
+        ("events.webhooks[].tls.client-key", "key.pem"),
         ("log.filename", "a.log"),
         ("log.output", "both"),
         ("mqtt.listeners[].address", "\":8084\""),
@@ -193,6 +197,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
     let differs = |text: &String| Some(text.as_str()) != now;
     match row.key {
         Some("mqtt.bridges[].address") => return "wss://hub.example".into(),
+        Some("events.webhooks[].events") => return "message.publish".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("max-record-bytes") => return "1KiB".into(),
@@ -229,9 +234,10 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Kind::Ip => "127.0.0.2".into(),
         Kind::Cpus => "[1, 0]".into(),
         Kind::Cidrs => "10.0.0.0/8".into(),
-        Kind::Texts => "https://a.example".into(),
+        Kind::Filters => "a/+".into(),
+        Kind::Texts | Kind::Url => "https://a.example".into(),
         // the value must also be a valid strategy, for `mqtt.shared.groups`
-        Kind::Map => "{zone: random}".into(),
+        Kind::Map | Kind::SecretMap => "{zone: random}".into(),
     }
 }
 
@@ -539,14 +545,15 @@ fn the_documented_defaults_are_the_defaults() {
             }
         })
         .collect();
-    // a bridge has keys without a default
+    // a bridge and a webhook have keys without a default
     let uncommented = uncommented
         .replacen(
             "- name:\n      address: \":1884\"",
             "- name: a\n      address: mqtt://a",
             1,
         )
-        .replace("- filter:", "- filter: a");
+        .replace("- filter:", "- filter: a")
+        .replace("- name:\n      url:", "- name: a\n      url: http://a");
     let mut documented = from_yaml(&uncommented);
     let mut default = from_yaml("cluster:");
     // listeners are not compared: an explicit `:1883` binds to all interfaces, and the default to loopback

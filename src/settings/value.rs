@@ -9,6 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corqtt_codec::TopicFilter;
+use reqwest::Url;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
 
@@ -62,6 +64,12 @@ pub(super) enum Kind {
     Texts,
     /// Keys that the user chooses, with text values.
     Map,
+    /// As `Map`, with values that are masked wherever settings are shown.
+    SecretMap,
+    /// `http://` or `https://`. Only its origin is shown.
+    Url,
+    /// MQTT topic filters, which may contain commas.
+    Filters,
 }
 
 /// The unit of a plain number.
@@ -392,7 +400,7 @@ impl Kind {
             Raw::Scalar(text) => self.read_scalar(text.trim(), dialect),
             Raw::List(items) => self.read_list(items),
             Raw::Map(pairs) => match self {
-                Self::Map => Ok(Value::Map(pairs.clone())),
+                Self::Map | Self::SecretMap => Ok(Value::Map(pairs.clone())),
                 _ => Err(self.expected(dialect)),
             },
         }
@@ -438,16 +446,19 @@ impl Kind {
             Self::Ip if text.is_empty() => Some(Value::Absent),
             Self::Ip => read_ip(text).map(Value::Ip),
             Self::Cpus => read_cpus(text).map(Value::Cpus),
-            Self::HostPorts | Self::Cidrs | Self::Texts => {
+            Self::HostPorts | Self::Cidrs | Self::Texts | Self::Filters => {
                 return self.read_list(&[text.to_owned()]);
             }
-            Self::Map => None,
+            Self::Map | Self::SecretMap => None,
+            Self::Url => Url::parse(text)
+                .is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+                .then(|| Value::Text(text.to_owned())),
         };
         value.ok_or_else(|| self.expected_instead_of(text, dialect))
     }
 
-    fn read_list(self, items: &[String]) -> Result<Value, String> {
-        let items = items.iter().flat_map(|item| item.split(','));
+    fn read_list(self, written: &[String]) -> Result<Value, String> {
+        let items = written.iter().flat_map(|item| item.split(','));
         let items = items.map(str::trim).filter(|item| !item.is_empty());
         let value = match self {
             Self::HostPorts => items
@@ -458,6 +469,10 @@ impl Kind {
                 .map(Cidr::read)
                 .collect::<Option<_>>()
                 .map(Value::Cidrs),
+            Self::Filters => written
+                .iter()
+                .all(|text| TopicFilter::parse(text).is_ok_and(|filter| !filter.is_shared()))
+                .then(|| Value::Texts(written.to_vec())),
             Self::Texts => Some(Value::Texts(items.map(str::to_owned).collect())),
             Self::Cpus => items
                 .map(read_cpus)
@@ -547,7 +562,9 @@ impl Kind {
             Self::HostPorts => "a list of HOST:PORT".into(),
             Self::Cidrs => "a list of address ranges like 10.0.0.0/8".into(),
             Self::Texts => "a list of texts".into(),
-            Self::Map => "a block of keys with texts".into(),
+            Self::Url => "a URL that begins with http:// or https://".into(),
+            Self::Filters => "a list of MQTT topic filters without $share".into(),
+            Self::Map | Self::SecretMap => "a block of keys with texts".into(),
         }
     }
 }

@@ -254,6 +254,15 @@ pub(crate) fn client(
     Ok(Arc::new(builder.with_client_auth_cert(certificates, key)?))
 }
 
+/// reqwest wants TLS settings even for `http://`, and its own need the system's authorities, which a container may lack.
+pub(crate) fn unused_client() -> anyhow::Result<rustls::ClientConfig> {
+    let builder = rustls::ClientConfig::builder_with_provider(ring::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions()?;
+    Ok(builder
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth())
+}
+
 pub(crate) fn system_roots() -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

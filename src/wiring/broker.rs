@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The running broker: the threads that it owns.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Clients, Driven, ToShard};
@@ -10,6 +10,7 @@ use crate::auth::Authority;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::edge::Edge;
+use crate::events::Events;
 use crate::mqtt_bridge::MqttBridges;
 use crate::quic_listener::QuicListeners;
 use crate::settings::Leave;
@@ -37,6 +38,8 @@ pub struct Broker {
     pub(super) cluster: Option<Cluster>,
     /// `None`: nothing is sent to Kafka.
     pub(super) bridge: Option<Bridge>,
+    /// `None` once the drain has taken them.
+    pub(super) events: Mutex<Option<Events>>,
     /// What this node does about its cluster at shutdown.
     pub(super) leave: Leave,
 }
@@ -47,6 +50,10 @@ impl Broker {
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.edge.is_serving()
+    }
+
+    pub(super) fn events(&self) -> MutexGuard<'_, Option<Events>> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why this node cannot stay in its cluster, if that is what stops the broker.

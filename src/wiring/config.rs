@@ -26,6 +26,8 @@ const NODE_DESCRIPTORS: u64 = 256;
 /// File descriptors of a shard beside its listeners: epoll set, timer, inbox and probes. A glommio executor adds its own.
 const SHARD_DESCRIPTORS: u64 = 4;
 const EXECUTOR_DESCRIPTORS: u64 = 4;
+/// File descriptors of a webhook beside its connections: its buffer and its runtime.
+const WEBHOOK_DESCRIPTORS: u64 = 4;
 /// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
 const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
 /// Warn if the limit of open files allows fewer connections than this.
@@ -45,7 +47,13 @@ pub(crate) fn config(
         listeners.extend(listen(listener, record_bytes_max, certificates)?);
     }
     let runtime = runtime(settings, shards)?;
-    let reserved = reserved_descriptors(shards, runtime, listeners.len());
+    let of_webhooks = settings
+        .events
+        .webhooks
+        .iter()
+        .map(|of| of.concurrency as u64 + WEBHOOK_DESCRIPTORS);
+    let reserved =
+        reserved_descriptors(shards, runtime, listeners.len()) + of_webhooks.sum::<u64>();
     Ok(Config {
         shards,
         nodes: match settings.cluster {

@@ -10,6 +10,7 @@ use super::broker::Broker;
 use crate::auth::Authority;
 use crate::cluster::Cluster;
 use crate::edge::http::Login;
+use crate::events;
 use crate::reload::Outcome;
 use crate::reload::watch::FileSet;
 use crate::settings::ExtendedSettings;
@@ -65,7 +66,24 @@ impl Broker {
     /// Takes over the settings that can change at SIGHUP.
     pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         self.edge.show_reloaded(&settings.in_force);
-        Vec::from_iter(self.mqtt_bridges.reload(&settings.mqtt_bridges))
+        let mut outcomes = Vec::from_iter(self.mqtt_bridges.reload(&settings.mqtt_bridges));
+        outcomes.extend(self.apply_events(settings));
+        outcomes
+    }
+
+    fn apply_events(&self, settings: &ExtendedSettings) -> Option<Outcome> {
+        let mut events = self.events();
+        let events = events.as_mut()?;
+        match events::Config::read(&settings.events).and_then(|config| events.apply(config)) {
+            Ok(()) => events
+                .is_running()
+                .then(|| Outcome::taken_over("webhooks and topics", "events")),
+            Err(error) => Some(Outcome::kept(
+                "webhooks and topics",
+                "events",
+                format!("{error:#}"),
+            )),
+        }
     }
 }
 

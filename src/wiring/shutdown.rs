@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Takes the broker down: clients first, then the cluster, the store and the bridge.
+//! Takes the broker down: clients first, then the cluster, the store, the events and the bridge.
 //!
 //! In a complete drain the store stops after the shards, so that it commits everything that was acknowledged. An abrupt
 //! stop ends the store while the shards still run.
@@ -12,6 +12,7 @@ use corqtt_shards::{DrainStep, ToShard};
 
 use super::broker::Broker;
 use super::inboxes::Asked;
+use crate::events::Events;
 use crate::settings::Leave;
 use crate::store::StoreThread;
 
@@ -40,15 +41,23 @@ impl Broker {
         }
         let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
         let bridge = self.bridge.take();
-        let drained = self.drain_clients(timeout, deadline);
-        // the bridge stops last, because every disconnect produces a Kafka record
+        let mut events = self.events().take().expect("a broker is drained once");
+        let drained = self.drain_clients(&events, timeout, deadline);
+        // the events and the bridge stop last, because they report every disconnect
+        let deadline = if is_abrupt { Instant::now() } else { deadline };
+        events.stop(deadline);
         if let Some(bridge) = bridge {
-            bridge.stop(if is_abrupt { Instant::now() } else { deadline });
+            bridge.stop(deadline);
         }
         drained
     }
 
-    fn drain_clients(self, timeout: Duration, deadline: Instant) -> Result<(), &'static str> {
+    fn drain_clients(
+        self,
+        events: &Events,
+        timeout: Duration,
+        deadline: Instant,
+    ) -> Result<(), &'static str> {
         self.edge.drain();
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();
@@ -81,6 +90,7 @@ impl Broker {
                 return self.time_out();
             }
         }
+        events.settle();
         self.edge.stop();
         if let Some(store_thread) = &self.store_thread {
             store_thread.flush_to_copies(STORE_ENDS_WITHIN);

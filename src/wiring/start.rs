@@ -4,7 +4,7 @@
 //! The MQTT and HTTP addresses are bound before the store is opened. Clients get in only after every shard has restored
 //! its sessions, and in a cluster after the node has joined, or has started cut off with `minority-start`.
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 
 use anyhow::Context;
 use corqtt_cluster::{forget_if_removed, is_member_directory};
@@ -28,6 +28,7 @@ use crate::cluster::{self, Cluster, ClusterMailboxes};
 use crate::edge::http::{ApiState, ListenerInfo, Maxima};
 use crate::edge::shard_queries::Phase;
 use crate::edge::{self, Edge, Http, StartupServer};
+use crate::events::{self, Events};
 use crate::logging::LogHandle;
 use crate::mqtt_bridge::{self, Host, MqttBridges};
 use crate::os::notify::{Notifier, SERVING};
@@ -76,6 +77,7 @@ impl Broker {
             raft_dir.display()
         );
         let bridge = bridge::Config::of(settings)?;
+        let of_events = events::Config::read(&settings.events)?;
         let auth = auth::Config::read(settings)?;
         // bind first, so that a second broker fails on the address before it touches the store or the Raft directory
         let (config, certificates, http) = bind(settings)?;
@@ -91,19 +93,18 @@ impl Broker {
         let startup_server = startup_server.map(Http::serve_during_start).transpose();
         let startup_server = startup_server
             .context("cannot start the thread that answers health checks during the start")?;
-        let (mut inboxes, mut receivers) = (Vec::new(), Vec::new());
-        for _ in 0..config.shards {
-            let (sender, receiver) =
-                mailbox::polled().context("no file descriptor for a shard's inbox")?;
-            inboxes.push(sender);
-            receivers.push(receiver);
-        }
+        let (inboxes, receivers) =
+            one_mailbox_each(config.shards).context("no file descriptor for a shard's inbox")?;
+        let (probes, probed) =
+            one_mailbox_each(config.shards).context("no file descriptor for a shard's probes")?;
         let bridge = bridge
             .map(|config| Bridge::start(config, &inboxes))
             .transpose()?;
+        let mut events = Events::new(settings, probes.clone(), bridge.as_ref().map(Bridge::input));
+        events.apply(of_events)?;
         // open the store late, because opening it stops any other broker that uses the same Redis keys
         let (mut node, restored) = Node::with_store(settings, edges, config, inboxes)?;
-        node.bridge = bridge;
+        (node.bridge, node.probes) = (bridge, probes);
         node.authority = auth
             .map(|auth| Authority::start(auth, settings, &node.config.listeners, &node.inboxes))
             .transpose()?;
@@ -118,7 +119,8 @@ impl Broker {
             signals.wait_for_broker();
         }
         let admission = node.admission();
-        let shards = node.start_shards(receivers, restored, mailboxes.as_ref(), &admission)?;
+        let shards =
+            node.start_shards(receivers, probed, restored, mailboxes.as_ref(), &admission)?;
         signals.wait_for_broker();
         let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
         let (joined, joining) = mpsc::channel();
@@ -127,10 +129,18 @@ impl Broker {
             open_to_clients(&node.inboxes);
         }
         let mqtt_bridges = node.start_mqtt_bridges(admission)?;
-        let edge = node.start_edge(http, startup_server, mqtt_bridges.clone(), notifier, log)?;
+        let edge = node.start_edge(
+            &events,
+            http,
+            startup_server,
+            mqtt_bridges.clone(),
+            notifier,
+            log,
+        )?;
         node.announce_ready(
             &edge,
             mqtt_bridges.clone(),
+            &events,
             notifier,
             joining,
             start_extension,
@@ -147,9 +157,16 @@ impl Broker {
             store_thread: node.store_thread,
             cluster: node.cluster,
             bridge: node.bridge,
+            events: Mutex::new(Some(events)),
             leave: settings.leave,
         })
     }
+}
+
+type Mailboxes<T> = (Vec<Sender<T>>, Vec<Receiver<T>>);
+
+fn one_mailbox_each<T>(shards: u8) -> rustix::io::Result<Mailboxes<T>> {
+    (0..shards).map(|_| mailbox::polled()).collect()
 }
 
 /// Binds the MQTT and HTTP addresses, and returns the shards' configuration with the listeners in it.
@@ -248,8 +265,9 @@ impl<'a> Node<'a> {
 
     /// Starts a thread for each shard, and waits until all of them run.
     fn start_shards(
-        &mut self,
+        &self,
         receivers: Vec<Receiver<ToShard>>,
+        probes: Vec<Receiver<Probe>>,
         restored: Vec<Option<Restored>>,
         mailboxes: Option<&ClusterMailboxes>,
         admission: &Arc<Admission>,
@@ -260,7 +278,7 @@ impl<'a> Node<'a> {
         let to_others = mailboxes.map_or(&[][..], |mailboxes| &mailboxes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);
-        for ((number, inbox), restored) in parts {
+        for (((number, inbox), restored), probes) in parts.zip(probes) {
             let (mut auth, mut store, mut acks) = self.edges.ports(number, inboxes);
             acks.extend(to_others.iter().cloned());
             if let Some(store_thread) = &self.store_thread {
@@ -284,9 +302,6 @@ impl<'a> Node<'a> {
                 clients: self.clients.clone(),
                 restored,
             };
-            let (sender, probes) =
-                mailbox::polled().context("no file descriptor for a shard's probes")?;
-            self.probes.push(sender);
             starting.push(start_with_probes(
                 ShardId(number),
                 config,
@@ -360,6 +375,7 @@ impl<'a> Node<'a> {
     /// Starts the edge thread, which takes over HTTP from the startup server.
     fn start_edge(
         &self,
+        events: &Events,
         http: Option<Http>,
         startup_server: Option<StartupServer>,
         mqtt_bridges: Arc<MqttBridges>,
@@ -394,7 +410,12 @@ impl<'a> Node<'a> {
             inboxes: self.inboxes.clone(),
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
-            api: ApiState::new(settings.comqtt_api, self.probes.clone(), listeners),
+            api: ApiState::new(
+                settings.comqtt_api,
+                self.probes.clone(),
+                listeners,
+                events.status(),
+            ),
             mqtt_bridges,
             has_dashboard: settings.dashboard.is_some(),
             http,
@@ -426,6 +447,7 @@ impl<'a> Node<'a> {
         &self,
         edge: &Edge,
         mqtt_bridges: Arc<MqttBridges>,
+        events: &Events,
         notifier: &Arc<Notifier>,
         joining: mpsc::Receiver<()>,
         start_extension: mpsc::Sender<()>,
@@ -442,7 +464,9 @@ impl<'a> Node<'a> {
             (listener.id.clone(), listener.bound.place.clone(), protocol)
         });
         let attached: Vec<_> = attached.collect();
+        let open_events = events.opener(cluster.as_ref().map(Cluster::proposer));
         let announce = move |notifier: &Notifier| {
+            open_events();
             for (id, address, protocol) in &attached {
                 log::info!(address:% = address, id = id, protocol = *protocol; "attached listener");
             }

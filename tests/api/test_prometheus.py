@@ -34,6 +34,7 @@ def node(tmp_path_factory):
         "bridge-path": str(directory / "bridge.yml"),
         "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
         "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
+        "events": {"webhooks": [{"name": "backend", "url": f"http://127.0.0.1:{free_ports(1)[0]}"}]},
     }
     mqtt = {"bridges": [bridge(free_ports(1)[0], rule("a"))]}
     cluster = Cluster(2, directory=directory, at_once=True, mqtt=mqtt, more=more, listeners=[("tls", listener("tls"))])

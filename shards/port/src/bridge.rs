@@ -1,18 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A shard's interface to the Kafka bridge: batches of entries go out, confirmations come back.
+//! A shard's interface to the Kafka bridge and the events thread: batches of entries go out, confirmations come back.
 //!
 //! * A shard hands over at most one [`Batch`] per turn, and asks [`Backlog::has_room`] before it adds an entry.
 //! * The bridge takes every entry that it is handed, so a shard decides alone whether a publish is refused.
 
 mod backlog;
+mod dispatch;
 mod entry;
+mod event;
 mod rules;
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 pub use backlog::Backlog;
+pub use dispatch::{Audience, Dispatch};
 pub use entry::{Action, Entry, Publish};
+pub use event::{Event, Kind};
 pub use rules::Rules;
 
 /// Bridge to shard. Nobody retries: a mailbox drops a message only when its shard has ended.

@@ -320,6 +320,7 @@ impl Shard {
             }
             if !self.observers.is_empty() {
                 granted.push(filter.full().into());
+                self.report_subscription(session, filter, true);
             }
             // [MQTT-3.8.4-5] [MQTT5-3.8.4-7]
             under_way.codes.push(options.qos.bits());
@@ -343,6 +344,7 @@ impl Shard {
             under_way.done += FILTER_LENGTH_BYTES + filter.len();
             if !self.observers.is_empty() {
                 named.push(filter.into());
+                self.report_subscription(session, TopicFilter::trusted(filter), false);
             }
             let filter = TopicFilter::trusted(filter);
             // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT5-3.10.4-1] [MQTT5-3.10.4-2]; what the session has begun to send is

@@ -89,7 +89,7 @@ impl Shard {
         self.metrics.connection_ended(close, was_live);
         self.record_disconnect(slot, &close.why);
         if was_live {
-            self.report_disconnected(session, close);
+            self.report_disconnected(slot, close);
         }
         if was_live {
             self.log_disconnect(self.client_of(slot), peer, close);

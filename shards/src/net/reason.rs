@@ -20,6 +20,23 @@ pub(crate) struct Close {
     pub(crate) keep_will: bool,
 }
 
+impl Close {
+    /// The `reason` of the event `client.disconnected`: EMQX's word, or else the name of the reason code.
+    pub(crate) fn event_reason(&self) -> Cow<'static, str> {
+        Cow::Borrowed(match (&self.why, self.reason) {
+            (Why::Disconnected(_), _) => "normal",
+            (Why::Client(_) | Why::Transport(_) | Why::Layers(_), _) => "tcp_closed",
+            (Why::Denied(_), _) => "not_authorized",
+            (_, Some(ReasonCode::SESSION_TAKEN_OVER)) => "takenover",
+            (_, Some(ReasonCode::ADMINISTRATIVE_ACTION)) => "kicked",
+            (_, Some(ReasonCode::KEEP_ALIVE_TIMEOUT)) => "keepalive_timeout",
+            (_, Some(code)) => return code.name().replace('-', "_").into(),
+            (Why::Limit(_), None) => "quota_exceeded",
+            (Why::Broker(_) | Why::Malformed(_), None) => "unspecified_error",
+        })
+    }
+}
+
 /// Who ended a connection, and the cause for the log and for the client.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Why {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A shard's side of the Kafka bridge: this turn's batch of entries, and what waits for the bridge.
+//! A shard's side of the Kafka bridge and the events thread: this turn's batch of entries, and what waits for the bridge.
 //!
 //! * A client's entries enter the batch in the order of its packets.
 //! * A publish that may still be refused, such as by another shard or node, is *undecided*. Its entry waits outside the
@@ -7,8 +7,9 @@
 //! * Each [`Waiter`] (a pending acknowledgement) given to the feed is returned exactly once, by `take_released`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use corqtt_port::bridge::{Action, Batch, Entry, Port};
+use corqtt_port::bridge::{Audience, Batch, Dispatch, Event, Kind, Port};
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::store;
 use corqtt_session::Session;
@@ -25,15 +26,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 32;
 /// A new batch starts with room for the bytes of the last one, up to this.
 const RESERVED_BYTES_MAX: usize = 128 << 10;
 
-/// Whether the bridge takes an entry.
+/// A sink is full, and the publish is to be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
-    Available,
-    /// The entry is dropped and counted; MQTT goes on.
-    Dropped,
-    /// The publish is to be refused.
-    Refused,
-}
+pub(super) struct Refused;
 
 /// The client that an entry is about.
 #[derive(Clone, Copy, Debug)]
@@ -54,16 +49,22 @@ impl<'a> From<&'a Session> for Client<'a> {
 #[derive(Debug)]
 struct Undecided {
     entry: Vec<u8>,
+    audience: Audience,
     /// The publish's acknowledgement, which waits for one answer from the feed.
     waiter: Option<Waiter>,
 }
 
-/// One shard's entries for the bridge, and the acknowledgements and commit that wait for them.
+/// One shard's entries, and the acknowledgements and commit that wait for them.
 #[derive(Debug)]
 pub(super) struct Feed {
-    port: Port,
+    bridge: Option<Port>,
+    dispatch: Option<Arc<dyn Dispatch>>,
     /// The encoded entries of the open batch.
     entries: Vec<u8>,
+    /// The audience of each of `entries`.
+    audiences: Vec<Audience>,
+    /// The bytes of the bridge's entries among `entries`.
+    bridge_bytes: usize,
     /// The open batch's number.
     number: u64,
     /// The timestamp of this turn's entries (Unix ms). The clock is read for the first of them.
@@ -84,9 +85,12 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(port: Port) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            port,
+            bridge: None,
+            dispatch: None,
+            audiences: Vec::new(),
+            bridge_bytes: 0,
             entries: Vec::new(),
             number: 1,
             at_ms: None,
@@ -100,52 +104,119 @@ impl Feed {
         }
     }
 
+    pub(super) fn attach_bridge(&mut self, port: Port) {
+        self.bridge = Some(port);
+    }
+
+    pub(super) fn set_dispatch(&mut self, dispatch: Arc<dyn Dispatch>) {
+        self.dispatch = Some(dispatch);
+    }
+
+    pub(super) fn dispatch(&self) -> Option<&dyn Dispatch> {
+        self.dispatch.as_deref()
+    }
+
+    /// Who wants a publish to `topic`.
     #[inline]
-    pub(super) fn takes_topic(&self, topic: &str) -> bool {
-        self.port.topics.take(topic)
+    pub(super) fn audience_of(&self, topic: &str) -> Audience {
+        let mut audience = Audience::NOBODY;
+        audience.bridge = self
+            .bridge
+            .as_ref()
+            .is_some_and(|port| port.topics.take(topic));
+        audience.events = self.dispatch().is_some_and(|of| of.takes_topic(topic));
+        audience
     }
 
-    pub(super) fn takes_filter(&self, filter: &str) -> bool {
-        self.port.filters.take(filter)
+    pub(super) const fn has_bridge(&self) -> bool {
+        self.bridge.is_some()
     }
 
-    /// Whether PUBACK and PUBREC wait until their entry is durable.
-    pub(super) const fn acks_wait(&self) -> bool {
-        self.port.acks_wait
+    /// Whether the bridge gets connects and disconnects as in format 1.
+    pub(super) fn bridges_presence(&self) -> bool {
+        self.has_bridge() && !self.dispatch().is_some_and(Dispatch::numbers_bridge)
     }
 
-    /// Checks whether an entry fits; one that does not is counted as dropped or refused. `bytes` is its size without the
-    /// client id and user name, and `topic` is set for a publish. `is_acknowledged`: the publisher can be told of a refusal,
-    /// as with QoS 1 or 2.
+    /// The `sequence` to propose for a connect or disconnect; `None` if the events thread does not want them.
+    pub(super) fn next_sequence(&self) -> Option<u64> {
+        self.dispatch()
+            .filter(|of| of.takes_presence())
+            .map(Dispatch::next_sequence)
+    }
+
+    pub(super) fn bridges_filter(&self, filter: &str) -> bool {
+        self.bridge
+            .as_ref()
+            .is_some_and(|port| port.filters.take(filter))
+    }
+
+    /// Whether PUBACK and PUBREC wait until an entry for `audience` is durable.
+    pub(super) fn acks_wait(&self, audience: Audience) -> bool {
+        audience.bridge && self.bridge.as_ref().is_some_and(|port| port.acks_wait)
+    }
+
+    /// Returns those of `audience` that have room for an entry; the others count it as dropped or refused. `bytes` is its size
+    /// without the client id and user name, and `topic` is set for a publish. `is_acknowledged`: the publisher can be told of a
+    /// refusal, as with QoS 1 or 2.
     pub(super) fn admit(
         &self,
+        mut audience: Audience,
         client: Client<'_>,
         topic: Option<&str>,
         bytes: usize,
         is_acknowledged: bool,
-    ) -> Room {
-        let backlog = &self.port.backlog;
+    ) -> Result<Audience, Refused> {
         let bytes = bytes + client.id.len() + client.username.len() + ENTRY_OVERHEAD_BYTES;
-        let unsent_bytes = self.entries.len() + self.undecided_bytes;
-        let is_awaited = is_acknowledged && self.port.acks_wait;
-        if backlog.has_room(unsent_bytes, bytes, is_awaited)
-            && self.port.sink.admits(topic, unsent_bytes + bytes)
-        {
-            Room::Available
-        } else if is_awaited || is_acknowledged && backlog.refuses() {
-            backlog.count_refused();
-            Room::Refused
-        } else {
-            backlog.count_dropped(1);
-            Room::Dropped
+        if let Some(dispatch) = self.dispatch().filter(|_| audience.events) {
+            let unsent_bytes = self.entries.len() + self.undecided_bytes;
+            if is_acknowledged
+                && topic.is_some_and(|topic| dispatch.refuses(topic, unsent_bytes + bytes))
+            {
+                return Err(Refused);
+            }
+            audience.events = dispatch.admits(unsent_bytes);
+        }
+        if let Some(port) = self.bridge.as_ref().filter(|_| audience.bridge) {
+            let (backlog, unsent_bytes) = (&port.backlog, self.bridge_bytes + self.undecided_bytes);
+            let is_awaited = is_acknowledged && port.acks_wait;
+            audience.bridge = backlog.has_room(unsent_bytes, bytes, is_awaited)
+                && port.sink.admits(topic, unsent_bytes + bytes);
+            if !audience.bridge {
+                if is_awaited || is_acknowledged && backlog.refuses() {
+                    backlog.count_refused();
+                    return Err(Refused);
+                }
+                backlog.count_dropped(1);
+            }
+        }
+        Ok(audience)
+    }
+
+    /// Adds an entry other than a publish, if there is room. `bytes` is the length of the texts in `kind`.
+    pub(super) fn offer(
+        &mut self,
+        audience: Audience,
+        client: Client<'_>,
+        bytes: usize,
+        kind: Kind<'_>,
+    ) {
+        if self.admit(audience, client, None, bytes, false) == Ok(audience) {
+            self.push(audience, client, kind, None);
         }
     }
 
     /// Adds an admitted entry to the batch.
     #[inline]
-    pub(super) fn push(&mut self, client: Client<'_>, action: Action<'_>, waiter: Option<Waiter>) {
-        self.entry(client, action).encode(&mut self.entries);
-        self.hold_ack(waiter);
+    pub(super) fn push(
+        &mut self,
+        audience: Audience,
+        client: Client<'_>,
+        kind: Kind<'_>,
+        waiter: Option<Waiter>,
+    ) {
+        let before = self.entries.len();
+        self.entry(client, kind).encode(&mut self.entries);
+        self.entered(audience, self.entries.len() - before, waiter);
     }
 
     /// Keeps an admitted entry out of the batch until [`Self::decide`] lets it in.
@@ -153,14 +224,19 @@ impl Feed {
         &mut self,
         slot: SessionSlot,
         session: &Session,
-        action: Action<'_>,
+        audience: Audience,
+        kind: Kind<'_>,
         waiter: Option<Waiter>,
     ) {
         let mut entry = Vec::with_capacity(256);
-        self.entry(session.into(), action).encode(&mut entry);
+        self.entry(session.into(), kind).encode(&mut entry);
         self.undecided_bytes += entry.len();
         let queue = self.undecided.entry(slot).or_default();
-        queue.push_back(Undecided { entry, waiter });
+        queue.push_back(Undecided {
+            entry,
+            audience,
+            waiter,
+        });
         if self.undecided_bytes > UNDECIDED_BYTES_MAX {
             self.decide(slot, session, true);
         }
@@ -195,7 +271,7 @@ impl Feed {
                 }
                 _ => {
                     self.entries.extend_from_slice(&first.entry);
-                    self.hold_ack(first.waiter);
+                    self.entered(first.audience, first.entry.len(), first.waiter);
                 }
             }
             self.undecided_bytes -= first.entry.len();
@@ -233,8 +309,8 @@ impl Feed {
         std::mem::take(&mut self.released)
     }
 
-    /// Hands the turn's batch to the bridge.
-    pub(super) fn flush(&mut self) {
+    /// Hands the turn's batch to the events thread if there is one, and otherwise to the bridge.
+    pub(super) fn flush(&mut self, shard: usize) {
         self.at_ms = None;
         if self.entries.is_empty() {
             return;
@@ -244,29 +320,40 @@ impl Feed {
         // the backlog counts lengths, so a batch's capacity must not be much larger
         entries.shrink_to(2 * entries.len());
         let last_awaited = self.waiters.back().map(|(batch, _)| *batch);
-        self.port.backlog.add(entries.len() as u64);
-        self.port.sink.push(Batch {
+        let batch = Batch {
             number: self.number,
             is_awaited: last_awaited == Some(self.number),
             entries,
-        });
+        };
         self.number += 1;
-    }
-
-    fn entry<'a>(&mut self, client: Client<'a>, action: Action<'a>) -> Entry<'a> {
-        Entry {
-            // the system clock and not the broker's calendar, because consumers compare the time with other machines' clocks
-            at_ms: *self.at_ms.get_or_insert_with(wall_ms),
-            client_id: client.id,
-            username: client.username,
-            action,
+        if let Some(port) = &self.bridge {
+            port.backlog
+                .add(std::mem::take(&mut self.bridge_bytes) as u64);
         }
+        if let Some(dispatch) = &self.dispatch {
+            dispatch.push(shard, batch, self.audiences.clone());
+        } else if let Some(port) = &self.bridge {
+            port.sink.push(batch);
+        }
+        self.audiences.clear();
     }
 
-    /// Holds the acknowledgement of an entry that has just entered the batch, if acknowledgements wait for the bridge.
-    fn hold_ack(&mut self, waiter: Option<Waiter>) {
+    fn entry<'a>(&mut self, client: Client<'a>, kind: Kind<'a>) -> Event<'a> {
+        // the system clock and not the broker's calendar, because consumers compare the time with other machines' clocks
+        let at_ms = *self.at_ms.get_or_insert_with(wall_ms);
+        Event::new(at_ms, client.id, client.username, kind)
+    }
+
+    /// Accounts for an entry that has just entered the batch, and holds its acknowledgement if that waits for the bridge.
+    fn entered(&mut self, audience: Audience, bytes: usize, waiter: Option<Waiter>) {
+        self.audiences.push(audience);
+        if audience.bridge {
+            self.bridge_bytes += bytes;
+        }
         match waiter {
-            Some(waiter) if self.port.acks_wait => self.waiters.push_back((self.number, waiter)),
+            Some(waiter) if self.acks_wait(audience) => {
+                self.waiters.push_back((self.number, waiter))
+            }
             Some(waiter) => self.released.push((waiter, false)),
             None => {}
         }

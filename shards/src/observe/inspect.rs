@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
+use corqtt_port::bridge::Audience;
 use corqtt_port::inspect::{Refusal, Request, Response, Scanned, TreeCursor};
 use corqtt_topics::{Publisher, Subscription};
 
@@ -220,14 +221,33 @@ impl Shard {
         if self.retained_shard(&message.topic) != usize::from(self.me.0) {
             return caller.respond(Response::NotHere);
         }
-        let is_bridged = match self.admit_order(&message, source) {
-            Ok(is_bridged) => is_bridged,
+        let audience = match self.admit_order(&message, source) {
+            Ok(audience) => audience,
             Err(refusal) => return caller.respond(Response::Refused(refusal)),
         };
         if source == Source::Operator && self.operators.topics_mut().count(1) {
             self.sample_topic(SessionSlot::NONE, &message.topic, message.payload.len());
         }
-        let ticket = self.begin_order(caller, is_bridged.then(|| message.clone()));
+        let ticket = self.begin_order(caller, audience.map(|of| (of, message.clone())));
+        self.route_order(ticket, &message, source);
+    }
+
+    /// Publishes presence events in order, and responds when a PUBACK could be sent for each.
+    pub(super) fn publish_events(&mut self, messages: &[Message], caller: Caller) {
+        let busy = self.fan_outs.is_full().then_some(Refusal::Busy);
+        if let Some(refusal) = self.refusal_to_wait().or(busy) {
+            return caller.respond(Response::Refused(refusal));
+        }
+        let ticket = self.begin_order(caller, None);
+        self.operators.expect(ticket, messages.len());
+        for message in messages {
+            self.route_order(ticket, message, Source::Operator);
+        }
+        self.confirm_order(ticket, false);
+    }
+
+    /// Routes a message of the request with this ticket. That counts as one of the request's confirmations.
+    fn route_order(&mut self, ticket: u64, message: &Message, source: Source) {
         let now_ms = self.now.wall_ms;
         let latest_ms = self
             .config
@@ -238,7 +258,7 @@ impl Shard {
         let borrowed = MessageRef {
             payload: Payload::borrowed(&message.payload),
             expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),
-            ..Message::as_ref(&message)
+            ..message.as_ref()
         };
         let next = || Next::Release(Waiter::Operator(ticket));
         let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
@@ -250,13 +270,17 @@ impl Shard {
         self.await_order(ticket, &routed);
     }
 
-    /// Checks an operator's message. Returns whether the Kafka bridge takes it.
-    fn admit_order(&mut self, message: &Message, source: Source) -> Result<bool, Refusal> {
+    /// Checks an operator's message. Returns who is to hear of it.
+    fn admit_order(
+        &mut self,
+        message: &Message,
+        source: Source,
+    ) -> Result<Option<Audience>, Refusal> {
         if let Some(refusal) = self.refusal_to_wait() {
             return Err(refusal);
         }
         if source == Source::Removal {
-            return Ok(false);
+            return Ok(None);
         }
         let capabilities = &self.config.capabilities;
         let levels_max = self.config.limits.topic_levels_max;
@@ -267,7 +291,7 @@ impl Shard {
         {
             return Err(Refusal::NotSupported);
         }
-        self.admit_inline(message)
+        self.admit_inline(message, true)
     }
 
     fn refusal_to_wait(&self) -> Option<Refusal> {
@@ -278,11 +302,11 @@ impl Shard {
         }
     }
 
-    fn begin_order(&mut self, caller: Caller, for_bridge: Option<Arc<Message>>) -> u64 {
+    fn begin_order(&mut self, caller: Caller, report: Option<(Audience, Arc<Message>)>) -> u64 {
         self.operators.wait(Waiting {
             caller,
             is_refused: false,
-            for_bridge,
+            report,
         })
     }
 
@@ -301,11 +325,11 @@ impl Shard {
         let Some(waiting) = self.operators.confirm(ticket, is_refused) else {
             return;
         };
-        match waiting.for_bridge {
+        match waiting.report {
             _ if waiting.is_refused => waiting.caller.respond(Response::Refused(Refusal::Quota)),
-            Some(message) => {
+            Some((audience, message)) => {
                 let ticket = self.begin_order(waiting.caller, None);
-                self.bridge_inline(&message, Some(Waiter::Operator(ticket)));
+                self.feed_inline(audience, &message, Some(Waiter::Operator(ticket)));
             }
             None => waiting.caller.respond(Response::Done),
         }

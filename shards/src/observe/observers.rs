@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Who listens to a shard's events.
 
+use corqtt_port::bridge::Audience;
 use corqtt_port::events::Event;
 use corqtt_port::mailbox::Sender;
 
@@ -14,22 +15,25 @@ pub(crate) struct Observers(Option<Box<Attached>>);
 struct Attached {
     /// The event mailbox of a program that embeds the shards.
     mailbox: Option<Sender<Event>>,
-    bridge: Option<Feed>,
+    feed: Option<Feed>,
 }
 
 impl Observers {
-    /// A bridge attaches itself later.
+    /// The bridge and the events thread attach themselves later.
     pub(crate) fn new(mailbox: Option<Sender<Event>>) -> Self {
         Self(mailbox.is_some().then(|| {
             Box::new(Attached {
                 mailbox,
-                bridge: None,
+                feed: None,
             })
         }))
     }
 
-    pub(super) fn attach_bridge(&mut self, feed: Feed) {
-        self.0.get_or_insert_default().bridge = Some(feed);
+    pub(super) fn open_feed(&mut self) -> &mut Feed {
+        self.0
+            .get_or_insert_default()
+            .feed
+            .get_or_insert_with(Feed::new)
     }
 
     #[inline]
@@ -40,10 +44,10 @@ impl Observers {
     /// Whether anybody wants to hear of a publish to `topic`.
     #[inline]
     pub(crate) fn want(&self, topic: &str) -> bool {
-        let is_bridged = |feed: &Feed| feed.takes_topic(topic);
+        let is_taken = |feed: &Feed| feed.audience_of(topic) != Audience::NOBODY;
         self.0
             .as_ref()
-            .is_some_and(|all| all.mailbox.is_some() || all.bridge.as_ref().is_some_and(is_bridged))
+            .is_some_and(|all| all.mailbox.is_some() || all.feed.as_ref().is_some_and(is_taken))
     }
 
     pub(super) fn mailbox(&self) -> Option<&Sender<Event>> {
@@ -51,15 +55,15 @@ impl Observers {
     }
 
     #[inline]
-    pub(super) fn bridge(&mut self) -> Option<&mut Feed> {
-        self.0.as_mut()?.bridge.as_mut()
+    pub(super) fn feed(&mut self) -> Option<&mut Feed> {
+        self.0.as_mut()?.feed.as_mut()
     }
 
     pub(crate) fn assert_invariants(&self) {
         assert!(
             self.0
                 .as_ref()
-                .is_none_or(|all| all.mailbox.is_some() || all.bridge.is_some())
+                .is_none_or(|all| all.mailbox.is_some() || all.feed.is_some())
         );
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corqtt_codec::Message;
 use corqtt_port::admin::{Answer, Reply};
+use corqtt_port::bridge::Audience;
 use corqtt_port::inspect::Response;
 use corqtt_port::mailbox::{Receiver, Sender};
 use foldhash::HashMap;
@@ -50,9 +51,9 @@ impl Caller {
 pub(crate) struct Waiting {
     pub(crate) caller: Caller,
     pub(crate) is_refused: bool,
-    /// The message that the request publishes, if the Kafka bridge is to get it after the last confirmation. A refusal
-    /// cancels that.
-    pub(crate) for_bridge: Option<Arc<Message>>,
+    /// The message that the request publishes, and who is to hear of it after the last confirmation. A refusal cancels
+    /// that.
+    pub(crate) report: Option<(Audience, Arc<Message>)>,
 }
 
 /// An operator's subscription, which has no client. It subscribes under a session slot that no client id leads to.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS};
+use corqtt_port::bridge::Dispatch;
 use corqtt_port::inspect::{ClientDetails, Disconnect, Response, Scan, Scanned, Search};
 use corqtt_session::TransferredMessage;
 use futures_channel::oneshot;
@@ -51,6 +52,10 @@ pub enum Probe {
     Publishers(Arc<str>, Arc<[u64]>, ReplyTo<Vec<(u64, Box<str>)>>),
     /// From a bridge to another broker.
     Bridge(BridgeRequest),
+    /// Replaces what the events thread wants from the shard. Sent before the shard starts, and at SIGHUP.
+    Dispatch(Arc<dyn Dispatch>),
+    /// Publishes presence events, and answers when every persistent subscriber has them.
+    Publish(Arc<[Message]>, ReplyTo<Response>),
 }
 
 /// A session with its counters. They begin when the session begins on this node.

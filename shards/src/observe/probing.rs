@@ -23,6 +23,10 @@ impl Shard {
         self.poller
             .watch_probes(mailbox.fd().ok_or(rustix::io::Errno::INVAL)?)?;
         self.operators.attach(mailbox);
+        // the events thread must hear of the first client
+        while self.operators.has_probes() {
+            self.answer_probe();
+        }
         Ok(())
     }
 
@@ -76,6 +80,8 @@ impl Shard {
             Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
             Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
             Probe::Bridge(request) => self.handle_bridge_request(request),
+            Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),
+            Probe::Publish(messages, to) => self.publish_events(&messages, Caller::Probe(to)),
             Probe::Bans(to) => reply(to, self.limits.admission().bans.all()),
             Probe::Commit(to) => self.respond_when_durable(Caller::Probe(to)),
             Probe::Trace(trace, to) => {

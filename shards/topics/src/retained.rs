@@ -116,7 +116,8 @@ pub fn bridge_of_state_topic(topic: &str) -> Option<&str> {
 #[inline]
 #[must_use]
 pub fn is_node_local(topic: &str) -> bool {
-    is_system(topic) && bridge_of_state_topic(topic).is_none()
+    let is_presence_event = || topic.starts_with("$SYS/brokers/");
+    is_system(topic) && bridge_of_state_topic(topic).is_none() && !is_presence_event()
 }
 
 /// The position of a scan through the topics. It stays valid whatever changes between two pages: a topic that exists

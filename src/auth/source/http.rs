@@ -250,19 +250,8 @@ fn read_tls(root: &mut Block<'_>, is_encrypted: bool) -> anyhow::Result<rustls::
     };
     match is_encrypted {
         true => tls::client(authority.as_deref(), identity).map(Arc::unwrap_or_clone),
-        false => unused_tls(),
+        false => tls::unused_client(),
     }
-}
-
-/// reqwest wants TLS settings even for `http://`, and its own need the system's authorities, which a container may lack.
-fn unused_tls() -> anyhow::Result<rustls::ClientConfig> {
-    let builder = rustls::ClientConfig::builder_with_provider(
-        rustls::crypto::ring::default_provider().into(),
-    );
-    let builder = builder.with_safe_default_protocol_versions()?;
-    Ok(builder
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth())
 }
 
 /// Percent-encodes bytes, which a password may be: the encoders of reqwest take UTF-8 only.

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use super::scan_cache::ScanCache;
 use super::trace_table::TraceTable;
 use crate::edge::shard_probes::ShardProbes;
+use crate::events;
 
 /// Live subscriptions that may be open at a time.
 pub(super) const STREAMS_MAX: usize = 32;
@@ -25,6 +26,7 @@ pub(crate) struct ApiState {
     pub(super) probes: ShardProbes,
     pub(super) traces: TraceTable,
     pub(super) listeners: Vec<ListenerInfo>,
+    pub(super) events: Arc<events::Status>,
 }
 
 impl ApiState {
@@ -32,6 +34,7 @@ impl ApiState {
         is_comqtt: bool,
         probes: Vec<Sender<Probe>>,
         listeners: Vec<ListenerInfo>,
+        events: Arc<events::Status>,
     ) -> Self {
         Self {
             is_comqtt,
@@ -40,6 +43,7 @@ impl ApiState {
             probes: ShardProbes(probes),
             traces: TraceTable::default(),
             listeners,
+            events,
         }
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! The format is written by hand, because client libraries would rename comqtt's `bytes_received` to `bytes_received_total`.
 
+mod events;
 pub(super) mod mqtt_bridges;
 
 use std::fmt::{Display, Write};
@@ -14,6 +15,7 @@ use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, StoreStatus, Table
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
+pub(super) use self::events::of_events;
 use crate::bridge;
 use crate::metrics::{Overall, Snapshot};
 use crate::store::StoreMetrics;

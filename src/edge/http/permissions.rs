@@ -88,6 +88,8 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/topics/busiest",              Read,       Api),
         ("GET",         "/api/v1/topics/subscribers",          Read,       Api),
         ("GET",         "/api/v1/bridges",                     Read,       Api),
+        ("GET",         "/api/v1/webhooks",                    Read,       Api),
+        ("POST",        "/api/v1/webhooks/{}/test",            Admin,      Api),
         ("GET",         "/api/v1/bans",                        Read,       Api),
         ("POST DELETE", "/api/v1/bans",                        Admin,      Api),
         ("GET POST",    "/api/v1/traces",                      Admin,      Account),
@@ -157,6 +159,7 @@ const ROWS: &[Row] = {
         ("GET",         "/dashboard/system",                   Read,       Page),
         ("GET",         "/dashboard/retained",                 Read,       Page),
         ("GET",         "/dashboard/publish",                  Read,       Page),
+        ("GET",         "/dashboard/webhooks",                 Read,       Page),
         ("GET",         "/dashboard/auth",                     Read,       Page),
         ("GET",         "/dashboard/acl",                      Read,       Page),
     ]

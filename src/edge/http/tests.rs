@@ -33,7 +33,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         settings: tokio::sync::watch::channel(json!({"node": "a"})).1,
         maxima: Maxima::default(),
         mqtt_bridges: None,
-        api: ApiState::new(false, Vec::new(), Vec::new()),
+        api: ApiState::new(false, Vec::new(), Vec::new(), Arc::default()),
         login: Arc::new(Login::closed()),
     })
 }

@@ -15,6 +15,7 @@ pub(super) mod system;
 pub(super) mod topics;
 pub(super) mod traces;
 pub(super) mod tree;
+pub(super) mod webhooks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,6 +80,8 @@ pub(crate) enum NodeRequest {
         entries: Vec<Box<str>>,
         is_banned: bool,
     },
+    Webhooks,
+    TestWebhook(String),
     BusiestTopics,
     Fits(Vec<String>),
     Subscribers(String, Window),
@@ -109,6 +112,7 @@ impl NodeRequest {
                 | Self::History(_)
                 | Self::Describe(_)
                 | Self::Evidence(_)
+                | Self::Webhooks
                 | Self::BusiestTopics
                 | Self::Fits(_)
                 | Self::Publishers(..)
@@ -207,6 +211,8 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
             }
             Value::Null
         }
+        NodeRequest::Webhooks => json!(webhooks::list(sources)),
+        NodeRequest::TestWebhook(name) => json!(webhooks::test(sources, name).await),
         NodeRequest::BusiestTopics => json!(topics::busiest(sources).await?),
         NodeRequest::Fits(filters) => json!(topics::fits(sources, filters).await?),
         NodeRequest::Subscribers(topic, window) => {

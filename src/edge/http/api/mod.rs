@@ -33,6 +33,7 @@ mod system;
 mod topics;
 pub(crate) mod traces;
 mod values;
+mod webhooks;
 
 use std::sync::Arc;
 
@@ -61,4 +62,5 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(backup::routes())
         .merge(joining::routes())
         .merge(drain::routes())
+        .merge(webhooks::routes())
 }

@@ -202,7 +202,7 @@ pub(super) fn check_refusal(response: &Response) -> Result<(), Failure> {
             "a queue, an outbox, the store or the retained messages are full; other subscribers may have got the message"
         }
         Refusal::BridgeFull => {
-            "the Kafka bridge's buffer is full; try again when Kafka takes records"
+            "the Kafka bridge's buffer is full, or a webhook's; try again when Kafka or the receiver takes records"
         }
         Refusal::NoLease => "this node is cut off from its cluster; ask another node",
         Refusal::Busy => "too many requests are waiting; try again",

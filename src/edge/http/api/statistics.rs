@@ -76,6 +76,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     let cluster = sources.cluster.as_ref().map(Proposer::metrics);
     let store = sources.store.as_deref();
     let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
+    text.extend(metrics::of_events(&sources.api.events));
     text.extend(sources.auth.as_deref().map(metrics::of_auth));
     text.extend(sources.bridge.as_deref().map(metrics::of_bridge));
     let level = sources.cluster.as_ref().map(Proposer::protocol_level);

@@ -49,6 +49,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/topics.js",
     "pages/trace.js",
     "pages/traces.js",
+    "pages/webhooks.js",
 ];
 
 pub(super) async fn serve(PathParts(name): PathParts<String>) -> Result<Response, Failure> {

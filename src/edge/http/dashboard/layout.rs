@@ -47,6 +47,7 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("subscriptions", "Subscriptions"),
     ("retained", "Retained"),
     ("publish", "Publish"),
+    ("webhooks", "Webhooks"),
     ("auth", "Users"),
     ("acl", "Access rules"),
     ("bans", "Bans"),

@@ -42,6 +42,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/subscriptions", page(pages::subscriptions))
         .route("/dashboard/retained", page(pages::retained))
         .route("/dashboard/publish", page(pages::publish))
+        .route("/dashboard/webhooks", page(pages::webhooks))
         .route("/dashboard/auth", page(pages::auth))
         .route("/dashboard/acl", page(pages::acl))
         .route("/dashboard/profile", page(pages::profile))

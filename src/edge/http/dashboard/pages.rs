@@ -266,6 +266,30 @@ pub(super) fn publish(context: &Context) -> Page {
     Page::new("publish", "Publish and subscribe", content)
 }
 
+pub(super) fn webhooks(context: &Context) -> Page {
+    let mut columns = vec![
+        ("name", "Webhook", ""),
+        ("node", "Node", ""),
+        ("state", "State", ""),
+        ("backlog", "Backlog", "end wide"),
+        ("sent", "Sent", "end wide"),
+        ("lost", "Lost", "end wide"),
+        ("error", "Last error", "wide"),
+        ACTIONS,
+    ];
+    columns.retain(|&(name, ..)| match name {
+        "node" => context.node.is_some(),
+        "actions" => context.is_admin,
+        _ => true,
+    });
+    let content = html! {
+        section id="test" aria-label="Result of the test" aria-live="polite" hidden {}
+        (table("webhooks", "Webhooks", &columns))
+        p class="hint" { "Webhooks come from events.webhooks in the settings file; SIGHUP applies changes. Lost events were dropped by a full buffer or rejected by the receiver." }
+    };
+    Page::new("webhooks", "Webhooks", content)
+}
+
 pub(super) fn auth(context: &Context) -> Page {
     let content = html! {
         section id="source" aria-label="Source" {}

@@ -96,6 +96,16 @@ fn problems(sources: &Sources) -> Vec<String> {
                 .is_some_and(|bridge| !bridge.is_up()),
             "its bridge cannot reach Kafka",
         ),
+        (
+            sources
+                .api
+                .events
+                .webhooks()
+                .iter()
+                .flatten()
+                .any(|of| !of.health().is_up()),
+            "a webhook fails",
+        ),
     ];
     let found = checks.into_iter().filter(|&(is_so, _)| is_so);
     found.map(|(_, problem)| problem.to_owned()).collect()

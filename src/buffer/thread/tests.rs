@@ -3,34 +3,58 @@
 
 use std::ops::Range;
 
-use corqtt_port::bridge::{Action, Backlog, Publish};
+use corqtt_port::bridge::{Action, Entry, Publish};
 use corqtt_port::mailbox;
 use tempfile::TempDir;
 
 use super::*;
+use crate::buffer::Queues;
 
 /// Of each entry that [`Rig::publish`] makes.
 const ENTRY_BYTES: u64 = 20;
 
+const ROOMY: (u64, u64) = (64 << 20, 1 << 30);
+
+/// Publishes to `r` have a queue of their own.
+#[derive(Debug)]
+struct Routed;
+
+impl Queues for Routed {
+    fn names(&self) -> Vec<&str> {
+        vec!["routed"]
+    }
+
+    fn of(&self, event: &Event<'_>) -> Option<&str> {
+        (event.topic() == Some("r")).then_some("routed")
+    }
+}
+
 struct Rig {
-    buffer: Buffer,
+    buffer: BufferThread,
     shard: Receiver<ToShard>,
     batches: u64,
 }
 
 impl Rig {
-    fn open(directory: &TempDir, is_async: bool, limits: &str) -> Self {
-        let config = Config::parse(&format!(
-            "kafka-options: {{brokers: [k], topic: t, async: {is_async}}}\n\
-             routes: [{{filter: r, topic: routed}}]\n\
-             buffer: {{path: '{}', {limits}}}",
-            directory.path().display()
-        ));
-        let config = Arc::new(config.expect("valid settings"));
-        let metrics = Arc::new(Metrics::new(Arc::new(Backlog::new(None)), String::new()));
+    fn open(directory: &TempDir, writes: Writes, (memory_bytes, disk_bytes): (u64, u64)) -> Self {
         let (inbox, shard) = mailbox::blocking();
+        let options = Options {
+            owner: "the test".to_owned(),
+            receiver: "nobody",
+            threads: ["", ""],
+            file: directory.path().join("buffer.redb"),
+            needs_format_2: false,
+            limits: Limits {
+                memory_bytes,
+                disk_bytes,
+                full: BufferFull::DropOldest,
+            },
+            writes,
+            queues: Some(Arc::new(Routed)),
+            shards: vec![inbox],
+        };
         Self {
-            buffer: Buffer::open(config, metrics, vec![inbox]).expect("a buffer"),
+            buffer: BufferThread::open(options, Arc::default()).expect("a buffer"),
             shard,
             batches: 0,
         }
@@ -62,7 +86,7 @@ impl Rig {
         self.buffer.metrics.backlog.add(entries.len() as u64);
         let batch = Batch {
             number: self.batches,
-            is_awaited: self.buffer.config.acks_wait,
+            is_awaited: self.buffer.options.writes == Writes::AtOnce,
             entries,
         };
         self.input(Input::Batch { shard: 0, batch });
@@ -74,8 +98,12 @@ impl Rig {
 
     fn loan(&mut self, queue: usize) -> Option<Loan> {
         let (reply, mut loan) = oneshot::channel();
-        self.input(Input::Next { queue, reply });
-        self.buffer.slots[queue].producer = None;
+        self.input(Input::Next {
+            queue,
+            bytes: 1 << 20,
+            reply,
+        });
+        self.buffer.slots[queue].sink = None;
         loan.try_recv().ok()
     }
 
@@ -117,7 +145,7 @@ fn directory() -> TempDir {
 #[test]
 fn a_backlog_spills_to_disk_and_drains_in_order() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, true, "memory-bytes: 4000, disk-bytes: 60000");
+    let mut rig = Rig::open(&directory, Writes::Overflow, (4000, 60000));
     for first in (0..2000).step_by(100) {
         rig.publish("a", first..first + 100);
         let chunk_bytes = 64_000 / CHUNKS_MIN;
@@ -133,13 +161,13 @@ fn a_backlog_spills_to_disk_and_drains_in_order() {
 #[test]
 fn a_confirmed_batch_survives_a_crash_even_while_it_is_lent() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, false, "");
+    let mut rig = Rig::open(&directory, Writes::AtOnce, ROOMY);
     rig.publish("a", 0..10);
     assert_eq!(rig.confirmed(), [1]);
     assert!(rig.loan(0).is_some());
     drop(rig);
     assert!(
-        Rig::open(&directory, false, "")
+        Rig::open(&directory, Writes::AtOnce, ROOMY)
             .drain(0)
             .into_iter()
             .eq(0..10)
@@ -149,15 +177,15 @@ fn a_confirmed_batch_survives_a_crash_even_while_it_is_lent() {
 #[test]
 fn a_stop_keeps_what_was_not_sent_and_nothing_else() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, true, "");
+    let mut rig = Rig::open(&directory, Writes::Overflow, ROOMY);
     rig.publish("a", 0..10);
     rig.publish("r", 10..20);
     rig.stop();
-    let mut rig = Rig::open(&directory, true, "");
+    let mut rig = Rig::open(&directory, Writes::Overflow, ROOMY);
     assert!(rig.drain(1).into_iter().eq(10..20));
     rig.publish("a", 20..30);
     rig.stop();
-    let mut rig = Rig::open(&directory, true, "");
+    let mut rig = Rig::open(&directory, Writes::Overflow, ROOMY);
     assert!(rig.drain(0).into_iter().eq((0..10).chain(20..30)));
     assert!(rig.drain(1).is_empty());
 }
@@ -165,7 +193,7 @@ fn a_stop_keeps_what_was_not_sent_and_nothing_else() {
 #[test]
 fn entries_that_arrive_during_a_loan_are_not_removed_with_it() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, true, "");
+    let mut rig = Rig::open(&directory, Writes::Overflow, ROOMY);
     rig.publish("a", 0..3);
     assert_eq!(numbers(&rig.loan(0).expect("a loan")), [0, 1, 2]);
     rig.publish("a", 3..5);
@@ -173,9 +201,9 @@ fn entries_that_arrive_during_a_loan_are_not_removed_with_it() {
 }
 
 #[test]
-fn drop_oldest_drops_from_the_oldest_queue_and_leaves_lent_entries_to_their_producer() {
+fn drop_oldest_drops_from_the_oldest_queue_and_leaves_lent_entries_to_their_sink() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, true, "memory-bytes: 640, disk-bytes: 1920");
+    let mut rig = Rig::open(&directory, Writes::Overflow, (640, 1920));
     rig.publish("r", 0..8);
     let loan = rig.loan(1).expect("a loan");
     for first in (8..200).step_by(8) {
@@ -190,7 +218,7 @@ fn drop_oldest_drops_from_the_oldest_queue_and_leaves_lent_entries_to_their_prod
 #[test]
 fn while_the_disk_fails_a_batch_is_confirmed_only_once_kafka_has_it() {
     let directory = directory();
-    let mut rig = Rig::open(&directory, false, "");
+    let mut rig = Rig::open(&directory, Writes::AtOnce, ROOMY);
     rig.buffer.disk_retry_at = Some(Instant::now() + Duration::from_secs(3600));
     rig.publish("a", 0..3);
     assert!(rig.confirmed().is_empty());
@@ -202,4 +230,24 @@ fn while_the_disk_fails_a_batch_is_confirmed_only_once_kafka_has_it() {
     rig.publish("a", 3..4);
     assert_eq!(rig.confirmed(), [2]);
     assert!(rig.buffer.metrics.backlog.has_room(0, 1, true));
+}
+
+#[test]
+fn entries_that_wait_go_to_disk_soon_and_are_delivered_only_with_the_end_of_their_loan() {
+    for progress in [Progress::Durable, Progress::Delivered] {
+        let directory = directory();
+        let mut rig = Rig::open(&directory, Writes::Soon, ROOMY);
+        rig.publish("a", 0..3);
+        let (reply, mut done) = oneshot::channel();
+        rig.input(Input::Watch { progress, reply });
+        assert!(rig.loan(0).is_some());
+        for _ in 0..2 {
+            rig.buffer.seen_at -= WRITE_DELAY;
+            rig.buffer.round(std::iter::empty());
+        }
+        assert_eq!(rig.buffer.sum(Queue::disk_bytes), 3 * ENTRY_BYTES);
+        assert_eq!(done.try_recv().is_ok(), progress == Progress::Durable);
+        assert!(rig.loan(0).is_none());
+        assert_eq!(done.try_recv().is_ok(), progress == Progress::Delivered);
+    }
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The buffer's thread: takes the shards' batches, keeps them within the limits, and lends them to the producers.
+//! The buffer's thread: takes batches of entries, keeps them within the limits, and lends them to the sinks.
 //!
 //! * Each Kafka topic has a queue of its own, so a topic that is missing holds up no other.
 //! * One round takes everything that has arrived and makes at most one commit, which groups the commits of all shards.
-//! * Entries leave only when their producer is done with them, or by `full: drop-oldest`.
+//! * Entries leave only when their sink is done with them, or by `full: drop-oldest`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,30 +11,31 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use corqtt_port::bridge::{Batch, Entry, FromBridge};
+use corqtt_port::bridge::{Batch, Event, FromBridge};
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_shards::ToShard;
 use tokio::sync::oneshot;
 
-use super::config::{Config, Full};
-use super::disk::{self, Disk};
-use super::health::Throttle;
-use super::metrics::{Cause, Metrics};
+use super::disk::Disk;
+use super::metrics::Metrics;
+use super::options::{Limits, Options, Writes};
 use super::queue::{Loan, Queue};
+use super::throttle::Throttle;
+use crate::settings::BufferFull;
 
-/// The queue of `kafka-options.topic`, whatever its name, so that correcting the name keeps the order of a backlog.
+/// It is not named after its Kafka topic, so that correcting `kafka-options.topic` keeps the order of a backlog.
 const DEFAULT_QUEUE: &str = "";
 /// A chunk fits one of redb's pages of 64 KiB.
 const CHUNK_BYTES_MAX: u64 = 60 << 10;
 /// A full buffer drops a chunk at a time, which must be a small part of it.
 const CHUNKS_MIN: u64 = 32;
-/// The approximate size of a [`Loan`].
-const LOAN_BYTES: usize = 1 << 20;
+/// With [`Writes::Soon`], memory goes to disk when an entry has waited there for this long, or at most twice as long.
+const WRITE_DELAY: Duration = Duration::from_millis(100);
 /// Memory above its limit is written with up to this much more, so that the next commit is not due at once.
 const SPILL_AHEAD_BYTES: u64 = 4 << 20;
 /// Sent entries stay on disk this long unless a commit comes anyway. They are sent again after a crash.
 const DELETE_DELAY: Duration = Duration::from_millis(200);
-/// With `async: true`, the pause between two rounds. Batches that arrive meanwhile cost no wake-up.
+/// Unless acknowledgements wait, the pause between two rounds. Batches that arrive meanwhile cost no wake-up.
 const REST: Duration = Duration::from_millis(1);
 /// The time between two attempts to write to a failing disk.
 const DISK_RETRY: Duration = Duration::from_secs(2);
@@ -42,38 +43,67 @@ const DISK_RETRY: Duration = Duration::from_secs(2);
 /// Everything that arrives at the buffer.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// From a shard. Bounded by [`corqtt_port::bridge::Backlog::has_room`].
+    /// From a shard or the events thread. Bounded by [`corqtt_port::bridge::Backlog::has_room`].
     Batch { shard: usize, batch: Batch },
-    /// From the producer of a queue: it is done with its last loan and waits for the next.
+    /// From the sink of a queue: it is done with its last loan and waits for the next.
     Next {
         queue: usize,
+        bytes: usize,
         reply: oneshot::Sender<Loan>,
     },
-    /// From the producer of a queue: Kafka failed after the broker began to stop.
+    /// From the sink of a queue: the receiver failed after the broker began to stop.
     Failed { queue: usize },
     /// From the main thread, after the last batch: keep sending, at most until this deadline.
     Stop(Instant),
+    /// From the events thread, which keeps one open at a time; see [`super::Writer::watch`].
+    Watch {
+        progress: Progress,
+        reply: oneshot::Sender<()>,
+    },
+    /// From the main thread, at SIGHUP.
+    Limits(Limits),
 }
 
-/// A queue, with the producer and the acknowledgements that wait for it.
+/// How far entries have come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// On disk or delivered.
+    Durable,
+    Delivered,
+}
+
+/// Waits until the default queue, which has all connects and disconnects, has made `progress` up to `end`.
+#[derive(Debug)]
+struct Watch {
+    end: u64,
+    progress: Progress,
+    reply: oneshot::Sender<()>,
+}
+
+/// A queue, with the sink and the acknowledgements that wait for it.
 #[derive(Debug)]
 struct Slot {
     queue: Queue,
-    /// The reply channel of the queue's producer, while the producer waits for a loan.
-    producer: Option<oneshot::Sender<Loan>>,
+    /// The size and the reply channel of the loan that the queue's sink waits for.
+    sink: Option<(usize, oneshot::Sender<Loan>)>,
     /// Acknowledgements wait until the entries below this offset have left memory.
     awaited_end: u64,
+    /// The end of the queue at the last look for entries that have waited for [`WRITE_DELAY`].
+    seen_end: u64,
     has_failed: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Buffer {
-    config: Arc<Config>,
+pub(super) struct BufferThread {
+    options: Options,
     metrics: Arc<Metrics>,
     /// The default queue, those of the routes' topics, then those of earlier routes that the disk still has.
     slots: Vec<Slot>,
     disk: Option<Disk>,
     committed_at: Instant,
+    /// When each `seen_end` was noted.
+    seen_at: Instant,
+    watch: Option<Watch>,
     /// Set while the disk fails.
     disk_retry_at: Option<Instant>,
     /// Each shard's inbox, and its last batch that is awaited and not yet confirmed.
@@ -84,27 +114,24 @@ pub(super) struct Buffer {
     warnings: Throttle,
 }
 
-impl Buffer {
+impl BufferThread {
     /// Opens the disk and finds what the last process left there.
-    pub(super) fn open(
-        config: Arc<Config>,
-        metrics: Arc<Metrics>,
-        shards: Vec<Sender<ToShard>>,
-    ) -> anyhow::Result<Self> {
-        let directory = &config.buffer.directory;
-        let has_disk = config.buffer.disk_bytes > 0;
-        if !has_disk && directory.join(disk::FILE).exists() {
-            log::warn!(path:% = directory.display(); "the bridge's buffer on disk is not sent while buffer.disk-bytes is 0");
+    pub(super) fn open(options: Options, metrics: Arc<Metrics>) -> anyhow::Result<Self> {
+        let (owner, path) = (options.owner.clone(), options.file.display());
+        let has_disk = options.limits.disk_bytes > 0;
+        if !has_disk && options.file.exists() {
+            log::warn!(path:% = path; "{owner}'s buffer on disk is not sent while buffer.disk-bytes is 0");
         }
-        let disk = has_disk.then(|| Disk::open(directory)).transpose()?;
+        let disk = has_disk.then(|| Disk::open(&options)).transpose()?;
         let stored = disk.as_ref().map_or_else(|| Ok(Vec::new()), Disk::queues);
         let stored = stored.with_context(|| {
-            let directory = directory.display();
-            format!("the bridge's buffer in {directory} cannot be read; move it away to start with an empty buffer")
+            format!(
+                "{owner}'s buffer {path} cannot be read; move it away to start with an empty one"
+            )
         })?;
 
         let names = [DEFAULT_QUEUE].into_iter();
-        let names = names.chain(config.routes.other_topics());
+        let names = names.chain(options.queues.iter().flat_map(|queues| queues.names()));
         let mut queues: Vec<_> = names.map(|name| (name.to_owned(), 0..0)).collect();
         for (name, offsets) in stored {
             match queues.iter_mut().find(|(known, _)| *known == name) {
@@ -112,28 +139,35 @@ impl Buffer {
                 None => queues.push((name, offsets)),
             }
         }
-        let chunk_bytes_max = (config.capacity_bytes() / CHUNKS_MIN).min(CHUNK_BYTES_MAX) as usize;
+        let chunk_bytes_max = chunk_bytes_max(&options);
         let slots = queues.into_iter().map(|(name, stored)| Slot {
             queue: Queue::new(name, stored, chunk_bytes_max),
-            producer: None,
+            sink: None,
             awaited_end: 0,
+            seen_end: 0,
             has_failed: false,
         });
         let buffer = Self {
             slots: slots.collect(),
             disk,
             committed_at: Instant::now(),
+            seen_at: Instant::now(),
+            watch: None,
             disk_retry_at: None,
-            shards: shards.into_iter().map(|inbox| (inbox, None)).collect(),
+            shards: options
+                .shards
+                .iter()
+                .map(|inbox| (inbox.clone(), None))
+                .collect(),
             stop_at: None,
             warned_of: (0, 0),
             warnings: Throttle::default(),
-            config,
+            options,
             metrics,
         };
         let bytes = buffer.sum(Queue::bytes);
         if bytes > 0 {
-            log::info!(bytes = bytes; "the bridge's buffer has records from the last run");
+            log::info!(bytes = bytes; "{owner}'s buffer has records from the last run");
             buffer.metrics.backlog.add(bytes);
             buffer.metrics.backlog.arrived(bytes);
         }
@@ -148,9 +182,12 @@ impl Buffer {
     pub(super) fn run(mut self, inbox: &Receiver<Input>) {
         let mut inputs = Vec::new();
         while !self.is_done() {
-            inbox.wait(&mut inputs, Some(DELETE_DELAY));
+            inbox.wait(
+                &mut inputs,
+                Some(WRITE_DELAY.saturating_sub(self.seen_at.elapsed())),
+            );
             self.round(inputs.drain(..));
-            if !self.config.acks_wait {
+            if self.options.writes != Writes::AtOnce {
                 std::thread::sleep(REST);
             }
         }
@@ -159,10 +196,13 @@ impl Buffer {
 
     fn round(&mut self, inputs: impl Iterator<Item = Input>) {
         let arrived_bytes = inputs.map(|input| self.handle(input)).sum();
-        if self.config.buffer.full == Full::DropOldest {
+        if self.options.limits.full == BufferFull::DropOldest {
             self.drop_oldest();
         }
-        self.write(self.committed_at.elapsed() >= DELETE_DELAY);
+        let is_overdue = (self.poll_overdue() || self.disk_retry_at.is_some())
+            && self.options.writes == Writes::Soon;
+        self.write(self.committed_at.elapsed() >= DELETE_DELAY, is_overdue);
+        self.answer_watch();
         self.confirm();
         self.lend();
         self.report();
@@ -182,30 +222,51 @@ impl Buffer {
                 }
                 return batch.entries.len() as u64;
             }
-            Input::Next { queue, reply } => {
+            Input::Next {
+                queue,
+                bytes,
+                reply,
+            } => {
                 let slot = &mut self.slots[queue];
                 self.metrics.backlog.remove(slot.queue.end_loan());
-                (slot.producer, slot.has_failed) = (Some(reply), false);
+                (slot.sink, slot.has_failed) = (Some((bytes, reply)), false);
             }
             Input::Failed { queue } => self.slots[queue].has_failed = true,
             Input::Stop(deadline) => self.stop_at = Some(deadline),
+            Input::Watch { progress, reply } => {
+                let end = self.slots[0].queue.end();
+                self.watch = Some(Watch {
+                    end,
+                    progress,
+                    reply,
+                });
+            }
+            Input::Limits(limits) => {
+                self.options.limits = limits;
+                for slot in &mut self.slots {
+                    slot.queue
+                        .set_chunk_bytes_max(chunk_bytes_max(&self.options));
+                }
+            }
         }
         0
     }
 
     fn append(&mut self, entries: &[u8]) {
-        let routes = &self.config.routes;
-        for (entry, bytes) in Entry::all(entries) {
-            let route = routes.find(&entry);
-            let route = route.filter(|route| route.topic != routes.default_topic());
+        for (event, bytes) in Event::all(entries) {
+            let queue = self
+                .options
+                .queues
+                .as_ref()
+                .and_then(|queues| queues.of(&event));
             let mut names = self.slots.iter().map(|slot| slot.queue.name());
-            let at = route.and_then(|route| names.position(|name| name == route.topic));
+            let at = queue.and_then(|queue| names.position(|name| name == queue));
             self.slots[at.unwrap_or(0)].queue.push(bytes);
         }
     }
 
     fn drop_oldest(&mut self) {
-        while self.sum(Queue::bytes) > self.config.capacity_bytes() {
+        while self.sum(Queue::bytes) > self.options.limits.capacity_bytes(self.options.writes) {
             let disk = self.disk.as_ref();
             let queues = self.slots.iter_mut().map(|slot| &mut slot.queue);
             let dated = queues.filter_map(|queue| Some((queue.oldest_ms(disk)?, queue)));
@@ -222,10 +283,26 @@ impl Buffer {
         }
     }
 
+    /// Looks once per [`WRITE_DELAY`] whether memory still has an entry that it had at the last look.
+    fn poll_overdue(&mut self) -> bool {
+        if self.seen_at.elapsed() < WRITE_DELAY {
+            return false;
+        }
+        self.seen_at = Instant::now();
+        let mut is_overdue = false;
+        for Slot {
+            queue, seen_end, ..
+        } in &mut self.slots
+        {
+            is_overdue |= queue.memory_start() < std::mem::replace(seen_end, queue.end());
+        }
+        is_overdue
+    }
+
     /// How much is to move from memory to disk now.
-    fn bytes_to_write(&self) -> u64 {
-        let (in_memory, limits) = (self.sum(Queue::memory_bytes), &self.config.buffer);
-        if self.config.acks_wait || self.stop_at.is_some() {
+    fn bytes_to_write(&self, is_overdue: bool) -> u64 {
+        let (in_memory, limits) = (self.sum(Queue::memory_bytes), &self.options.limits);
+        if is_overdue || self.options.writes == Writes::AtOnce || self.stop_at.is_some() {
             return in_memory;
         }
         if in_memory <= limits.memory_bytes {
@@ -239,7 +316,7 @@ impl Buffer {
     }
 
     /// Makes the round's commit. A commit that would only delete sent entries is made only if `deletes` is set.
-    fn write(&mut self, deletes: bool) {
+    fn write(&mut self, deletes: bool, is_overdue: bool) {
         let is_resting = self.disk_retry_at.is_some_and(|at| Instant::now() < at);
         if is_resting || self.disk.is_none() {
             return;
@@ -252,9 +329,12 @@ impl Buffer {
                 return self.disk_failed(&error);
             }
         }
-        match self.commit(self.bytes_to_write(), is_retry || deletes && has_garbage) {
+        match self.commit(
+            self.bytes_to_write(is_overdue),
+            is_retry || deletes && has_garbage,
+        ) {
             Ok(()) if self.disk_retry_at.take().is_some() => {
-                log::info!("the bridge's disk works again");
+                log::info!("{}'s disk works again", self.options.owner);
             }
             Ok(()) => {}
             Err(error) => self.disk_failed(&error),
@@ -297,17 +377,18 @@ impl Buffer {
         };
         // at once, since opening the file again takes long
         self.metrics.backlog.set_disk(true, is_memory_full);
-        self.metrics.count_error(Cause::Disk);
+        self.metrics.disk_errors.fetch_add(1, Relaxed);
+        let owner = &self.options.owner;
         if self.disk_retry_at.is_none() {
-            log::error!(path:% = disk.path().display(), error:% = error; "the bridge cannot use its disk, retrying; check the free space of buffer.path");
+            log::error!(path:% = disk.path().display(), error:% = error; "{owner} cannot use its disk, retrying; check the free space of buffer.path");
         }
         if let Err(error) = disk.reopen() {
-            log::debug!(error:% = error; "the bridge's buffer cannot be opened again");
+            log::debug!(error:% = error; "{owner}'s buffer cannot be opened again");
         }
         self.disk_retry_at = Some(Instant::now() + DISK_RETRY);
     }
 
-    /// Tells the shards that wait, once their entries are on disk or in Kafka.
+    /// Tells the shards that wait, once their entries are on disk or delivered.
     fn confirm(&mut self) {
         let is_durable = |slot: &Slot| slot.awaited_end <= slot.queue.memory_start();
         if !self.slots.iter().all(is_durable) {
@@ -320,17 +401,29 @@ impl Buffer {
         }
     }
 
+    fn answer_watch(&mut self) {
+        let queue = &self.slots[0].queue;
+        let is_done = |watch: &mut Watch| match watch.progress {
+            Progress::Durable => watch.end <= queue.memory_start(),
+            Progress::Delivered => watch.end <= queue.head(),
+        };
+        if let Some(watch) = self.watch.take_if(is_done) {
+            // the events thread may have stopped waiting
+            let _ = watch.reply.send(());
+        }
+    }
+
     fn lend(&mut self) {
         for at in 0..self.slots.len() {
             let slot = &mut self.slots[at];
-            let Some(producer) = slot.producer.take_if(|_| slot.queue.bytes() > 0) else {
+            let Some((bytes, sink)) = slot.sink.take_if(|_| slot.queue.bytes() > 0) else {
                 continue;
             };
-            match slot.queue.lend(self.disk.as_ref(), LOAN_BYTES) {
-                // a producer ends only with the process
-                Ok(loan) => drop(producer.send(loan)),
+            match slot.queue.lend(self.disk.as_ref(), bytes) {
+                // a sink ends only after its buffer
+                Ok(loan) => drop(sink.send(loan)),
                 Err(error) => {
-                    slot.producer = Some(producer);
+                    slot.sink = Some((bytes, sink));
                     self.disk_failed(&error);
                 }
             }
@@ -351,12 +444,19 @@ impl Buffer {
         let counts = (backlog.dropped(), backlog.refused());
         if counts != self.warned_of && self.warnings.is_due() {
             let (dropped, refused) = (counts.0 - self.warned_of.0, counts.1 - self.warned_of.1);
-            log::warn!(dropped = dropped, refused = refused, bytes = backlog.total_bytes(); "the bridge's buffer has no room; check Kafka, or raise buffer.disk-bytes");
+            let Options {
+                owner, receiver, ..
+            } = &self.options;
+            let remedy = match self.options.writes {
+                Writes::Never => "",
+                _ => ", or raise buffer.disk-bytes",
+            };
+            log::warn!(dropped = dropped, refused = refused, bytes = backlog.total_bytes(); "{owner}'s buffer has no room; check {receiver}{remedy}");
             self.warned_of = counts;
         }
     }
 
-    /// While the broker stops, a queue whose Kafka fails is given up only if the disk has all of it.
+    /// While the broker stops, a queue whose receiver fails is given up only if the disk has all of it.
     fn is_done(&self) -> bool {
         let is_settled = |slot: &Slot| {
             slot.queue.bytes() == 0 || slot.has_failed && slot.queue.memory_bytes() == 0
@@ -369,26 +469,33 @@ impl Buffer {
         if let Some(at) = &mut self.disk_retry_at {
             *at = Instant::now();
         }
-        self.write(true);
+        self.write(true, true);
+        let Options {
+            owner, receiver, ..
+        } = &self.options;
         let (bytes, lost) = (
             self.sum(Queue::disk_bytes),
             self.sum(Queue::entries_in_memory),
         );
         if bytes > 0 {
-            log::info!(bytes = bytes; "records stay in the bridge's buffer for the next start");
+            log::info!(bytes = bytes; "records stay in {owner}'s buffer for the next start");
         }
-        if lost > 0 {
-            log::error!(records = lost; "records are lost: they reached neither Kafka nor the bridge's disk");
+        if lost > 0 && self.options.writes != Writes::Never {
+            log::error!(records = lost; "records are lost: they reached neither {receiver} nor {owner}'s disk");
         }
     }
 
     fn is_memory_full(&self) -> bool {
-        self.sum(Queue::memory_bytes) > self.config.buffer.memory_bytes
+        self.sum(Queue::memory_bytes) > self.options.limits.memory_bytes
     }
 
     fn sum(&self, of: impl Fn(&Queue) -> u64) -> u64 {
         self.slots.iter().map(|slot| of(&slot.queue)).sum()
     }
+}
+
+fn chunk_bytes_max(options: &Options) -> usize {
+    (options.limits.capacity_bytes(options.writes) / CHUNKS_MIN).min(CHUNK_BYTES_MAX) as usize
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The entries that wait for one Kafka topic, oldest first.
+//! The entries that wait for one sink, oldest first.
 //!
 //! ```text
 //!  head                 memory_start              end
@@ -7,7 +7,7 @@
 //!   │◄─ lent ─►│
 //! ```
 //!
-//! Positions are byte offsets, and each lies between two chunks. Lent entries stay in the queue until their producer
+//! Positions are byte offsets, and each lies between two chunks. Lent entries stay in the queue until their sink
 //! is done with them.
 
 use std::collections::VecDeque;
@@ -16,21 +16,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
-use corqtt_port::bridge::Entry;
+use corqtt_port::bridge::Event;
 
 use super::disk::{Change, Chunk, Disk};
 
-/// A copy of the oldest entries of a queue, for its producer.
+/// A copy of the oldest entries of a queue, for its sink.
 #[derive(Debug)]
-pub(super) struct Loan {
+pub(crate) struct Loan {
     pub(super) offset: u64,
     pub(super) entries: Vec<u8>,
     head: Arc<AtomicU64>,
 }
 
 impl Loan {
-    /// Entries below this offset were dropped since they were lent. The producer counts those that it has not sent.
-    pub(super) fn dropped_below(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Entries below this offset were dropped since they were lent. The sink counts those that it has not sent.
+    pub(crate) fn dropped_below(&self) -> u64 {
         self.head.load(Ordering::Relaxed)
     }
 }
@@ -38,7 +42,7 @@ impl Loan {
 #[derive(Debug)]
 pub(super) struct Queue {
     name: String,
-    /// The offset of the oldest entry. Each [`Loan`] shares it, so that its producer notices dropped entries.
+    /// The offset of the oldest entry. Each [`Loan`] shares it, so that its sink notices dropped entries.
     head: Arc<AtomicU64>,
     end: u64,
     lent_end: u64,
@@ -88,6 +92,10 @@ impl Queue {
 
     pub(super) fn disk_bytes(&self) -> u64 {
         self.memory_start() - self.head()
+    }
+
+    pub(super) const fn set_chunk_bytes_max(&mut self, bytes: usize) {
+        self.chunk_bytes_max = bytes;
     }
 
     /// Appends one encoded entry.
@@ -142,7 +150,7 @@ impl Queue {
     pub(super) fn oldest_ms(&mut self, disk: Option<&Disk>) -> Option<u64> {
         if self.oldest_ms.is_none() && self.bytes() > 0 {
             let chunk = self.read(disk, 1).ok()?;
-            self.oldest_ms = Some(Entry::decode(&chunk).map_or(0, |(entry, _)| entry.at_ms));
+            self.oldest_ms = Some(Event::decode(&chunk).map_or(0, |(entry, _)| entry.at_ms));
         }
         self.oldest_ms
     }
@@ -174,7 +182,7 @@ impl Queue {
         self.stored = self.head()..self.memory_start();
     }
 
-    fn head(&self) -> u64 {
+    pub(super) fn head(&self) -> u64 {
         self.head.load(Ordering::Relaxed)
     }
 
@@ -208,5 +216,5 @@ impl Queue {
 }
 
 fn count(entries: &[u8]) -> u64 {
-    Entry::all(entries).count() as u64
+    Event::all(entries).count() as u64
 }

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A buffer's file, in format 1 or 2.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `meta` | `format` | the version |
+//! | `chunks` | queue name, offset | one or more encoded entries |
+//!
+//! An offset counts the bytes that entered its queue before the chunk. A queue's chunks have no gaps between them.
+//! Every commit is synced. An entry is an [`Entry`](corqtt_port::bridge::Entry) in format 1, and an
+//! [`Event`](corqtt_port::bridge::Event) in format 2. A file keeps format 1 for as long as that is enough.
+
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use redb::{ReadableDatabase, ReadableTable, TableDefinition};
+
+use super::file::DatabaseFile;
+use super::options::Options;
+
+const FORMAT_MAX: u64 = 2;
+const CHUNKS: TableDefinition<'static, (&str, u64), &[u8]> = TableDefinition::new("chunks");
+
+/// Consecutive entries of one queue.
+#[derive(Debug)]
+pub(super) struct Chunk {
+    pub(super) offset: u64,
+    pub(super) entries: Vec<u8>,
+}
+
+/// What one commit does to one queue.
+#[derive(Debug)]
+pub(super) struct Change<'a> {
+    pub(super) queue: &'a str,
+    /// Chunks below this offset are deleted.
+    pub(super) head: u64,
+    pub(super) added: Vec<&'a Chunk>,
+}
+
+#[derive(Debug)]
+pub(super) struct Disk(DatabaseFile);
+
+impl Disk {
+    pub(super) fn open(options: &Options) -> anyhow::Result<Self> {
+        let what = format!("{}'s buffer", options.owner);
+        let formats = if options.needs_format_2 { 2 } else { 1 }..=FORMAT_MAX;
+        DatabaseFile::open(&options.file, &what, "buffer.path", formats, |new| {
+            new.open_table(CHUNKS).map(drop)
+        })
+        .map(Self)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(super) fn reopen(&mut self) -> anyhow::Result<()> {
+        self.0.reopen()
+    }
+
+    /// The name and the offsets of each queue that has chunks.
+    pub(super) fn queues(&self) -> anyhow::Result<Vec<(String, Range<u64>)>> {
+        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let mut queues = Vec::new();
+        let mut first = chunks.first()?;
+        while let Some((key, _)) = first {
+            let (name, start) = key.value();
+            let mut rows = chunks.range((name, start)..=(name, u64::MAX))?;
+            let (last, entries) = rows.next_back().context("a row has vanished")??;
+            let end = last.value().1 + entries.value().len() as u64;
+            queues.push((name.to_owned(), start..end));
+            first = chunks.range((name, u64::MAX)..)?.next().transpose()?;
+        }
+        Ok(queues)
+    }
+
+    /// The whole chunks of `queue` from the start of `offsets` on: at least one, and no more once they have `bytes`.
+    pub(super) fn read(
+        &self,
+        queue: &str,
+        offsets: Range<u64>,
+        bytes: usize,
+    ) -> anyhow::Result<Vec<u8>> {
+        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let mut found = Vec::new();
+        for row in chunks.range((queue, offsets.start)..(queue, offsets.end))? {
+            let (key, entries) = row?;
+            if key.value().1 != offsets.start + found.len() as u64 {
+                break;
+            }
+            found.extend_from_slice(entries.value());
+            if found.len() >= bytes {
+                break;
+            }
+        }
+        ensure!(!found.is_empty(), "no chunk at offset {}", offsets.start);
+        Ok(found)
+    }
+
+    /// Makes all changes durable, or none.
+    pub(super) fn commit(&self, changes: &[Change<'_>]) -> anyhow::Result<()> {
+        let transaction = self.0.database()?.begin_write()?;
+        let mut chunks = transaction.open_table(CHUNKS)?;
+        for Change { queue, head, added } in changes {
+            chunks.retain_in((*queue, 0)..(*queue, *head), |_, _| false)?;
+            for chunk in added {
+                chunks.insert((*queue, chunk.offset), chunk.entries.as_slice())?;
+            }
+        }
+        drop(chunks);
+        Ok(transaction.commit()?)
+    }
+}
