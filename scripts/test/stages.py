@@ -188,6 +188,12 @@ def cluster(full: bool) -> Iterator[Job]:
 
 
 @stage
+def events(full: bool) -> Iterator[Job]:
+    """presence topics and webhooks, through take-overs, dead nodes and failing receivers"""
+    yield pytest("events", Variant(2, "epoll"), load=Load.EXCLUSIVE, without=full_only(full), workers=2 if full else 4)
+
+
+@stage
 def compatibility(_full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
     yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, workers=3)

@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Stored ledgers and buffers of events open in this build."""
+
+import contextlib
+
+import pytest
+
+from compatibility.archives import folders_with, unpack
+from compatibility.events import ARCHIVE, KINDS, STORY, running
+from events.presence import until
+from harness.receiver import Receiver
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("folder", folders_with(ARCHIVE), ids=lambda path: path.name)
+def test_the_buffer_is_sent_and_the_ledgers_clients_are_reported(folder, kind, tmp_path):
+    with contextlib.closing(Receiver().open()) as receiver, running(unpack(folder / ARCHIVE, tmp_path / "data"), kind, receiver):
+
+        def events_of(name):
+            return [event for event in receiver.events if event["clientid"] == name][: len(STORY)]
+
+        for name, reason in (("early", "node_down"), ("gone", "tcp_closed"), ("late", "node_down")):
+            until(lambda name=name: [event["event"] for event in events_of(name)] == STORY, f"the events of {name} have come")
+            came, subscribed, published, _, went = events_of(name)
+            assert (came["proto_ver"], subscribed["topic"], published["payload"]) == (5, "a/#", name)
+            assert (went["reason"], went["username"], went["peername"]) == (reason, "ann", came["peername"])
+            assert went["sequence"] == came["sequence"] + 1
