@@ -35,7 +35,7 @@ pub use config::{
 pub use limits::admission::Admission;
 pub use limits::limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
-pub use mqtt::bridge::{BRIDGE_ID_PREFIX, BridgeRequest, BridgeSession, VIA_PROPERTY};
+pub use mqtt::bridge_port::{BRIDGE_ID_PREFIX, BridgeRequest, BridgeSession, VIA_PROPERTY};
 pub use mqtt::sessions::NameHasher;
 pub use net::listener::{
     BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each,

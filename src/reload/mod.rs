@@ -48,6 +48,10 @@ impl Outcome {
         }
     }
 
+    pub(crate) const fn is_refused(&self) -> bool {
+        self.unchanged_because.is_some()
+    }
+
     /// Writes the result to the log.
     pub fn log(&self) {
         let Self { what, of, .. } = self;

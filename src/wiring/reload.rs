@@ -65,10 +65,21 @@ impl Broker {
 
     /// Takes over the settings that can change at SIGHUP.
     pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
-        self.edge.show_reloaded(&settings.in_force);
-        let mut outcomes = Vec::from_iter(self.mqtt_bridges.reload(&settings.mqtt_bridges));
-        outcomes.extend(self.apply_events(settings));
-        outcomes
+        let parts = [
+            ("mqtt", self.mqtt_bridges.reload(&settings.mqtt_bridges)),
+            ("events", self.apply_events(settings)),
+        ];
+        let mut applied = settings.in_force.clone();
+        for (block, outcome) in &parts {
+            if outcome.as_ref().is_some_and(Outcome::is_refused) {
+                applied[block].take();
+            }
+        }
+        self.edge.show_reloaded(&applied);
+        parts
+            .into_iter()
+            .filter_map(|(_, outcome)| outcome)
+            .collect()
     }
 
     fn apply_events(&self, settings: &ExtendedSettings) -> Option<Outcome> {

@@ -12,7 +12,7 @@ use corqtt_session::{Opening, Session, Will};
 
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
-use crate::mqtt::bridge::{VIA_PROPERTY, is_bridge_id};
+use crate::mqtt::bridge_port::{VIA_PROPERTY, is_bridge_id};
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
@@ -212,7 +212,8 @@ impl Shard {
             return false;
         }
         let forwards = self.persistence.forwards().len();
-        if let Some(existing) = self.sessions.find(client_id) {
+        let earlier = self.sessions.find(client_id);
+        if let Some(existing) = earlier {
             let old = self.sessions[existing].connection;
             if old != ConnectionSlot::NONE {
                 self.follow_fan_out(old, slot);
@@ -234,7 +235,8 @@ impl Shard {
         // the take-over may have published a will that is forwarded only after a commit; CONNACK then waits too, so that the
         // client's next messages follow the will
         let will_waits = self.persistence.forwards().len() > forwards;
-        let existing = self.sessions.find(client_id);
+        // a clean session has ended with its connection
+        let existing = earlier.and_then(|_| self.sessions.find(client_id));
         if let Some(existing) = existing
             && connect.clean_start
         {
@@ -418,10 +420,12 @@ impl Shard {
             keep_alive_secs,
             sends_keep_alive,
             sends_expiry: session_expiry_secs != wanted_expiry,
-            sends_broker_id: connect
-                .user_properties
-                .iter()
-                .any(|(name, _)| name == VIA_PROPERTY),
+            sends_broker_id: connect.version.is_v5()
+                && !connect.user_properties.is_empty()
+                && connect
+                    .user_properties
+                    .iter()
+                    .any(|(name, _)| name == VIA_PROPERTY),
             earlier_wills: Vec::new(),
             authentication,
         }

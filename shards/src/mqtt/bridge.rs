@@ -4,59 +4,16 @@
 //! A bridge runs on another thread, and is an MQTT 5.0 client on a socket pair. It has no login, no rules and no rate
 //! limits, and its client id is closed to all other clients.
 
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
-
-use corqtt_codec::{Connect, MessageRef, PacketId, QoS, TopicName};
+use corqtt_codec::{Connect, MessageRef, QoS, TopicName};
 use corqtt_session::{Grant, Outgoing, Will};
-use corqtt_topics::{Stamp, bridge_of_state_topic};
-use futures_channel::oneshot;
+use corqtt_topics::Stamp;
 
+use crate::mqtt::bridge_port::{BridgeRequest, BridgeSession, is_bridge_id, is_own_state};
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::net::listener::Peer;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
-
-/// The start of the client id of a bridge's local session.
-pub const BRIDGE_ID_PREFIX: &str = "$bridge:";
-/// The user property that names a broker or cluster. A CONNECT with it asks for that name in CONNACK.
-pub const VIA_PROPERTY: &str = "corqtt-via";
-
-/// From a bridge to the shard of its local session.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum BridgeRequest {
-    /// Serves a non-blocking socket, or closes it if the shard takes no clients now.
-    Connect(OwnedFd),
-    /// Follows CONNACK. Stops the session's QoS 1 and 2 messages until `Window`, and describes the session.
-    Attach(Arc<str>, oneshot::Sender<BridgeSession>),
-    /// Sets how many unacknowledged messages the bridge takes.
-    Window(Arc<str>, u16),
-    /// The client ids of all configured bridges. The shard warns of the sessions of any others.
-    Configured(Arc<[Arc<str>]>),
-}
-
-/// What a bridge's local session remembers.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct BridgeSession {
-    pub subscriptions: Vec<(String, QoS)>,
-    /// The bridge's QoS 2 messages that wait for PUBREL.
-    pub unreleased: Vec<PacketId>,
-    /// The ids of the messages in flight to the bridge lie shortly before this one.
-    pub next_packet_id: u16,
-}
-
-pub(crate) fn is_bridge_id(client_id: &str) -> bool {
-    client_id.starts_with(BRIDGE_ID_PREFIX)
-}
-
-/// Whether a message says `1` or `0` on the client's own state topic, or clears that topic.
-pub(crate) fn is_own_state(client_id: &str, topic: &str, payload: &[u8]) -> bool {
-    bridge_of_state_topic(topic).is_some_and(|id| id == client_id || is_bridge_id(client_id))
-        && matches!(payload, b"" | b"0" | b"1")
-}
 
 impl Shard {
     pub(crate) fn handle_bridge_request(&mut self, request: BridgeRequest) {
@@ -134,15 +91,20 @@ impl Shard {
     }
 
     /// Queues a retained QoS 0 message at QoS 1, because a bridge sends each change only once and must not miss one during an
-    /// outage. A subscription identifier tells the bridge that the message goes on at QoS 0.
+    /// outage. A subscription identifier tells the bridge that the message goes on at QoS 0. Returns false if the
+    /// delivery is not such a case.
     #[cold]
     #[inline(never)]
     pub(crate) fn queue_retained_for_bridge(
         &mut self,
         session: SessionSlot,
         message: &MessageRef<'_>,
-        retained: Option<Stamp>,
-    ) {
+        qos: QoS,
+        routed: &Routed,
+    ) -> bool {
+        if qos > QoS::AtMostOnce || !is_bridge_id(self.sessions[session].session.client_id()) {
+            return false;
+        }
         let qos = QoS::AtLeastOnce;
         let mut frame = corqtt_session::Frame::default();
         let mut outgoing = Outgoing::new(MessageRef { qos, ..*message }, &mut frame);
@@ -156,11 +118,12 @@ impl Shard {
         };
         let mut routed = Routed {
             needs_commit: true,
-            retained,
+            retained: routed.retained,
             index: self.fence.applied(),
             ..Routed::default()
         };
         self.deliver(session.key(), &mut outgoing, grant, &mut routed);
+        true
     }
 
     /// Keeps what a bridge has retained out of the retained messages that its new subscriptions are still getting.

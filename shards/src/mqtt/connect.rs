@@ -12,7 +12,7 @@ use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
 use crate::limits::limited::Limited;
-use crate::mqtt::bridge::is_bridge_id;
+use crate::mqtt::bridge_port::is_bridge_id;
 use crate::mqtt::pending::{Admitted, Pending, connect_of};
 use crate::net::connection::Stage;
 use crate::net::deadline::ANSWER_MS;
@@ -48,6 +48,7 @@ pub(crate) fn stored_will(will: &Will) -> store::Will {
 
 /// The client's will, unless it is for a bridge's state topic. No CONNECT is refused for such a will: the rules judge the
 /// client's own when it is sent, and any other is ignored.
+#[inline]
 pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
     let is_state = |id: &str| {
         id == connect.client_id

@@ -3,7 +3,8 @@
 
 pub(crate) mod accept;
 pub(crate) mod acks;
-pub(crate) mod bridge;
+mod bridge;
+pub(crate) mod bridge_port;
 pub(crate) mod connect;
 pub(crate) mod filters;
 pub(crate) mod packets;

@@ -12,7 +12,7 @@ use corqtt_topics::{Publisher, Stamp};
 
 use crate::access::table::Rules;
 use crate::limits::limited::Limited;
-use crate::mqtt::bridge::is_own_state;
+use crate::mqtt::bridge_port::is_own_state;
 use crate::mqtt::pending::Pending;
 use crate::persist::forwards::Forward;
 use crate::route::completion::REFUSED;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
-use crate::mqtt::bridge::is_bridge_id;
+use crate::mqtt::bridge_port::is_bridge_id;
 use crate::observe::activity::Activity;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;

@@ -21,7 +21,7 @@ use corqtt_topics::{ShardId, Stamp};
 
 use crate::access::judge::Ruling;
 use crate::access::table::{Judged, Rules};
-use crate::mqtt::bridge::is_bridge_id;
+use crate::mqtt::bridge_port::is_bridge_id;
 use crate::mqtt::connect::stored_will;
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;

@@ -13,7 +13,7 @@ use futures_channel::oneshot;
 
 use crate::access::ban_table::Ban;
 use crate::config::Network;
-use crate::mqtt::bridge::BridgeRequest;
+use crate::mqtt::bridge_port::BridgeRequest;
 use crate::observe::problems::Problem;
 use crate::observe::topic_rates::TopicRate;
 use crate::observe::trace::Trace;

@@ -6,7 +6,6 @@ use corqtt_session::{Delivered, DropReason, Grant, Outgoing, Receipt};
 use corqtt_topics::{ClientKey, Matches, Publisher};
 
 use crate::access::table::Reading;
-use crate::mqtt::bridge::is_bridge_id;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
@@ -83,11 +82,9 @@ impl Shard {
             return;
         }
         let qos = grant.qos.min(outgoing.message().qos);
-        if grant.retain
-            && qos == QoS::AtMostOnce
-            && is_bridge_id(self.sessions[session].session.client_id())
+        if grant.retain && self.queue_retained_for_bridge(session, outgoing.message(), qos, routed)
         {
-            return self.queue_retained_for_bridge(session, outgoing.message(), routed.retained);
+            return;
         }
         let mut is_postponed = false;
         if self.access.judges_deliveries(session) {

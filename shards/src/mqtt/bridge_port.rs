@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a shard and the bridges to other brokers share: names, requests and answers.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use corqtt_codec::{PacketId, QoS};
+use corqtt_topics::bridge_of_state_topic;
+use futures_channel::oneshot;
+
+/// The start of the client id of a bridge's local session.
+pub const BRIDGE_ID_PREFIX: &str = "$bridge:";
+/// The user property that names a broker or cluster. A CONNECT with it asks for that name in CONNACK.
+pub const VIA_PROPERTY: &str = "corqtt-via";
+
+/// From a bridge to the shard of its local session.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum BridgeRequest {
+    /// Serves a non-blocking socket, or closes it if the shard takes no clients now.
+    Connect(OwnedFd),
+    /// Follows CONNACK. Stops the session's QoS 1 and 2 messages until `Window`, and describes the session.
+    Attach(Arc<str>, oneshot::Sender<BridgeSession>),
+    /// Sets how many unacknowledged messages the bridge takes.
+    Window(Arc<str>, u16),
+    /// The client ids of all configured bridges. The shard warns of the sessions of any others.
+    Configured(Arc<[Arc<str>]>),
+}
+
+/// What a bridge's local session remembers.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct BridgeSession {
+    pub subscriptions: Vec<(String, QoS)>,
+    /// The bridge's QoS 2 messages that wait for PUBREL.
+    pub unreleased: Vec<PacketId>,
+    /// The ids of the messages in flight to the bridge lie shortly before this one.
+    pub next_packet_id: u16,
+}
+
+pub(crate) fn is_bridge_id(client_id: &str) -> bool {
+    client_id.starts_with(BRIDGE_ID_PREFIX)
+}
+
+/// Whether a message says `1` or `0` on the client's own state topic, or clears that topic.
+pub(crate) fn is_own_state(client_id: &str, topic: &str, payload: &[u8]) -> bool {
+    bridge_of_state_topic(topic).is_some_and(|id| id == client_id || is_bridge_id(client_id))
+        && matches!(payload, b"" | b"0" | b"1")
+}
