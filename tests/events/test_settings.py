@@ -79,6 +79,7 @@ def test_sighup_adds_changes_and_removes(start, client, receiver, absent):
 
     assert "secret-file absent" in change(broker, receiver.webhook(secret_file="absent"))
     assert "restart the broker" in change(broker, receiver.webhook(buffer={"disk-bytes": 0}))
+    assert Api(broker).get("/api/v1/mqtt/config")["events"]["webhooks"][0]["buffer"]["disk-bytes"] == "1GiB"
     assert receiver.requests == []
     # the backlog goes to the corrected address at once, also after the webhook has been removed for a while
     assert "read again" in change(broker, absent.webhook(headers={"X-New": "1"}))
