@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::dial::{Dialer, Round};
 use super::pacing::Backoff;
-use super::relay::{Lost, Relay};
+use super::relay::{LeftOpen, Lost, Relay};
 use crate::settings::bridges::MqttBridgeSettings;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -104,6 +104,11 @@ impl<'a> Driver<'a> {
             };
             outcome.or_else(|lost| self.handle_lost(lost))?;
         }
+    }
+
+    /// Follows an error of [`Self::run`].
+    pub(super) fn abandon(self) -> LeftOpen {
+        self.relay.abandon(now_ms())
     }
 
     /// Carries out the order that [`Self::run`] has returned.
@@ -200,6 +205,7 @@ impl<'a> Driver<'a> {
             Lost::Remote { why, may_blame } => (why, may_blame),
         };
         if let Some(remote) = self.relay.detach(may_blame, now_ms()) {
+            let why = self.relay.blame().filter(|_| may_blame).unwrap_or(why);
             if remote.is_established {
                 self.backoff = Backoff::default();
             }

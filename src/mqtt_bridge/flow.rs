@@ -294,6 +294,15 @@ impl Flow {
         self.inflight
     }
 
+    /// The message at which the sink keeps closing.
+    pub(super) fn suspect(&self) -> Option<&Message> {
+        let first = self
+            .begun
+            .front()
+            .filter(|entry| entry.step == Step::Due && entry.closes >= CLOSES_SUSPECT);
+        first.map(|entry| &entry.message)
+    }
+
     /// Whether the sink has no room at present.
     pub(super) const fn is_refused(&self) -> bool {
         self.refusals.is_some()
@@ -394,8 +403,7 @@ impl Flow {
 
     fn accept(&mut self, at: usize, now_ms: u64) -> Message {
         self.counts.forwarded += u64::from(self.begun[at].ack.is_some());
-        self.takes_others =
-            at > 0 && self.begun[0].step == Step::Due && self.begun[0].closes >= CLOSES_SUSPECT;
+        self.takes_others = at > 0 && self.suspect().is_some();
         self.refusals.take_if(|_| self.paused_until_ms <= now_ms);
         self.finish(at)
     }

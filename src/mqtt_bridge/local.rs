@@ -12,7 +12,7 @@ use corqtt_shards::{BridgeRequest, BridgeSession, Probe};
 use futures_channel::oneshot;
 
 use super::flow::BYTES_MAX;
-use super::handshake::{self, Failure};
+use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Stream};
 use super::subscriptions::Change;
@@ -22,6 +22,7 @@ pub(super) struct Local {
     pub(super) link: Link,
     pub(super) limits: Limits,
     pub(super) window: Window,
+    pub(super) has_session: bool,
     /// SUBACKs and UNSUBACKs that have not come yet.
     pub(super) changes_open: usize,
 }
@@ -42,8 +43,12 @@ impl Local {
         let mut connect =
             handshake::connect(Version::V5, &client_id, settings.state_topic.as_deref());
         connect.receive_maximum = NonZeroU16::MIN;
-        let limits = match handshake::perform(&mut link, connect).await {
-            Ok(accepted) => accepted.limits,
+        let Accepted {
+            limits,
+            has_session,
+            ..
+        } = match handshake::perform(&mut link, connect).await {
+            Ok(accepted) => accepted,
             Err(Failure::Refused(_, text)) => bail!("refused with {text}"),
             Err(Failure::Io(_) | Failure::NoMqtt) => bail!("this node takes no clients now"),
         };
@@ -64,6 +69,7 @@ impl Local {
                 link,
                 limits,
                 window,
+                has_session,
                 changes_open: 0,
             },
             session,
@@ -97,10 +103,10 @@ impl Window {
         self.message_bytes = bytes.max(self.message_bytes - self.message_bytes / 4);
     }
 
-    /// Opens the window to `messages`, or to as many as fit into the bridge's memory.
-    pub(super) fn set(&mut self, messages: usize) {
+    /// Opens the window to `messages`, or to as many as fit into `bytes`.
+    pub(super) fn set(&mut self, messages: usize, bytes: usize) {
         // a power of two changes seldom
-        let fitting = (BYTES_MAX / self.message_bytes.next_power_of_two()).max(2);
+        let fitting = (bytes / self.message_bytes.next_power_of_two()).max(2);
         let messages = u16::try_from(messages.min(fitting)).unwrap_or(u16::MAX);
         if std::mem::replace(&mut self.messages, messages) != messages {
             self.shard.push(Probe::Bridge(BridgeRequest::Window(

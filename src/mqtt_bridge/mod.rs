@@ -164,6 +164,7 @@ impl MqttBridges {
             let task = Task {
                 host: self.host.clone(),
                 orders: bridge.orders.subscribe(),
+                left_open: Vec::new(),
                 status: Status::new(settings, bridge.report.clone()),
             };
             self.runtime()?.spawn(task.run());

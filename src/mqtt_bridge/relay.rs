@@ -28,8 +28,14 @@ use crate::settings::bridges::MqttBridgeSettings;
 
 /// The session sends ahead of the remote's window, so that its commits overlap with the round trip.
 const LOCAL_WINDOW_MIN: usize = 64;
+/// How far the bridge looks for a different message behind one at which the remote closes.
+const LOOK_AHEAD_BYTES: usize = 64 << 20;
+const TOPIC_CHARS_SHOWN: usize = 200;
 /// How long a session that may be an empty one can stay silent before the bridge subscribes again.
 const DOUBT_MS: u64 = 30_000;
+
+/// By address: the QoS 2 packet ids that were open when its last connection ended.
+pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
 
 /// Why a connection has ended.
 pub(super) enum Lost {
@@ -68,8 +74,7 @@ pub(super) struct Relay<'a> {
     /// The packet id of the local session's latest message.
     message_id: u16,
     last_endpoint: Option<usize>,
-    /// By address: the QoS 2 packet ids that were open when its last connection ended.
-    left_open: Vec<BTreeSet<PacketId>>,
+    left_open: LeftOpen,
     /// A CONNECT went unanswered, so Session Present does not prove that the remote has the subscriptions.
     is_in_doubt: bool,
     connected_ms: u64,
@@ -84,7 +89,9 @@ impl<'a> Relay<'a> {
         (local, session): (Local, BridgeSession),
         broker_id: &str,
         levels_max: Option<u16>,
+        mut left_open: LeftOpen,
     ) -> Self {
+        left_open.resize(settings.endpoints.len(), BTreeSet::new());
         let mut relay = Self {
             outbound: Direction {
                 mapping: Mapping::new(settings.outbound.clone(), None),
@@ -97,7 +104,7 @@ impl<'a> Relay<'a> {
                 releases: releases::Inbound::new(session.unreleased),
             },
             subscriptions: Subscriptions::new(&settings, session.subscriptions),
-            left_open: vec![BTreeSet::new(); settings.endpoints.len()],
+            left_open,
             settings,
             status,
             broker_id: broker_id.to_owned(),
@@ -161,12 +168,13 @@ impl<'a> Relay<'a> {
             self.status.warn("the remote does not know this client as a bridge, and returns its messages; use protocol 5, or separate the directions".to_owned());
         }
         let mut remote = Remote::new(dialed, settings.keep_alive_secs, now_ms);
+        let is_first = self.last_endpoint.is_none();
         let has_moved = self
             .last_endpoint
             .replace(endpoint)
             .is_some_and(|last| last != endpoint);
         let open = self.open_ids();
-        if has_session && has_moved {
+        if has_session && (has_moved || is_first) {
             for id in self.left_open[endpoint].difference(&open) {
                 remote.release(*id, now_ms);
             }
@@ -227,6 +235,23 @@ impl<'a> Relay<'a> {
         let mut link = self.detach(false, now_ms)?.link;
         link.send(&disconnect(ends_session));
         Some(link)
+    }
+
+    /// Ends a relay whose local connection is lost.
+    pub(super) fn abandon(mut self, now_ms: u64) -> LeftOpen {
+        self.detach(false, now_ms);
+        self.report();
+        self.left_open
+    }
+
+    /// Names the message at which the remote keeps closing.
+    pub(super) fn blame(&self) -> Option<String> {
+        let message = self.outbound.flow.suspect()?;
+        let topic: String = message.topic.chars().take(TOPIC_CHARS_SHOWN).collect();
+        Some(format!(
+            "the remote keeps closing at a message of {} bytes to {topic:?}; set max-packet-size, or check the remote's access rules and queues",
+            message.size()
+        ))
     }
 
     pub(super) fn disconnect_local(mut self, ends_session: bool) -> Link {
@@ -357,6 +382,11 @@ impl<'a> Relay<'a> {
             releases,
         } = &mut self.outbound;
         let mut window = 0;
+        let bytes_max = if flow.suspect().is_some() {
+            LOOK_AHEAD_BYTES
+        } else {
+            BYTES_MAX
+        };
         flow.acknowledge(&mut self.local.link.output);
         if let Some(remote) = &mut self.remote
             && remote.requests.is_empty()
@@ -380,12 +410,12 @@ impl<'a> Relay<'a> {
                     now_ms,
                 );
                 flow.acknowledge(&mut self.local.link.output);
-                if flow.bytes() + releases.bytes() < 2 * BYTES_MAX {
+                if flow.bytes() + releases.bytes() < bytes_max + BYTES_MAX {
                     window = LOCAL_WINDOW_MIN.max(2 * limits.inflight_max);
                 }
             }
         }
-        self.local.window.set(window);
+        self.local.window.set(window, bytes_max);
     }
 
     fn publish_remote_state(&mut self, state: &'static str, now_ms: u64) {

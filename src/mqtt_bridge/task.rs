@@ -14,7 +14,7 @@ use super::dial::Dialer;
 use super::driver::{Driver, Order};
 use super::local::Local;
 use super::placement::Placement;
-use super::relay::Relay;
+use super::relay::{LeftOpen, Relay};
 use super::status::Status;
 use crate::settings::bridges::MqttBridgeSettings;
 
@@ -36,6 +36,8 @@ pub(super) struct Task {
     pub(super) host: Arc<Host>,
     pub(super) orders: watch::Receiver<Order>,
     pub(super) status: Status,
+    /// Of the last relay. If its session has been ended, only the next relay can release these at the remote.
+    pub(super) left_open: LeftOpen,
 }
 
 impl Task {
@@ -86,6 +88,9 @@ impl Task {
                 return LOCAL_PAUSE;
             }
         };
+        if local.has_session {
+            self.left_open.clear();
+        }
         self.status.connecting();
         let dialer = Dialer {
             settings: settings.clone(),
@@ -99,6 +104,7 @@ impl Task {
             (local, session),
             &dialer.broker_id,
             self.host.topic_levels_max,
+            std::mem::take(&mut self.left_open),
         );
         let mut driver = Driver::new(relay, dialer);
         match driver.run(&mut self.orders).await {
@@ -107,6 +113,7 @@ impl Task {
                 Duration::ZERO
             }
             Err(why) => {
+                self.left_open = driver.abandon();
                 self.status.stopped(&why);
                 LOCAL_PAUSE
             }

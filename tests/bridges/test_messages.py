@@ -112,10 +112,11 @@ def test_a_message_at_which_an_mqtt_3_remote_closes_blocks_nothing(bed, kind):
     remote = bed.broker(kind, **limit[kind])
     site = bed.site(bridge(remote.bridge_port, rule("#", qos=2), version=V311))
     here, there = bed.client(site), bed.client(remote, "#")
-    for payload in (b"1", bytes(400), b"2", b"3"):
+    for payload in (b"1", bytes(5 << 20), bytes(5 << 20), b"2", b"3"):
         here.publish("a", payload, qos=2)
-    assert [message.payload for message in there.receive(3)] == [b"1", b"2", b"3"]
-    skipped(site, "out", "undeliverable", 1)
+    assert [message.payload for message in there.receive(3, seconds=60)] == [b"1", b"2", b"3"]
+    skipped(site, "out", "undeliverable", 2)
+    site.spawned.await_line("keeps closing at a message of", "set max-packet-size")
 
 
 def test_what_this_broker_cannot_take_is_skipped(bed, version):

@@ -7,6 +7,7 @@ import pytest
 
 from bridges.brokers import bridge, rule
 from harness import DEADLINE, V311, wire
+from harness.http import Api
 from harness.transport import LOOPBACK
 from harness.wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, Wire
 
@@ -89,4 +90,16 @@ def test_a_repeat_after_pubrel_is_skipped_unless_the_remote_reuses_packet_ids(be
         remote.send(wire.ack(PUBREL, 1))
         remote.expect(PUBCOMP)
     assert [message.topic for message in here.receive(4)] == ["a", "b", "b", "end"]
+    remote.close()
+
+
+def test_ending_the_local_session_leaves_no_packet_id_open_at_the_remote(bed, server):
+    site = start(bed, server, rule("#", qos=2))
+    remote = accept(server)
+    bed.client(site).publish("a", qos=2)
+    pid = remote.expect(PUBLISH).pid
+    Api(site).delete("/api/v1/client/session", id="$bridge:hub")
+    remote.expect_closed()
+    remote = accept(server, present=True)
+    assert remote.expect(PUBREL).pid == pid
     remote.close()
