@@ -71,7 +71,10 @@ class Site:
         """Returns once every node lets in a user who is new in the file."""
         marker = self.users.add({})
         for node in self.nodes:
+            mark = node.log_mark()
             node.reload()
+            # the marker can come through the cluster first, and a node that skips an edit would write it back to the shared file
+            node.await_line("read again", since=mark)
             deadline = Deadline("the users file is read again")
             while attempt(node, V5, unique("c"), **login(marker), **CLEAN)[1].reason != 0:
                 deadline.pause()

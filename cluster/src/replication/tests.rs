@@ -127,6 +127,8 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
             .find(|of| of.owner == id(OWNER))
             .expect("it leads");
         let mut writer = replica.writer.caught_up().await.expect("a majority");
+        // the node's own store may be adopted too, and the restart after that would end `writer`
+        world.shared().allows_restarts = false;
         for is_deposed in [false, true] {
             world.unlink(node, 0..5);
             let leader = writer.leader().await.expect("it leads");
@@ -142,7 +144,9 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
             world.shared().cut_off.clear();
             world.shared().unlinked.clear();
             world.pass(20).await;
-            assert_eq!(writer.committed(entry).await.is_err(), is_deposed);
+            let verdict =
+                tokio::time::timeout(std::time::Duration::ZERO, writer.committed(entry)).await;
+            assert_eq!(verdict.expect("it is decided").is_err(), is_deposed);
         }
     });
 }

@@ -43,6 +43,7 @@ pub(super) struct Shared {
     pub(super) unlinked: BTreeSet<(NodeId, NodeId)>,
     /// Whoever may write to the store does so all the time.
     pub(super) is_busy: bool,
+    pub(super) allows_restarts: bool,
     pub(super) acknowledged: Rows,
     pub(super) after_proposal: fn(&mut Self),
     running: BTreeMap<NodeId, Arc<Replication>>,
@@ -150,6 +151,7 @@ pub(super) fn run(nodes: usize, seed: u64, test: impl AsyncFnOnce(&mut World)) {
         cut_off: BTreeSet::new(),
         unlinked: BTreeSet::new(),
         is_busy: true,
+        allows_restarts: true,
         after_proposal: |_| (),
         acknowledged: Rows::new(),
         running: BTreeMap::new(),
@@ -299,6 +301,7 @@ impl World {
                 std::panic::resume_unwind(failed.into_panic());
             }
             if self.nodes[at].disk.wants_restart.load(Ordering::Relaxed)
+                && self.shared().allows_restarts
                 && self.replication(at).is_some()
             {
                 self.kill(at).await;
