@@ -78,6 +78,7 @@ flags! {
     bootstrap_majority replace_dead replicas roster_file zone raft_log_level
     cluster_secret_file server_reference grpc_enable grpc_port nodes_file_dir
     redis redis_user redis_pass redis_db
+    event_topics
     log_enable level env log_file info_file error_file
 }
 
