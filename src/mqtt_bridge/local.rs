@@ -11,7 +11,6 @@ use corqtt_port::mailbox::Sender;
 use corqtt_shards::{BridgeRequest, BridgeSession, Probe};
 use futures_channel::oneshot;
 
-use super::flow::BYTES_MAX;
 use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Stream};
@@ -62,7 +61,7 @@ impl Local {
             shard,
             client_id,
             messages: 0,
-            message_bytes: BYTES_MAX / 4,
+            message_bytes: 0,
         };
         Ok((
             Self {

@@ -174,6 +174,19 @@ impl<'a> Relay<'a> {
             .replace(endpoint)
             .is_some_and(|last| last != endpoint);
         let open = self.open_ids();
+        let sends_qos2 = self
+            .settings
+            .outbound
+            .iter()
+            .any(|rule| rule.qos().min(remote.limits.qos_max) == QoS::ExactlyOnce);
+        if is_first
+            && is_present
+            && sends_qos2
+            && !self.local.has_session
+            && self.left_open[endpoint].is_empty()
+        {
+            self.status.warn("the remote has an older session than this broker, where unfinished QoS 2 messages can block new ones; if that session ended in a crash, connect once with clean-session: true".to_owned());
+        }
         if has_session && (has_moved || is_first) {
             for id in self.left_open[endpoint].difference(&open) {
                 remote.release(*id, now_ms);

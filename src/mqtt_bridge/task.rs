@@ -19,7 +19,7 @@ use super::status::Status;
 use crate::settings::bridges::MqttBridgeSettings;
 
 const STANDBY_POLL: Duration = Duration::from_millis(100);
-/// The pause after this broker has refused or closed the local connection.
+/// The least time between two local connections.
 const LOCAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// What bridges need of their node.
@@ -106,6 +106,7 @@ impl Task {
             self.host.topic_levels_max,
             std::mem::take(&mut self.left_open),
         );
+        let began = Instant::now();
         let mut driver = Driver::new(relay, dialer);
         match driver.run(&mut self.orders).await {
             Ok(order) => {
@@ -115,7 +116,8 @@ impl Task {
             Err(why) => {
                 self.left_open = driver.abandon();
                 self.status.stopped(&why);
-                LOCAL_PAUSE
+                // a session that was ended collects nothing until the bridge is back
+                LOCAL_PAUSE.saturating_sub(began.elapsed())
             }
         }
     }

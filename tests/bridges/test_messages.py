@@ -160,3 +160,15 @@ def test_the_rate_spaces_messages_and_max_qos_lowers_them(bed):
     assert {message.qos for message in there.receive(22)} == {0}
     assert time.monotonic() - began > 1
     report(site, lambda found: found["out"]["messages"] == 22 and found["queued"] == 0)
+
+
+def test_a_full_queue_does_not_disconnect_the_bridge(bed):
+    link = bed.link(bed.broker())
+    link.cut(stays_down=True)
+    site = bed.broker(bridges=[bridge(link.port, rule("#"))], limits={"queue-messages": 5, "queue-full": "disconnect"})
+    here = bed.client(site)
+    for _ in range(20):
+        here.publish("a", qos=1)
+    link.is_up = True
+    assert report(site, lambda found: found["out"]["messages"] == 5)["queue_dropped"] == 15
+    assert "bridge stopped" not in site.log_tail()

@@ -167,9 +167,10 @@ impl Shard {
                     why,
                     keep_will: true,
                 };
-                // a client that is still connecting is about to empty the queue, so it is not closed
+                // a client that is still connecting is about to empty the queue, and so is a bridge that is still dialling
                 if connection != ConnectionSlot::NONE
                     && self.connections[connection].stage == Stage::Live
+                    && !self.connections[connection].is_own_bridge()
                 {
                     self.connections.close_soon(connection, close);
                 }
