@@ -95,7 +95,7 @@ def test_a_shared_group_on_another_node_gets_the_events(client, tmp_path):
 
 def test_the_manuals_consumer(start, client, stack):
     (program,) = (block.content for block in Page(ROOT / "docs/events.md").code_blocks() if block.info == "python")
-    broker = start(topics=True)
+    broker = start(flags=["--event-topics"])
     command = [sys.executable, "-c", program, broker.host, str(broker.port)]
     consumer = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
     stack.callback(consumer.kill)

@@ -35,7 +35,7 @@ const skipped = (direction, traffic) =>
 function row(bridge) {
   const error = bridge.last_error && h('span', {}, 'Last error, ', time(bridge.last_error_at), ': ', literal(bridge.last_error, 1000));
   const cells = {
-    name: lines(literal(bridge.name), muted(bridge.address), bridge.node && muted(`on ${bridge.node}`)),
+    name: lines(literal(bridge.name), h('span', { class: 'muted wide' }, bridge.address), bridge.node && muted(`on ${bridge.node}`)),
     state: lines(h('span', {}, status(...STATES[bridge.state]), ' since ', time(bridge.since)), error),
     queue: lines(link('clients', { id: bridge.session }, count(bridge.queued)), muted(bytes(bridge.queued_bytes))),
     out: lines(rate(bridge.out.per_second), muted(count(bridge.out.messages))),
