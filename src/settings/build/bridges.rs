@@ -63,7 +63,7 @@ fn bridge(
     let key = |name: &str| format!("mqtt.bridges[].{name}");
     let name = values.text(&key("name")).filter(|name| is_node_name(name));
     let name = name.ok_or(
-        "a bridge needs a name of up to 128 letters, digits, dots, dashes and underscores",
+        "a bridge needs a name of up to 128 ASCII letters, digits, dots, dashes and underscores",
     )?;
     let urls = values.texts(&key("address"));
     let endpoints = urls
