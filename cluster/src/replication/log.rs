@@ -58,6 +58,8 @@ struct Index {
     committed: u64,
     /// The last entry with rows that was appended, even if it is gone since.
     last_rows: Option<Id>,
+    /// The last entry with rows that a truncation has removed.
+    replaced_rows: Option<Id>,
 }
 
 impl Index {
@@ -88,6 +90,9 @@ impl Index {
                 self.entries
                     .truncate(self.entries.partition_point(|(id, _)| id.index < from));
                 self.memberships.split_off(&from);
+                if index_of(self.last_rows) >= from {
+                    self.replaced_rows = self.last_rows;
+                }
             }
         }
     }
@@ -217,6 +222,10 @@ impl Log {
             .back()
             .map(|(id, _)| *id)
             .max(self.purged())
+    }
+
+    pub(super) const fn replaced_rows(&self) -> Option<Id> {
+        self.index.replaced_rows
     }
 
     pub(super) const fn last_rows(&self) -> Option<Id> {

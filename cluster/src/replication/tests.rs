@@ -141,10 +141,6 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
             world
                 .until("another node leads", |world| is_taken(world) == is_deposed)
                 .await;
-            if is_deposed {
-                // a leader that is only named could still take the entry over
-                world.pass(5).await;
-            }
             world.shared().cut_off.clear();
             world.shared().unlinked.clear();
             world.pass(20).await;

@@ -269,7 +269,9 @@ impl LogWriter {
         self.wait(|of| of.committed >= id.index).await?;
         // an adopter's entry may have been replaced by another leader's
         let log = self.log.lock();
-        let is_purged = index_of(log.purged()) >= id.index && log.last_rows() <= Some(id);
+        let is_purged = index_of(log.purged()) >= id.index
+            && log.last_rows() <= Some(id)
+            && log.replaced_rows() != Some(id);
         (is_purged || log.id_at(id.index) == Some(id))
             .then_some(())
             .ok_or(WriteError::Deposed)
