@@ -109,14 +109,14 @@ MUTANTS = {
         "lost",
     ),
     "not-synced": (
-        "src/store/fjall.rs",
+        "src/store/src/fjall.rs",
         "let mode = if durable {",
         "let mode = if false && durable {",
         "--store=fjall --power=cut",
         "lost",
     ),
     "name-not-synced": (
-        "src/store/mod.rs",
+        "src/store/src/lib.rs",
         "    sync_names(&names)?;\n",
         "",
         # names are new once: with this seed the first cut takes them

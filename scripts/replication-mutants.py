@@ -47,7 +47,7 @@ MUTANTS = {
     "8-purged-before-sync": (GROUP + "task.rs", "replica.source().synced().min(needed)", "needed", UNIT + "the_log_is_purged"),
     "8-purged-while-needed": (GROUP + "task.rs", "synced().min(needed)", "synced()", UNIT + "the_log_is_kept"),
     "9-retained-replaced": (
-        "src/store/replicated/start.rs",
+        "src/store/src/replicated/start.rs",
         "if own.exists() {",
         "if stale.exists() {",
         BROKERS + "test_an_adopted_node_gets_its_store_back and redb",

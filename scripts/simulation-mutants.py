@@ -96,7 +96,7 @@ ABSENCE = {
         "let _ = body;",
     ),
     "tombstone-not-stored": (
-        "src/store/index.rs",
+        "src/store/src/index.rs",
         "        self.add_tombstone(topic, stamp);\n",
         "",
     ),

@@ -5,10 +5,9 @@ use corqtt_port::admin::Reply;
 use corqtt_port::auth::{Anonymous, Auth};
 use corqtt_port::mailbox::Sender;
 use corqtt_port::store::{Memory, Store};
+use corqtt_settings::Settings;
 use corqtt_shards::ToShard;
-
-use crate::settings::Settings;
-use crate::store::{self, Opened};
+use corqtt_store::{self as store, Opened};
 
 /// Selects the real store and authentication, or test doubles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,17 +6,19 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use corqtt_auth as auth;
+use corqtt_cli::{backup, check, health, import, outcome, recover, restore};
+use corqtt_platform::notify::{Notifier, SERVING};
+pub use corqtt_platform::signals::Signals;
+use corqtt_platform::{logging, memory, restart, signals};
+use corqtt_settings::args::{self, Args};
+use corqtt_settings::reload::{self, Outcome, watch};
+use corqtt_settings::{self as settings, ExtendedSettings, Settings};
+use corqtt_store as store;
+use corqtt_tls as tls;
 use nix::sys::signal::Signal;
 
-use crate::cli::args::{self, Args};
-use crate::cli::{backup, check, health, import, outcome, recover, restore};
-use crate::os::notify::{Notifier, SERVING};
-pub use crate::os::signals::Signals;
-use crate::os::{memory, restart, signals};
-use crate::reload::{Outcome, watch};
-use crate::settings::{ExtendedSettings, Settings};
 use crate::wiring::{Broker, Edges, Watcher};
-use crate::{auth, logging, reload, settings, store, tls};
 
 /// Runs the broker until a signal stops it. The exit code is 0 after a drain or a signal during the start, 1 if the start or
 /// the drain failed, and 2 for an invalid command line.
@@ -28,7 +30,7 @@ pub fn main(edges: Edges) -> ExitCode {
         Some(word) if word == "backup" => return backup::main(words),
         Some(word) if word == "restore" => return restore::main(words),
         Some(word) if word == "import" => return import::main(words),
-        Some(word) if word == "dashboard" => return crate::edge::http::dashboard_command(words),
+        Some(word) if word == "dashboard" => return corqtt_admin::http::dashboard_command(words),
         _ => {}
     }
     let args = match args::parse(std::env::args_os().skip(1)) {

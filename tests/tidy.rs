@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What holds for all sources, read as text.
 
+#[path = "tidy/crates.rs"]
+mod crates;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/shard.rs"]
@@ -30,6 +32,12 @@ fn sources() -> Vec<(PathBuf, String)> {
     }
     assert!(found.len() > 50, "the sources are somewhere else");
     found
+}
+
+fn lines_without_tests(text: &str) -> usize {
+    text.lines()
+        .take_while(|line| *line != "mod tests {")
+        .count()
 }
 
 #[test]
@@ -89,8 +97,7 @@ fn every_long_file_is_explained_in_the_architecture() {
     let map = include_str!("../ARCHITECTURE.md");
     for (path, text) in sources() {
         let path = path.to_str().expect("a UTF-8 name");
-        let code = text.lines().take_while(|line| *line != "mod tests {");
-        if !path.contains("tests") && code.count() > 800 {
+        if !path.contains("tests") && lines_without_tests(&text) > 800 {
             assert!(
                 map.contains(&format!("| `{path}` |")),
                 "{path} has more than 800 lines: split it, or add it to the table of long files"

@@ -3,19 +3,18 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use corqtt_admin::AdminThread;
+use corqtt_auth::Authority;
+use corqtt_bridges::MqttBridges;
+use corqtt_events::Events;
+use corqtt_events::kafka::KafkaSink;
+use corqtt_node::cluster::Cluster;
+use corqtt_node::quic_listener::QuicListeners;
 use corqtt_port::mailbox::Sender;
+use corqtt_settings::Leave;
 use corqtt_shards::{Clients, Driven, ToShard};
-
-use crate::auth::Authority;
-use crate::bridge::Bridge;
-use crate::cluster::Cluster;
-use crate::edge::Edge;
-use crate::events::Events;
-use crate::mqtt_bridge::MqttBridges;
-use crate::quic_listener::QuicListeners;
-use crate::settings::Leave;
-use crate::store::StoreThread;
-use crate::tls::ListenerCertificates;
+use corqtt_store::StoreThread;
+use corqtt_tls::ListenerCertificates;
 
 /// The running broker.
 #[derive(Debug)]
@@ -25,7 +24,7 @@ pub struct Broker {
     pub(super) clients: Arc<Clients>,
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
-    pub(super) edge: Edge,
+    pub(super) admin: AdminThread,
     pub(super) mqtt_bridges: Arc<MqttBridges>,
     /// The QUIC listeners. A complete drain drops them after the shards have ended, so that the last packets reach the
     /// clients.
@@ -37,7 +36,7 @@ pub struct Broker {
     /// `None` on a single node.
     pub(super) cluster: Option<Cluster>,
     /// `None`: nothing is sent to Kafka.
-    pub(super) bridge: Option<Bridge>,
+    pub(super) bridge: Option<KafkaSink>,
     /// `None` once the drain has taken them.
     pub(super) events: Mutex<Option<Events>>,
     /// What this node does about its cluster at shutdown.
@@ -49,7 +48,7 @@ impl Broker {
     /// `minority-start`.
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        self.edge.is_serving()
+        self.admin.is_serving()
     }
 
     pub(super) fn events(&self) -> MutexGuard<'_, Option<Events>> {

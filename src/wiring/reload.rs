@@ -6,15 +6,16 @@
 use std::path::PathBuf;
 use std::time::{Instant, SystemTime};
 
+use corqtt_admin::http::Login;
+use corqtt_auth::Authority;
+use corqtt_events as events;
+use corqtt_node::cluster::Cluster;
+use corqtt_settings::ExtendedSettings;
+use corqtt_settings::reload::Outcome;
+use corqtt_settings::reload::watch::FileSet;
+use corqtt_tls::ListenerCertificates;
+
 use super::broker::Broker;
-use crate::auth::Authority;
-use crate::cluster::Cluster;
-use crate::edge::http::Login;
-use crate::events;
-use crate::reload::Outcome;
-use crate::reload::watch::FileSet;
-use crate::settings::ExtendedSettings;
-use crate::tls::ListenerCertificates;
 
 /// A component whose files are reloaded together.
 #[derive(Clone, Copy)]
@@ -55,7 +56,7 @@ impl Broker {
         let certificates = self.certificates.iter().map(ListenerCertificates::reload);
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
         let of_auth = self.authority.iter().flat_map(Authority::reload);
-        let of_dashboard = self.edge.login().into_iter().flat_map(Login::reload);
+        let of_dashboard = self.admin.login().into_iter().flat_map(Login::reload);
         certificates
             .chain(of_cluster)
             .chain(of_auth)
@@ -75,7 +76,7 @@ impl Broker {
                 applied[block].take();
             }
         }
-        self.edge.show_reloaded(&applied);
+        self.admin.show_reloaded(&applied);
         parts
             .into_iter()
             .filter_map(|(_, outcome)| outcome)
@@ -107,7 +108,7 @@ pub(crate) struct Watcher<'a> {
 impl<'a> Watcher<'a> {
     /// `started` is a time before the broker read its first file.
     pub(crate) fn new(broker: &'a Broker, started: SystemTime) -> Self {
-        let login = broker.edge.login();
+        let login = broker.admin.login();
         let parts = (broker.certificates.iter().map(Part::Listener))
             .chain(broker.cluster.as_ref().map(Part::Links))
             .chain(broker.authority.as_ref().map(Part::Auth))

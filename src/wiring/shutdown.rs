@@ -7,14 +7,14 @@
 use std::time::{Duration, Instant};
 
 use corqtt_cluster::StopMode;
+use corqtt_events::Events;
 use corqtt_port::departure::Departure;
+use corqtt_settings::Leave;
 use corqtt_shards::{DrainStep, ToShard};
+use corqtt_store::StoreThread;
 
 use super::broker::Broker;
 use super::inboxes::Asked;
-use crate::events::Events;
-use crate::settings::Leave;
-use crate::store::StoreThread;
 
 /// How long the store may take to commit acknowledged data in an abrupt stop, such as after the drain timeout.
 const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ impl Broker {
         timeout: Duration,
         deadline: Instant,
     ) -> Result<(), &'static str> {
-        self.edge.drain();
+        self.admin.drain();
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();
         }
@@ -91,7 +91,7 @@ impl Broker {
             }
         }
         events.settle();
-        self.edge.stop();
+        self.admin.stop();
         if let Some(store_thread) = &self.store_thread {
             store_thread.flush_to_copies(STORE_ENDS_WITHIN);
         }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Starts the broker in phases: bind, store, shards, cluster, and the edge thread (HTTP and `$SYS`).
+//! Starts the broker in phases: bind, store, shards, cluster, and the admin thread (HTTP and `$SYS`).
 //!
 //! The MQTT and HTTP addresses are bound before the store is opened. Clients get in only after every shard has restored
 //! its sessions, and in a cluster after the node has joined, or has started cut off with `minority-start`.
@@ -7,38 +7,36 @@
 use std::sync::{Arc, Mutex, mpsc};
 
 use anyhow::Context;
+use corqtt_admin::http::{ApiState, ListenerInfo, Maxima};
+use corqtt_admin::shard_queries::Phase;
+use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
+use corqtt_auth::{self as auth, Authority};
+use corqtt_bridges::{self as bridges, Host, MqttBridges};
 use corqtt_cluster::{forget_if_removed, is_member_directory};
+use corqtt_events::kafka::{self, KafkaSink};
+use corqtt_events::{self as events, Events};
+use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
+use corqtt_node::quic_listener::QuicListeners;
+use corqtt_node::{config, distinct, networks, nothing, owner, spare_cpu};
+use corqtt_platform::logging::LogHandle;
+use corqtt_platform::notify::{Notifier, SERVING};
+use corqtt_platform::random;
+use corqtt_platform::signals::Signals;
 use corqtt_port::mailbox::{self, Receiver, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Answer;
+use corqtt_settings::{ExtendedSettings, Settings, StorageWay};
 use corqtt_shards::{
     Admission, Clients, Config, Driven, Ports, Probe, Restored, Starting, ToShard,
     start_with_probes,
 };
+use corqtt_store::{self as store, Opened, StoreThread};
+use corqtt_tls::ListenerCertificates;
 use corqtt_topics::ShardId;
 
 use super::broker::Broker;
-use super::config::{config, nothing, owner};
 use super::inboxes::open_to_clients;
-use super::listeners::{distinct, networks};
-use super::placement::spare_cpu;
-use crate::auth::{self, Authority};
-use crate::bridge::{self, Bridge};
-use crate::cluster::{self, Cluster, ClusterMailboxes};
-use crate::edge::http::{ApiState, ListenerInfo, Maxima};
-use crate::edge::shard_queries::Phase;
-use crate::edge::{self, Edge, Http, StartupServer};
-use crate::events::{self, Events};
-use crate::logging::LogHandle;
-use crate::mqtt_bridge::{self, Host, MqttBridges};
-use crate::os::notify::{Notifier, SERVING};
-use crate::os::random;
-use crate::os::signals::Signals;
 use crate::ports::Edges;
-use crate::quic_listener::QuicListeners;
-use crate::settings::{ExtendedSettings, Settings, StorageWay};
-use crate::store::{self, Opened, StoreThread};
-use crate::tls::ListenerCertificates;
 
 impl Broker {
     /// Starts the broker. Clients can connect when this returns or, in a cluster, once the node has joined or
@@ -76,7 +74,7 @@ impl Broker {
             "{} belongs to a node of a cluster, which would miss what the others have if it ran by itself; name its --members, or remove that directory",
             raft_dir.display()
         );
-        let bridge = bridge::Config::of(settings)?;
+        let bridge = kafka::Config::of(settings)?;
         let of_events = events::Config::read(&settings.events)?;
         let auth = auth::Config::read(settings)?;
         // bind first, so that a second broker fails on the address before it touches the store or the Raft directory
@@ -98,9 +96,13 @@ impl Broker {
         let (probes, probed) =
             one_mailbox_each(config.shards).context("no file descriptor for a shard's probes")?;
         let bridge = bridge
-            .map(|config| Bridge::start(config, &inboxes))
+            .map(|config| KafkaSink::start(config, &inboxes))
             .transpose()?;
-        let mut events = Events::new(settings, probes.clone(), bridge.as_ref().map(Bridge::input));
+        let mut events = Events::new(
+            settings,
+            probes.clone(),
+            bridge.as_ref().map(KafkaSink::input),
+        );
         events.apply(of_events)?;
         // open the store late, because opening it stops any other broker that uses the same Redis keys
         let (mut node, restored) = Node::with_store(settings, edges, config, inboxes)?;
@@ -129,7 +131,7 @@ impl Broker {
             open_to_clients(&node.inboxes);
         }
         let mqtt_bridges = node.start_mqtt_bridges(admission)?;
-        let edge = node.start_edge(
+        let admin = node.start_admin(
             &events,
             http,
             startup_server,
@@ -138,7 +140,7 @@ impl Broker {
             log,
         )?;
         node.announce_ready(
-            &edge,
+            &admin,
             mqtt_bridges.clone(),
             &events,
             notifier,
@@ -150,7 +152,7 @@ impl Broker {
             inboxes: node.inboxes,
             clients: node.clients,
             certificates,
-            edge,
+            admin,
             mqtt_bridges,
             _quic: quic,
             authority: node.authority,
@@ -180,7 +182,7 @@ fn bind(
         .as_ref()
         .map(|http| Http::bind(http, settings, &config.listeners))
         .transpose()?;
-    distinct(&config.listeners, http.as_ref())?;
+    distinct(&config.listeners, http.iter().flat_map(Http::addresses))?;
     certificates.extend(http.as_ref().and_then(Http::certificates).cloned());
     Ok((config, certificates, http))
 }
@@ -197,7 +199,7 @@ struct Node<'a> {
     cluster: Option<Cluster>,
     authority: Option<Authority>,
     store_thread: Option<StoreThread>,
-    bridge: Option<Bridge>,
+    bridge: Option<KafkaSink>,
 }
 
 impl<'a> Node<'a> {
@@ -258,7 +260,7 @@ impl<'a> Node<'a> {
         if self.settings.cluster.is_none() {
             admission
                 .broker_id()
-                .get_or_init(|| mqtt_bridge::single_broker_id(self.settings, config.hash_seed));
+                .get_or_init(|| bridges::single_broker_id(self.settings, config.hash_seed));
         }
         Arc::new(admission)
     }
@@ -372,8 +374,8 @@ impl<'a> Node<'a> {
         Ok(Arc::new(bridges))
     }
 
-    /// Starts the edge thread, which takes over HTTP from the startup server.
-    fn start_edge(
+    /// Starts the admin thread, which takes over HTTP from the startup server.
+    fn start_admin(
         &self,
         events: &Events,
         http: Option<Http>,
@@ -381,7 +383,7 @@ impl<'a> Node<'a> {
         mqtt_bridges: Arc<MqttBridges>,
         notifier: &Arc<Notifier>,
         log: &LogHandle,
-    ) -> anyhow::Result<Edge> {
+    ) -> anyhow::Result<AdminThread> {
         let Self {
             settings,
             config,
@@ -405,8 +407,9 @@ impl<'a> Node<'a> {
             .flat_map(Http::addresses)
             .map(|address| ListenerInfo::new("http", scheme, &address));
         let listeners = mqtt.chain(api).collect();
-        Edge::start(edge::Parts {
-            edges: self.edges,
+        let edges = self.edges;
+        AdminThread::start(admin::Parts {
+            wrap_replies: Box::new(move |to| edges.replies(to)),
             inboxes: self.inboxes.clone(),
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
@@ -431,7 +434,7 @@ impl<'a> Node<'a> {
             },
             store: store_thread.as_ref().map(StoreThread::metrics),
             snapshots: store_thread.as_ref().map(StoreThread::snapshots),
-            bridge: bridge.as_ref().map(Bridge::metrics),
+            bridge: bridge.as_ref().map(KafkaSink::metrics),
             counters: store_thread.as_ref().map(StoreThread::counters),
             resumes_counters: settings.compatibilities.restore_sys_info_restart,
             settings: tokio::sync::watch::Sender::new(settings.in_force.clone()),
@@ -445,7 +448,7 @@ impl<'a> Node<'a> {
     /// Tells the log and the service manager that the broker serves: now, or when it has joined its cluster.
     fn announce_ready(
         &self,
-        edge: &Edge,
+        admin: &AdminThread,
         mqtt_bridges: Arc<MqttBridges>,
         events: &Events,
         notifier: &Arc<Notifier>,
@@ -477,7 +480,7 @@ impl<'a> Node<'a> {
             let of_cluster = settings.cluster.as_ref();
             let reference = of_cluster.and_then(|of| of.server_reference.clone());
             let (inboxes, notifier) = (inboxes.clone(), notifier.clone());
-            let serving = edge.serving();
+            let serving = admin.serving();
             let open = move || {
                 // while this guard lives, systemd's start timeout keeps being extended
                 let _start_extension = start_extension;

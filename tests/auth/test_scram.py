@@ -16,7 +16,7 @@ from harness.wire import AUTH, CONNACK, DISCONNECT, Wire, connect, packet, prope
 METHOD = "SCRAM-SHA-256"
 CONTINUE, REAUTHENTICATE, BAD_METHOD = 0x18, 0x19, 0x8C
 PASSWORD = "pässwörd-密码"
-VECTORS = [line.split("\t") for line in (ROOT / "src/auth/password/vectors.tsv").read_text().splitlines()]
+VECTORS = [line.split("\t") for line in (ROOT / "src/auth/src/password/vectors.tsv").read_text().splitlines()]
 STORED = {kind: stored for kind, _, password, stored in VECTORS if password == PASSWORD}
 
 

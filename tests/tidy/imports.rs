@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-const CRATES: [&str; 4] = ["src", "cluster/src", "cluster/wire/src", "quic/src"];
+use super::crates::Crate;
 
 /// The path of a module in its crate.
 pub(crate) type Module<'a> = Vec<&'a str>;
@@ -14,9 +14,12 @@ pub(crate) type Module<'a> = Vec<&'a str>;
 #[test]
 fn modules_import_each_other_in_no_circle() {
     let sources = super::sources();
-    for root in CRATES {
-        let files = sources.iter().filter_map(|(path, text)| {
-            let module = module_of(path.strip_prefix(root).ok()?);
+    let crates = super::crates::documented();
+    let is_checked = |of: &&Crate| !of.folder.starts_with("shards") && of.name != "bench";
+    for of in crates.iter().filter(is_checked) {
+        let root = of.source_folder();
+        let files = of.files(&sources).filter_map(|(path, text)| {
+            let module = module_of(path.strip_prefix(&root).ok()?);
             (!module.contains(&"tests")).then_some((module, text.as_str()))
         });
         let found = in_circles(&between_siblings(&files.collect()));

@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes the snapshots of all nodes at one instant, and reads them.
+//!
+//! Each store pauses at its snapshot, and none resumes before all have paused and the cluster's state is read. No message or
+//! session can thus leave one store after another's snapshot has missed it: the backup is what a crash of all nodes would leave.
+
+use std::sync::Arc;
+
+use corqtt_cluster::{BackupState, NodeRow};
+use corqtt_port::kernel::wall_ms;
+use corqtt_store::backup::{Manifest, StaleSession, StoreInfo};
+use futures_util::future::join_all;
+
+use crate::http::api::local::{self, NodeRequest};
+use crate::http::api::peers::{self, Missing};
+use crate::http::backup_source::{Reply, Step, failed};
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+/// How often the stores are paused before a backup gives up.
+const ATTEMPTS: usize = 3;
+
+pub(super) struct Coordinator {
+    sources: Arc<Sources>,
+    id: u64,
+    /// In the order of the manifest's stores. Empty for a single broker.
+    members: Vec<NodeRow>,
+}
+
+impl Coordinator {
+    /// Finds out which stores the backup needs.
+    pub(super) async fn new(sources: Arc<Sources>) -> Result<Self, Failure> {
+        let members = cluster_state(&sources)
+            .await?
+            .into_iter()
+            .flat_map(|state| state.members);
+        let members: Vec<_> = members.map(|member| member.row).collect();
+        if let Some(NodeRow { name, .. }) = members.iter().find(|row| !row.is_live) {
+            return Err(failed(format!(
+                "{name} is down or starting, and its store is not adopted; wait for the node or its adoption, or remove the node"
+            )));
+        }
+        let id = corqtt_platform::random::draw().map_err(|error| failed(format!("{error:#}")))?;
+        Ok(Self {
+            sources,
+            id,
+            members,
+        })
+    }
+
+    /// The positions of the stores in the manifest.
+    pub(super) fn stores(&self) -> std::ops::Range<u8> {
+        0..self.members.len().max(1) as u8
+    }
+
+    /// Call [`Self::release`] afterwards, also after an error.
+    pub(super) async fn take_snapshots(&self) -> Result<Manifest, Failure> {
+        // In order, so that one of two concurrent backups gets all nodes. A silent node is noticed before any store pauses.
+        for store in self.stores() {
+            self.ask(store, Step::Reserve).await?;
+        }
+        for _ in 0..ATTEMPTS {
+            let paused = self.ask_all(Step::Pause).await?;
+            let (taken_at_ms, state) = (wall_ms(), cluster_state(&self.sources).await?);
+            let resumed = self.ask_all(Step::Resume).await?;
+            if resumed.iter().all(|reply| matches!(reply, Reply::Done)) {
+                return self.manifest(taken_at_ms, paused, state).await;
+            }
+        }
+        Err(failed(
+            "the stores did not pause at the same time; check the nodes' disks and links, or try again under less load",
+        ))
+    }
+
+    async fn manifest(
+        &self,
+        taken_at_ms: u64,
+        paused: Vec<Reply>,
+        state: Option<BackupState>,
+    ) -> Result<Manifest, Failure> {
+        let (members, cluster_bans) = state.map(|state| (state.members, state.bans)).unzip();
+        let members = members.unwrap_or_default();
+        if !members.iter().map(|member| &member.row).eq(&self.members) {
+            return Err(failed("a node has just started or stopped; try again"));
+        }
+        let (mut members, mut stores) = (members.into_iter(), Vec::new());
+        for reply in paused {
+            let Reply::Paused { calendar_ms, bytes } = reply else {
+                return Err(unexpected());
+            };
+            let (node, stale) = members
+                .next()
+                .map(|member| (member.row.node.0.get(), member.stale))
+                .unzip();
+            let stale = stale.into_iter().flatten();
+            let stale = stale.map(|(client_id, epoch, fate)| StaleSession {
+                client_id: client_id.into(),
+                epoch,
+                fate,
+            });
+            stores.push(StoreInfo {
+                node,
+                calendar_ms,
+                bytes,
+                stale: stale.collect(),
+            });
+        }
+        let Sources { login, cluster, .. } = &*self.sources;
+        Ok(Manifest {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            taken_at_ms,
+            stores,
+            cluster_bans,
+            users: login.back_up_users(cluster.as_ref()).await,
+        })
+    }
+
+    /// The next page of a store; `None` after its last.
+    pub(super) async fn page(&self, store: u8) -> Result<Option<Vec<u8>>, Failure> {
+        let mut page = Vec::new();
+        loop {
+            match self.ask(store, Step::Read).await? {
+                Reply::Done if page.is_empty() => return Ok(None),
+                Reply::Piece { bytes, ends_page } => {
+                    page.extend_from_slice(&bytes);
+                    if ends_page {
+                        return Ok(Some(page));
+                    }
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+    }
+
+    pub(super) async fn release(&self) {
+        // a node that misses this drops its snapshot by itself
+        drop(self.ask_all(Step::Release).await);
+    }
+
+    async fn ask_all(&self, step: Step) -> Result<Vec<Reply>, Failure> {
+        let replies = join_all(self.stores().map(|store| self.ask(store, step))).await;
+        replies.into_iter().collect()
+    }
+
+    async fn ask(&self, store: u8, step: Step) -> Result<Reply, Failure> {
+        let Self { sources, id, .. } = self;
+        let Some(member) = self.members.get(usize::from(store)) else {
+            return local::backup::step(sources, *id, step).await;
+        };
+        // this node's own pages need not pass through JSON
+        let reply = match member.node == sources.proposer()?.me() {
+            true => local::backup::step(sources, *id, step)
+                .await
+                .map_err(Missing::from),
+            false => peers::ask(sources, member, &NodeRequest::Backup { id: *id, step }).await,
+        };
+        let name = &member.name;
+        reply.map_err(|Missing { status, why }| match status {
+            Some(409) => Failure::conflict(format!("{name}: {why}")),
+            Some(_) => failed(format!("{name}: {why}")),
+            None => failed(format!("{name} does not answer: {why}; try again when the node is back or its store is adopted")),
+        })
+    }
+}
+
+/// The state with every entry that was committed before this call; `None` for a single broker.
+async fn cluster_state(sources: &Sources) -> Result<Option<BackupState>, Failure> {
+    let Some(cluster) = &sources.cluster else {
+        return Ok(None);
+    };
+    cluster
+        .catch_up()
+        .await
+        .map_err(|error| failed(error.to_string()))?;
+    Ok(Some(cluster.backup_state()))
+}
+
+fn unexpected() -> Failure {
+    failed("a node gave an unexpected answer; run the same release on all nodes")
+}

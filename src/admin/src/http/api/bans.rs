@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Bans by client id, user name and address range, with a reason and an expiry.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_port::inspect::Search;
+use corqtt_port::kernel::wall_ms;
+use corqtt_shards::{Ban, BanTarget};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::local::bans::{self, BanRecord};
+use super::paging::{Found, Page, Paging};
+use super::peers::{Unanswered, gather};
+use super::values::network;
+use crate::http::error::Failure;
+use crate::http::extract::{JsonBody, Params};
+use crate::http::sources::Sources;
+
+const NAME_BYTES_MAX: usize = 60_000;
+const REASON_BYTES_MAX: usize = 1000;
+const SECONDS_MAX: u64 = 100 * 365 * 86_400;
+
+type Shared = State<Arc<Sources>>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(list, add, lift))
+}
+
+/// The bans in force, newest first. `search` looks at the value and the reason.
+#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Paging), responses((status = OK, body = Page<BanRecord>)))]
+async fn list(State(sources): Shared, paging: Paging) -> Result<Json<Page<BanRecord>>, Failure> {
+    let (search, mut scratch) = (Search::new(&paging.window().search), String::new());
+    let mut all = bans::in_force(&sources).await?;
+    all.retain(|ban| {
+        search.finds(&ban.target.describe().1, &mut scratch)
+            || search.finds(&ban.reason, &mut scratch)
+    });
+    all.sort_by(|a, b| (b.created_at_ms, &a.target).cmp(&(a.created_at_ms, &b.target)));
+    let total = all.len() as u64;
+    paging.cut(&mut all);
+    Ok(Json(paging.page(Found {
+        items: all.into_iter().map(Into::into).collect(),
+        total,
+    })))
+}
+
+/// Unknown fields are refused, because a misspelt `seconds` would ban for good.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct BanOrder {
+    /// `client_id`, `username` or `address`.
+    kind: String,
+    /// For `address`: an IP address, or a range such as `10.1.0.0/16`.
+    value: String,
+    /// For operators; the client is not told.
+    reason: Option<String>,
+    /// How long the ban lasts; until it is lifted by default.
+    seconds: Option<u64>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct AddedBan {
+    #[serde(flatten)]
+    ban: BanRecord,
+    /// The nodes that have not confirmed the ban.
+    missing_nodes: Vec<String>,
+}
+
+/// Bans on all nodes, in place of an earlier ban of the same value. Connected clients get 0x98 within a second.
+#[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = BanOrder, responses((status = OK, body = AddedBan)))]
+async fn add(
+    State(sources): Shared,
+    JsonBody(order): JsonBody<BanOrder>,
+) -> Result<Json<AddedBan>, Failure> {
+    let (target, reason, now_ms) = (
+        target(&order.kind, order.value)?,
+        order.reason.unwrap_or_default(),
+        wall_ms(),
+    );
+    if reason.len() > REASON_BYTES_MAX {
+        return Err(Failure::bad_request(format!(
+            "reason has at most {REASON_BYTES_MAX} bytes"
+        )));
+    }
+    if order
+        .seconds
+        .is_some_and(|secs| !(1..=SECONDS_MAX).contains(&secs))
+    {
+        return Err(Failure::bad_request(format!(
+            "seconds must be 1 to {SECONDS_MAX}; without it, the ban does not expire"
+        )));
+    }
+    // a bare client id is also enforced by older releases
+    let is_bare =
+        matches!(target, BanTarget::ClientId(_)) && reason.is_empty() && order.seconds.is_none();
+    let ban = Ban::new(
+        target,
+        reason,
+        if is_bare { 0 } else { now_ms },
+        order.seconds.map(|secs| now_ms + secs * 1000),
+    );
+    bans::add(&sources, &ban).await?;
+    let confirmed = gather::<()>(
+        &sources,
+        &NodeRequest::ConfirmBans {
+            entries: vec![ban.entry().into()],
+            is_banned: true,
+        },
+    )
+    .await;
+    Ok(Json(AddedBan {
+        ban: ban.into(),
+        missing_nodes: confirmed.missing,
+    }))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Banned {
+    /// `client_id`, `username` or `address`.
+    kind: String,
+    value: String,
+}
+
+/// Lifts a ban on all nodes.
+#[utoipa::path(delete, path = "/api/v1/bans", tag = "bans", params(Banned), responses((status = OK, body = Unanswered)))]
+async fn lift(
+    State(sources): Shared,
+    Params(Banned { kind, value }): Params<Banned>,
+) -> Result<Json<Unanswered>, Failure> {
+    let entries = bans::lift(&sources, &target(&kind, value)?).await?;
+    if entries.is_empty() {
+        return Err(Failure::not_found(
+            "there is no ban of exactly this value; GET /api/v1/bans lists them",
+        ));
+    }
+    let confirmed = gather::<()>(
+        &sources,
+        &NodeRequest::ConfirmBans {
+            entries,
+            is_banned: false,
+        },
+    )
+    .await;
+    Ok(Json(Unanswered {
+        missing_nodes: confirmed.missing,
+    }))
+}
+
+fn target(kind: &str, value: String) -> Result<BanTarget, Failure> {
+    if !(1..=NAME_BYTES_MAX).contains(&value.len()) || value.contains('\0') {
+        return Err(Failure::bad_request(format!(
+            "value must have 1 to {NAME_BYTES_MAX} bytes, without U+0000"
+        )));
+    }
+    match kind {
+        "client_id" => Ok(BanTarget::ClientId(value)),
+        "username" => Ok(BanTarget::Username(value)),
+        "address" => Ok(BanTarget::network(network(&value)?)),
+        _ => Err(Failure::bad_request(
+            "kind must be client_id, username or address",
+        )),
+    }
+}

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Banned client ids, which comqtt calls the blacklist.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_shards::{Ban, BanTarget};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::{NodeRequest, bans};
+use super::peers::{Envelope, ask_all, envelopes, gather};
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(ban, unban))
+        .routes(routes!(cluster_ban, cluster_unban))
+}
+
+/// The banned client ids.
+#[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", responses((status = OK, body = Vec<String>)))]
+async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<BTreeSet<String>>, Failure> {
+    let ids = bans::in_force(&sources)
+        .await?
+        .into_iter()
+        .filter_map(|ban| match ban.target {
+            BanTarget::ClientId(id) => Some(id),
+            _ => None,
+        });
+    Ok(Json(ids.collect()))
+}
+
+/// Bans a client id on all nodes, and disconnects its client with 0x98.
+#[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+async fn ban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<String>, Failure> {
+    set(&sources, &id, true).await?;
+    Ok(Json(id))
+}
+
+/// Lifts a ban on all nodes.
+#[utoipa::path(delete, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+async fn unban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<String>, Failure> {
+    set(&sources, &id, false).await?;
+    Ok(Json(id))
+}
+
+/// Bans a client id, and waits for each node to confirm it.
+#[utoipa::path(post, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+async fn cluster_ban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    confirm(&sources, id, true).await
+}
+
+/// Lifts a ban, and waits for each node to confirm it.
+#[utoipa::path(delete, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+async fn cluster_unban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    confirm(&sources, id, false).await
+}
+
+async fn confirm(
+    sources: &Arc<Sources>,
+    id: String,
+    is_banned: bool,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    let path = format!("/blacklist/{id}");
+    sources.proposer()?;
+    // Only this node proposes the change. A second proposal could be applied late, and undo the caller's next request.
+    set(sources, &id, is_banned).await?;
+    let answers = ask_all(sources, &NodeRequest::ConfirmBan { id, is_banned }).await?;
+    Ok(Json(envelopes(answers, &path)))
+}
+
+async fn set(sources: &Arc<Sources>, id: &str, is_banned: bool) -> Result<(), Failure> {
+    let target = BanTarget::ClientId(id.to_owned());
+    if Ban::of_entry(id).target != target {
+        return Err(Failure::bad_request("a client id has no U+0000"));
+    }
+    bans::set(sources, id, is_banned).await?;
+    if !is_banned {
+        let entries = bans::lift(sources, &target).await?;
+        if !entries.is_empty() {
+            gather::<()>(sources, &NodeRequest::ConfirmBans { entries, is_banned }).await;
+        }
+    }
+    Ok(())
+}

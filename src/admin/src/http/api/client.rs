@@ -1,0 +1,207 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One client, on whichever node it is. The id is a query parameter, because browsers resolve `.` and `..` in a path.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_port::kernel::wall_ms;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::clients::at_owner;
+use super::diagnosis::{Case, Finding, Severity};
+use super::local::NodeRequest;
+use super::local::bans::{self, BanRecord};
+use super::local::clients::ClientId;
+use super::local::evidence::Evidence;
+use super::local::queue::{Purge, QueuePage};
+use super::local::topics::Fit;
+use super::peers::{gather, members};
+use crate::http::error::Failure;
+use crate::http::extract::Params;
+use crate::http::sources::Sources;
+
+/// The most filters of a client that are checked for typing errors.
+const FILTERS_MAX: usize = 16;
+const DISCONNECTS_MAX: usize = 20;
+
+type Shared = State<Arc<Sources>>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(diagnose))
+        .routes(routes!(disconnect))
+        .routes(routes!(end_session))
+        .routes(routes!(queue, purge))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Id {
+    /// The client id.
+    id: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct Diagnosis {
+    /// The severity of the first finding, which is the worst.
+    verdict: Severity,
+    findings: Vec<Finding>,
+    #[serde(flatten)]
+    evidence: Evidence,
+    /// The bans that keep the client out.
+    bans: Vec<BanRecord>,
+    missing_nodes: Vec<String>,
+}
+
+/// What all nodes know of a client id, and what is wrong with it. An unknown id is no error.
+#[utoipa::path(get, path = "/api/v1/client", tag = "clients", params(Id), responses((status = OK, body = Diagnosis)))]
+async fn diagnose(
+    State(sources): Shared,
+    Params(Id { id }): Params<Id>,
+) -> Result<Json<Diagnosis>, Failure> {
+    let gathered = gather::<Evidence>(&sources, &NodeRequest::Evidence(id.clone())).await;
+    let mut evidence = Evidence::default();
+    for (_, part) in gathered.answers {
+        // while a session moves, two nodes have it
+        evidence.client = evidence
+            .client
+            .into_iter()
+            .chain(part.client)
+            .max_by_key(|client| client.online);
+        evidence.problems.extend(part.problems);
+        evidence.disconnects.extend(part.disconnects);
+    }
+    evidence
+        .disconnects
+        .sort_by(|one, other| other.at.cmp(&one.at));
+    evidence.disconnects.truncate(DISCONNECTS_MAX);
+
+    let client = evidence.client.as_ref();
+    let last = evidence
+        .disconnects
+        .first()
+        .filter(|_| client.is_none_or(|client| !client.online));
+    let (username, ip) = last
+        .map(|of| (&*of.username, &*of.ip))
+        .or_else(|| client.map(|of| (&*of.username, &*of.ip)))
+        .unwrap_or_default();
+    let address = ip.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let bans = bans::of_client(&sources, &id, username, address).await?;
+    let filters = client
+        .iter()
+        .flat_map(|client| &client.topic_filters)
+        .take(FILTERS_MAX)
+        .cloned()
+        .collect();
+    let case = Case {
+        evidence: &evidence,
+        bans: &bans,
+        holder: holder(&sources, &id),
+        missing_nodes: &gathered.missing,
+        near_misses: near_misses(&sources, filters).await,
+        now_ms: wall_ms(),
+    };
+    let findings = case.findings();
+    Ok(Json(Diagnosis {
+        verdict: findings[0].severity,
+        findings,
+        evidence,
+        bans,
+        missing_nodes: gathered.missing,
+    }))
+}
+
+fn holder(sources: &Sources, id: &str) -> Option<String> {
+    let cluster = sources.cluster.as_ref()?;
+    let row = cluster.client(id).0?;
+    let node = row.holder().or_else(|| Some(row.connected?.0))?;
+    members(cluster)
+        .into_iter()
+        .find(|member| member.node == node)
+        .map(|member| member.name.into())
+}
+
+async fn near_misses(sources: &Arc<Sources>, filters: Vec<String>) -> Vec<(String, String)> {
+    if filters.is_empty() {
+        return Vec::new();
+    }
+    let nodes = gather::<Vec<Fit>>(sources, &NodeRequest::Fits(filters.clone()))
+        .await
+        .answers;
+    let near_miss = |(at, filter): (usize, String)| match nodes
+        .iter()
+        .filter_map(|(_, fits)| fits.get(at))
+        .max()?
+    {
+        Fit::NearMiss(topic) => Some((filter, topic.clone())),
+        Fit::Unknown | Fit::Matches => None,
+    };
+    filters
+        .into_iter()
+        .enumerate()
+        .filter_map(near_miss)
+        .collect()
+}
+
+/// Disconnects a client with 0x98. Its session stays.
+#[utoipa::path(post, path = "/api/v1/client/disconnect", tag = "clients", params(Id), responses((status = OK, body = ClientId)))]
+async fn disconnect(
+    State(sources): Shared,
+    Params(Id { id }): Params<Id>,
+) -> Result<Json<Value>, Failure> {
+    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
+        .await
+        .map(Json)
+}
+
+/// Ends a session with its subscriptions and queue. A connected client gets 0x98.
+#[utoipa::path(delete, path = "/api/v1/client/session", tag = "clients", params(Id), responses((status = OK, body = ClientId)))]
+async fn end_session(
+    State(sources): Shared,
+    Params(Id { id }): Params<Id>,
+) -> Result<Json<Value>, Failure> {
+    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone()))
+        .await
+        .map(Json)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct QueuePart {
+    /// The `next` of the previous page.
+    from: Option<u64>,
+    /// 20 by default, 100 at most.
+    page_size: Option<usize>,
+}
+
+/// The messages that wait for a client, oldest first: those in flight, then the queue.
+#[utoipa::path(get, path = "/api/v1/client/queue", tag = "clients", params(Id, QueuePart), responses((status = OK, body = QueuePage)))]
+async fn queue(
+    State(sources): Shared,
+    Params(Id { id }): Params<Id>,
+    Params(part): Params<QueuePart>,
+) -> Result<Json<Value>, Failure> {
+    let request = NodeRequest::Queue {
+        id: id.clone(),
+        from: part.from.unwrap_or(0),
+        limit: part.page_size.unwrap_or(20).clamp(1, 100),
+    };
+    at_owner(&sources, &id, &request).await.map(Json)
+}
+
+/// Drops a client's queued messages, also those of shared groups. Its subscriptions and its messages in flight stay.
+#[utoipa::path(delete, path = "/api/v1/client/queue", tag = "clients", params(Id), responses((status = OK, body = Purge)))]
+async fn purge(
+    State(sources): Shared,
+    Params(Id { id }): Params<Id>,
+) -> Result<Json<Value>, Failure> {
+    at_owner(&sources, &id, &NodeRequest::Purge(id.clone()))
+        .await
+        .map(Json)
+}

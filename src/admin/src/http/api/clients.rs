@@ -1,0 +1,278 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Clients, their sessions and their recent disconnects, on this node and in the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::Value;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::clients::{Client, ClientId, Disconnect, no_session};
+use super::local::ranking::{self, Rank, Selection};
+use super::local::{NodeRequest, Slice, answer, answer_as};
+use super::paging::{Found, Page, Paging, Window};
+use super::peers::{self, Envelope, Missing, ask_all, envelopes, gather};
+use super::stream::{self, JsonWriter};
+use crate::http::error::Failure;
+use crate::http::extract::{Params, PathParts};
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(one))
+        .routes(routes!(disconnect))
+        .routes(routes!(disconnects))
+        .routes(routes!(cluster_list))
+        .routes(routes!(cluster_one))
+        .routes(routes!(cluster_disconnects))
+        .routes(routes!(end_session))
+}
+
+/// The sessions of this node, connected or not. `search` looks at the client id and the user name.
+#[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Page<Client>)))]
+async fn list(
+    State(sources): State<Arc<Sources>>,
+    paging: Paging,
+    Params(selection): Params<Selection>,
+) -> Result<Json<Page<Client>>, Failure> {
+    if !selection.is_empty() {
+        let Found::<Rank> { mut items, total } = answer_as(
+            &sources,
+            &NodeRequest::Rank(selection, paging.window_from_start()?),
+        )
+        .await?;
+        paging.cut(&mut items);
+        let items = ranking::describe(&sources, &items)
+            .await?
+            .into_iter()
+            .map(|(_, client)| client)
+            .collect();
+        return Ok(Json(paging.page(Found { items, total })));
+    }
+    let found = answer_as(&sources, &NodeRequest::Clients(paging.window())).await?;
+    Ok(Json(paging.page(found)))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Lookup {
+    /// Answers `null` in place of 404, which a browser would log as an error.
+    optional: Option<bool>,
+}
+
+/// One session of this node.
+#[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(("id" = String, Path), Lookup), responses((status = OK, body = Option<Client>)))]
+async fn one(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+    Params(Lookup { optional }): Params<Lookup>,
+) -> Result<Json<Value>, Failure> {
+    match answer(&sources, &NodeRequest::Client(id)).await {
+        Err(failure) if failure.status == 404 && optional == Some(true) => Ok(Json(Value::Null)),
+        found => found.map(Json),
+    }
+}
+
+/// Disconnects a client with 0x98, on whichever node it is. Its session stays.
+#[utoipa::path(post, path = "/api/v1/mqtt/clients/{id}/disconnect", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = ClientId)))]
+async fn disconnect(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
+        .await
+        .map(Json)
+}
+
+/// Ends a session with its subscriptions and queue, on whichever node it is. A connected client gets 0x98.
+#[utoipa::path(delete, path = "/api/v1/cluster/clients/{id}/session", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = ClientId)))]
+async fn end_session(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    sources.proposer()?;
+    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone()))
+        .await
+        .map(Json)
+}
+
+/// The answer of the node that has the session. While a node does not answer, the session may be there: that is no 404.
+pub(super) async fn at_owner(
+    sources: &Arc<Sources>,
+    id: &str,
+    request: &NodeRequest,
+) -> Result<Value, Failure> {
+    match answer(sources, request).await {
+        Err(failure) if failure.status == 404 && sources.cluster.is_some() => {}
+        here => return here,
+    }
+    let mut failure = no_session(id);
+    for answer in ask_all(sources, request).await? {
+        match answer.result {
+            Ok(value) => return Ok(value),
+            Err(missing) if missing.is_not_found() => {}
+            Err(missing) => failure = missing.failure(&answer.node),
+        }
+    }
+    Err(failure)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Searching {
+    /// A substring of the client id or the user name, in any case.
+    search: Option<String>,
+}
+
+impl From<Searching> for NodeRequest {
+    fn from(Searching { search }: Searching) -> Self {
+        Self::Disconnects {
+            search: search.unwrap_or_default(),
+        }
+    }
+}
+
+/// The recent disconnects and refusals of this node, newest first.
+#[utoipa::path(get, path = "/api/v1/mqtt/disconnects", tag = "clients", params(Searching), responses((status = OK, body = Vec<Disconnect>)))]
+async fn disconnects(
+    State(sources): State<Arc<Sources>>,
+    Params(searching): Params<Searching>,
+) -> Result<Json<Value>, Failure> {
+    answer(&sources, &searching.into()).await.map(Json)
+}
+
+/// The recent disconnects and refusals of all nodes, newest first.
+#[utoipa::path(get, path = "/api/v1/cluster/disconnects", tag = "clients", params(Searching), responses((status = OK, body = Vec<Disconnect>)))]
+async fn cluster_disconnects(
+    State(sources): State<Arc<Sources>>,
+    Params(searching): Params<Searching>,
+) -> Result<Response, Failure> {
+    sources.proposer()?;
+    let mut gathered = gather::<Vec<Disconnect>>(&sources, &searching.into()).await;
+    let mut all: Vec<_> = gathered.items().collect();
+    all.sort_by(|one, other| other.at.cmp(&one.at));
+    Ok((
+        peers::list_headers(all.len() as u64, &gathered.missing),
+        Json(all),
+    )
+        .into_response())
+}
+
+/// What each node knows of a client id.
+#[utoipa::path(get, path = "/api/v1/cluster/clients/{id}", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+async fn cluster_one(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    let path = format!("/clients/{id}");
+    Ok(Json(envelopes(
+        ask_all(&sources, &NodeRequest::Client(id)).await?,
+        &path,
+    )))
+}
+
+/// The sessions of all nodes, node by node: the whole list, unless `page` or `page_size` is given.
+#[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Vec<Client>)))]
+async fn cluster_list(
+    State(sources): State<Arc<Sources>>,
+    paging: Paging,
+    Params(selection): Params<Selection>,
+) -> Result<Response, Failure> {
+    let members = peers::members(sources.proposer()?);
+    if !selection.is_empty() {
+        return cluster_ranking(&sources, selection, &paging).await;
+    }
+    let mut window = paging.window();
+    let count = NodeRequest::Clients(Window {
+        skip: 0,
+        take: 0,
+        ..window.clone()
+    });
+    let counts = join_all(
+        members
+            .iter()
+            .map(|member| peers::ask::<Found<Client>>(&sources, member, &count)),
+    )
+    .await;
+    let (mut total, mut missing, mut answering, mut items) =
+        (0, Vec::new(), Vec::new(), Vec::new());
+    for (member, counted) in members.into_iter().zip(counts) {
+        let found: Result<_, Missing> = match counted {
+            Ok(counted) if paging.is_paged() && window.take > 0 && window.skip < counted.total => {
+                peers::ask(&sources, &member, &NodeRequest::Clients(window.clone())).await
+            }
+            counted => counted,
+        };
+        let Ok(found) = found else {
+            missing.push(member.name.into());
+            continue;
+        };
+        window.advance(found.total);
+        total += found.total;
+        items.extend(found.items);
+        answering.push(member);
+    }
+    let headers = peers::list_headers(total, &missing);
+    if paging.is_paged() {
+        return Ok((headers, Json(items)).into_response());
+    }
+    let write = move |mut out: JsonWriter| async move {
+        out.open_array();
+        for member in answering {
+            let mut next = Some((0, 0));
+            while let Some(cursor) = next {
+                let request = NodeRequest::ClientsFrom {
+                    search: window.search.clone(),
+                    cursor,
+                };
+                let slice = peers::ask::<Slice<Client, _>>(&sources, &member, &request).await;
+                let slice = slice.map_err(|missing| missing.failure(&member.name))?;
+                for client in &slice.items {
+                    out.item(client).await?;
+                }
+                next = slice.next;
+            }
+        }
+        out.close_array();
+        Ok(out)
+    };
+    Ok((headers, stream::respond(stream::chunks(write)).await?).into_response())
+}
+
+/// Merges the nodes' rankings, and then has only the clients of the page described.
+async fn cluster_ranking(
+    sources: &Arc<Sources>,
+    selection: Selection,
+    paging: &Paging,
+) -> Result<Response, Failure> {
+    selection.ranking()?;
+    let ranked = gather::<Found<Rank>>(
+        sources,
+        &NodeRequest::Rank(selection, paging.window_from_start()?),
+    )
+    .await;
+    let Found { mut items, total } = ranked.answers.into_iter().map(|(_, found)| found).collect();
+    ranking::keep_highest(&mut items, usize::MAX);
+    paging.cut(&mut items);
+    let mut described =
+        gather::<Vec<(usize, Client)>>(sources, &NodeRequest::Describe(items)).await;
+    let clients: Vec<_> = BTreeMap::from_iter(described.items())
+        .into_values()
+        .collect();
+    described
+        .missing
+        .retain(|node| !ranked.missing.contains(node));
+    Ok((
+        peers::list_headers(total, &[ranked.missing, described.missing].concat()),
+        Json(clients),
+    )
+        .into_response())
+}

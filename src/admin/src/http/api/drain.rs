@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Maintenance without leaving: a member sends its clients away, or takes some again.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::nodes::no_member;
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+use crate::http::health::cluster_readiness;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(drain))
+        .routes(routes!(undrain))
+}
+
+/// Makes a node refuse new clients and send its clients away over time.
+#[utoipa::path(post, path = "/api/v1/node/{name}/drain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+async fn drain(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    order(&sources, &name, true).await
+}
+
+/// Makes a drained node accept clients again.
+#[utoipa::path(post, path = "/api/v1/node/{name}/undrain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+async fn undrain(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    order(&sources, &name, false).await
+}
+
+async fn order(sources: &Sources, name: &str, is_drained: bool) -> Result<Json<Value>, Failure> {
+    let proposer = sources.proposer()?;
+    let status = proposer.status();
+    let found = status.members.iter().find(|member| member.row.name == name);
+    let Some(member) = found else {
+        // without a lease, this node's member list may be stale; report that instead of a 404
+        cluster_readiness(&status)?;
+        return Err(no_member(&status, name));
+    };
+    match proposer.set_drained(member.row.node, is_drained).await {
+        Ok(true) => Ok(Json(json!({"node": name, "drained": is_drained}))),
+        Ok(false) => Err(Failure::conflict(format!(
+            "{name} is shutting down; it takes clients after its next start"
+        ))),
+        Err(error) => Err(Failure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node does not answer",
+            format!("{name}: {error}; try again, or ask that node itself"),
+        )),
+    }
+}

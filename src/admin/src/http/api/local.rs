@@ -1,0 +1,240 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a node answers about itself, to its own HTTP callers and to its peers alike.
+
+pub(super) mod backup;
+pub(super) mod bans;
+pub(super) mod clients;
+pub(super) mod evidence;
+pub(super) mod filters;
+pub(super) mod history;
+pub(super) mod membership;
+pub(super) mod queue;
+pub(super) mod ranking;
+pub(super) mod retained;
+pub(super) mod system;
+pub(super) mod topics;
+pub(super) mod traces;
+pub(super) mod tree;
+pub(super) mod webhooks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::paging::Window;
+use crate::http::backup_source::Step;
+use crate::http::error::Failure;
+use crate::http::scan_cache::LARGE_ROWS;
+use crate::http::sources::Sources;
+use crate::http::trace_table::TraceSpec;
+
+/// A request to one node. The names of variants and fields are part of the protocol between nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum NodeRequest {
+    Overall,
+    Online,
+    Draining,
+    Links,
+    Bridges,
+    Backup {
+        id: u64,
+        step: Step,
+    },
+    Leave,
+    Clients(Window),
+    /// The next clients of a whole list.
+    ClientsFrom {
+        search: String,
+        cursor: (usize, u64),
+    },
+    Client(String),
+    Disconnect(String),
+    EndSession(String),
+    Disconnects {
+        search: String,
+    },
+    ConfirmBan {
+        id: String,
+        is_banned: bool,
+    },
+    Filters(Window),
+    /// The next filters of a whole list.
+    FiltersFrom(u64),
+    Retained(Window),
+    Topics(tree::Cut),
+    History(history::HistoryQuery),
+    Rank(ranking::Selection, Window),
+    Describe(Vec<ranking::Rank>),
+    Evidence(String),
+    Queue {
+        id: String,
+        from: u64,
+        limit: usize,
+    },
+    Purge(String),
+    /// Unlike `ConfirmBan`, this is unknown to the releases that would store such entries without enforcing them.
+    ConfirmBans {
+        entries: Vec<Box<str>>,
+        is_banned: bool,
+    },
+    Webhooks,
+    TestWebhook(String),
+    BusiestTopics,
+    Fits(Vec<String>),
+    Subscribers(String, Window),
+    Publishers(String, Vec<u64>),
+    Traces,
+    StartTrace(TraceSpec),
+    StopTrace {
+        id: String,
+        deletes: bool,
+    },
+    TraceEvents {
+        id: String,
+        after: BTreeMap<String, u64>,
+    },
+    System,
+}
+
+impl NodeRequest {
+    /// Whether the answer needs neither a scan nor a commit.
+    pub(super) const fn is_quick(&self) -> bool {
+        matches!(
+            self,
+            Self::Overall
+                | Self::Online
+                | Self::Draining
+                | Self::Links
+                | Self::Bridges
+                | Self::History(_)
+                | Self::Describe(_)
+                | Self::Evidence(_)
+                | Self::Webhooks
+                | Self::BusiestTopics
+                | Self::Fits(_)
+                | Self::Publishers(..)
+                | Self::Traces
+                | Self::StartTrace(_)
+                | Self::StopTrace { .. }
+                | Self::TraceEvents { .. }
+                | Self::System
+        )
+    }
+
+    const fn is_scan(&self) -> bool {
+        matches!(
+            self,
+            Self::Clients(_)
+                | Self::Filters(_)
+                | Self::Retained(_)
+                | Self::Topics(_)
+                | Self::Rank(..)
+                | Self::Subscribers(..)
+        )
+    }
+}
+
+pub(super) async fn answer(
+    sources: &Arc<Sources>,
+    request: &NodeRequest,
+) -> Result<Value, Failure> {
+    // A shard that is too slow for the snapshot may still answer the scan, which waits longer.
+    if request.is_scan()
+        && let Ok(snapshot) = sources.queries.snapshot().await
+    {
+        let overall = &snapshot.overall;
+        if overall.clients_total + overall.subscriptions + overall.retained >= LARGE_ROWS {
+            let key = json!(request).to_string();
+            return sources
+                .api
+                .scans
+                .share(key, compute(sources, request))
+                .await;
+        }
+    }
+    compute(sources, request).await
+}
+
+/// As [`answer`], in the type that the answer was made from.
+pub(super) async fn answer_as<T: DeserializeOwned>(
+    sources: &Arc<Sources>,
+    request: &NodeRequest,
+) -> Result<T, Failure> {
+    let answer = answer(sources, request).await?;
+    Ok(serde_json::from_value(answer).expect("each request has one type of answer"))
+}
+
+async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value, Failure> {
+    Ok(match request {
+        NodeRequest::Overall => json!(sources.queries.snapshot().await?.overall),
+        NodeRequest::Online => json!(sources.queries.snapshot().await?.overall.clients_connected),
+        NodeRequest::Draining => json!(membership::is_draining(sources)),
+        NodeRequest::Bridges => json!(sources.bridge_reports().await),
+        NodeRequest::Links => json!(membership::links(sources)?),
+        NodeRequest::Backup { id, step } => json!(backup::step(sources, *id, *step).await?),
+        NodeRequest::Leave => json!(membership::leave(sources)?),
+        NodeRequest::Clients(window) => json!(clients::find(sources, window.clone()).await?),
+        NodeRequest::ClientsFrom { search, cursor } => {
+            json!(clients::next(sources, search, *cursor).await?)
+        }
+        NodeRequest::Client(id) => json!(
+            clients::one(sources, id)
+                .await?
+                .ok_or_else(|| clients::no_session(id))?
+        ),
+        NodeRequest::Disconnect(id) => json!(clients::disconnect(sources, id).await?),
+        NodeRequest::EndSession(id) => json!(clients::end_session(sources, id).await?),
+        NodeRequest::Disconnects { search } => json!(clients::disconnects(sources, search).await?),
+        NodeRequest::ConfirmBan { id, is_banned } => {
+            json!(bans::confirm(sources, id, *is_banned).await.map(|()| id)?)
+        }
+        NodeRequest::Filters(window) => json!(filters::find(sources, window.clone()).await?),
+        NodeRequest::FiltersFrom(cursor) => json!(filters::next(sources, *cursor).await?),
+        NodeRequest::Retained(window) => json!(retained::find(sources, window).await?),
+        NodeRequest::History(query) => json!(history::report(sources, *query).await?),
+        NodeRequest::Topics(cut) => tree::whole(sources, cut).await?,
+        NodeRequest::Rank(selection, window) => {
+            json!(ranking::rank(sources, selection, window).await?)
+        }
+        NodeRequest::Describe(ranks) => json!(ranking::describe(sources, ranks).await?),
+        NodeRequest::Evidence(id) => json!(evidence::collect(sources, id).await?),
+        NodeRequest::Queue { id, from, limit } => {
+            json!(queue::read(sources, id, *from, *limit).await?)
+        }
+        NodeRequest::Purge(id) => json!(queue::purge(sources, id).await?),
+        NodeRequest::ConfirmBans { entries, is_banned } => {
+            for entry in entries {
+                bans::confirm(sources, entry, *is_banned).await?;
+            }
+            Value::Null
+        }
+        NodeRequest::Webhooks => json!(webhooks::list(sources)),
+        NodeRequest::TestWebhook(name) => json!(webhooks::test(sources, name).await),
+        NodeRequest::BusiestTopics => json!(topics::busiest(sources).await?),
+        NodeRequest::Fits(filters) => json!(topics::fits(sources, filters).await?),
+        NodeRequest::Subscribers(topic, window) => {
+            json!(topics::subscribers(sources, topic, window.clone()).await?)
+        }
+        NodeRequest::Publishers(filter, hashes) => {
+            json!(topics::publishers(sources, filter, hashes).await?)
+        }
+        NodeRequest::Traces => json!(traces::list(sources)),
+        NodeRequest::StartTrace(spec) => json!(traces::start(sources, spec, false).await?),
+        NodeRequest::StopTrace { id, deletes } => json!(traces::stop(sources, id, *deletes)),
+        NodeRequest::TraceEvents { id, after } => {
+            let after_us = after.get(&membership::own_name(sources));
+            json!(traces::read(sources, id, after_us.copied().unwrap_or(0))?)
+        }
+        NodeRequest::System => json!(system::describe(sources).await?),
+    })
+}
+
+/// The next items of a whole list, and the cursor behind them; `None` at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Slice<T, C> {
+    pub(super) items: Vec<T>,
+    pub(super) next: Option<C>,
+}

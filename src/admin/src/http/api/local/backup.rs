@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's steps of a backup.
+
+use crate::http::backup_source::{Reply, Step, failed};
+use crate::http::error::Failure;
+use crate::http::health::cluster_readiness;
+use crate::http::sources::Sources;
+use crate::shard_queries::Phase;
+
+pub(crate) async fn step(sources: &Sources, id: u64, step: Step) -> Result<Reply, Failure> {
+    // the store of a node that is starting or cut off may be outdated
+    if matches!(step, Step::Reserve | Step::Pause) {
+        if sources.queries.phase() != Phase::Serving {
+            return Err(failed(
+                "the broker is starting or stopping; try again later",
+            ));
+        }
+        if let Some(cluster) = &sources.cluster {
+            cluster_readiness(&cluster.status())?;
+        }
+    }
+    sources.backup.step(id, step).await
+}

@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Bans. In a cluster the shards propose a change, so it holds on all nodes.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::admin::{Answer, Ask};
+use corqtt_port::inspect::{Request, Response};
+use corqtt_shards::{Ban, BanTarget, Network, Probe};
+use futures_util::future::try_join_all;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
+
+use super::clients::rfc3339;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+use crate::shard_requests::REPLY_MAX;
+
+/// How often a node looks whether a change that another node proposed has reached its shards.
+const CONFIRM_PERIOD: Duration = Duration::from_millis(10);
+/// The most bans that are no bare client id. A shard lists all of them in one turn.
+const BANS_MAX: usize = 20_000;
+/// The most expired bans that a new ban removes.
+const EXPIRED_MAX: usize = 16;
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct BanRecord {
+    /// `client_id`, `username` or `address`.
+    pub(crate) kind: &'static str,
+    pub(crate) value: String,
+    pub(crate) reason: String,
+    /// RFC 3339; `null` for a client id without a reason or an expiry.
+    created_at: Option<String>,
+    expires_at: Option<String>,
+}
+
+impl From<Ban> for BanRecord {
+    fn from(ban: Ban) -> Self {
+        let (kind, value) = ban.target.describe();
+        Self {
+            kind,
+            value,
+            reason: ban.reason,
+            created_at: (ban.created_at_ms > 0).then(|| rfc3339(ban.created_at_ms)),
+            expires_at: ban.expires_at_ms.map(rfc3339),
+        }
+    }
+}
+
+pub(crate) async fn in_force(sources: &Sources) -> Result<Vec<Ban>, Failure> {
+    let mut all = Vec::new();
+    for answer in sources.queries.requests().ask_each(|| Ask::Bans).await? {
+        if let Answer::Bans(entries) = answer {
+            all.extend(
+                entries
+                    .iter()
+                    .map(|entry| Ban::of_entry(entry))
+                    .filter(Ban::is_in_force),
+            );
+        }
+    }
+    Ok(all)
+}
+
+/// The bans that keep a client out.
+pub(crate) async fn of_client(
+    sources: &Sources,
+    id: &str,
+    username: &str,
+    ip: Option<IpAddr>,
+) -> Result<Vec<BanRecord>, Failure> {
+    let mut bans = candidates(sources, &BanTarget::ClientId(id.to_owned())).await?;
+    bans.retain(|ban| {
+        ban.is_in_force()
+            && match &ban.target {
+                BanTarget::ClientId(banned) => banned == id,
+                BanTarget::Username(banned) => banned == username,
+                &BanTarget::Network(prefix_bits, address) => ip.is_some_and(|ip| {
+                    Network {
+                        address,
+                        prefix_bits,
+                    }
+                    .contains(ip)
+                }),
+                _ => false,
+            }
+    });
+    Ok(bans
+        .into_iter()
+        .map(|ban| Arc::unwrap_or_clone(ban).into())
+        .collect())
+}
+
+/// All bans, also the expired ones, without the bare client ids other than `target`.
+async fn candidates(sources: &Sources, target: &BanTarget) -> Result<Vec<Arc<Ban>>, Failure> {
+    let mut bans = sources.api.probes.ask(0, Probe::Bans).await?;
+    if let BanTarget::ClientId(id) = target
+        && is_listed(sources, id).await?
+    {
+        bans.push(Ban::of_entry(id).into());
+    }
+    Ok(bans)
+}
+
+/// Earlier bans of the same target are removed only afterwards, so that the target is never free.
+pub(crate) async fn add(sources: &Sources, ban: &Ban) -> Result<(), Failure> {
+    let all = candidates(sources, &ban.target).await?;
+    let expired = all
+        .iter()
+        .filter(|other| !other.is_in_force() && other.target != ban.target)
+        .take(EXPIRED_MAX);
+    let obsolete = all
+        .iter()
+        .filter(|other| other.target == ban.target && other.as_ref() != ban)
+        .chain(expired);
+    let obsolete: Vec<_> = obsolete.map(|other| other.entry().into()).collect();
+    if all.len() - obsolete.len() >= BANS_MAX {
+        return Err(Failure::conflict(format!(
+            "there are {BANS_MAX} bans already; lift some first"
+        )));
+    }
+    set(sources, &ban.entry(), true).await?;
+    remove(sources, &obsolete).await
+}
+
+/// Returns the entries that were removed.
+pub(crate) async fn lift(sources: &Sources, target: &BanTarget) -> Result<Vec<Box<str>>, Failure> {
+    let all = candidates(sources, target).await?;
+    let entries: Vec<_> = all
+        .iter()
+        .filter(|ban| ban.target == *target)
+        .map(|ban| ban.entry().into())
+        .collect();
+    remove(sources, &entries).await?;
+    Ok(entries)
+}
+
+async fn remove(sources: &Sources, entries: &[Box<str>]) -> Result<(), Failure> {
+    try_join_all(entries.iter().map(|entry| set(sources, entry, false)))
+        .await
+        .map(drop)
+}
+
+async fn is_listed(sources: &Sources, entry: &str) -> Result<bool, Failure> {
+    let responses = sources
+        .queries
+        .requests()
+        .inspect_each(&Request::IsBanned(entry.into()))
+        .await?;
+    Ok(responses.iter().any(|each| matches!(each, Response::Done)))
+}
+
+/// Returns when the change is durable. Lifting a ban that does not exist is no error.
+pub(crate) async fn set(sources: &Sources, id: &str, is_banned: bool) -> Result<(), Failure> {
+    if id.len() > usize::from(u16::MAX) {
+        return Err(Failure::bad_request("a client id has at most 65535 bytes"));
+    }
+    let ask = || {
+        if is_banned {
+            Ask::Ban(id.into())
+        } else {
+            Ask::Unban(id.into())
+        }
+    };
+    let answers = sources.queries.requests().ask_each(ask).await?;
+    sources.api.scans.clear();
+    if answers
+        .iter()
+        .any(|answer| matches!(answer, Answer::NoRoom))
+    {
+        return Err(Failure::conflict(
+            "the list of bans is full; lift some first",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns when this node enforces a change that the cluster has agreed on.
+pub(super) async fn confirm(sources: &Sources, id: &str, is_banned: bool) -> Result<(), Failure> {
+    let deadline = Instant::now() + REPLY_MAX;
+    while Instant::now() < deadline {
+        if is_listed(sources, id).await? == is_banned {
+            sources.api.scans.clear();
+            return Ok(());
+        }
+        sleep(CONFIRM_PERIOD).await;
+    }
+    Err(Failure::unavailable(
+        "the node is behind its cluster",
+        "it has not applied the change yet, or another request has undone it; check its /readyz",
+    ))
+}

@@ -1,0 +1,318 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's sessions, shard by shard and slot by slot, and its recent disconnects.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use corqtt_port::admin::{Answer, Ask};
+use corqtt_port::inspect::{self, Request, Response, Scanned, Search};
+use corqtt_shards::{ClientReport, Probe};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Slice;
+use super::membership::own_name;
+use crate::http::api::paging::{Found, Window};
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+/// Disconnects that one node lists.
+const DISCONNECTS_MAX: usize = 200;
+
+/// A session, and its current or last connection.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Client {
+    id: String,
+    /// With the port.
+    pub(crate) ip: String,
+    pub(crate) online: bool,
+    pub(crate) username: String,
+    pub(crate) topic_filters: Vec<String>,
+    protocol_version: u8,
+    session_clean: bool,
+    will_topic_name: String,
+    will_payload: String,
+    will_retain: bool,
+    pub(crate) inflight_count: usize,
+    /// RFC 3339. The year 1970 if the client has not connected since the broker started.
+    pub(crate) connected_at: String,
+    bytes_received: u64,
+    bytes_sent: u64,
+    keepalive: u16,
+    shard: u8,
+    /// Empty on a single node.
+    node: String,
+    /// Messages that wait.
+    pub(crate) queue: usize,
+    /// Messages for the client that were dropped.
+    pub(crate) dropped: u64,
+    /// All subscriptions, also those that a very long `topic_filters` leaves out.
+    pub(crate) subscription_count: usize,
+    /// Not in listings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscriptions: Option<Vec<Subscription>>,
+    last_disconnect: Option<LastDisconnect>,
+    #[serde(flatten)]
+    pub(crate) counters: ClientCounters,
+}
+
+/// Counted on the session's node since that node started. A node of an older release reports 0.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub(crate) struct ClientCounters {
+    pub(crate) messages_received: u64,
+    pub(crate) messages_sent: u64,
+    /// Messages per second.
+    received_rate: f32,
+    pub(crate) sent_rate: f32,
+    queue_bytes: usize,
+    /// Output that waits behind the client's full socket.
+    pub(crate) unread_bytes: usize,
+    /// Refused publishes and subscriptions.
+    refused: u64,
+    reconnects: u16,
+    /// For at least so long, the client has had messages in flight and has acknowledged none.
+    pub(crate) unacknowledged_secs: u8,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Subscription {
+    filter: String,
+    qos: u8,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct LastDisconnect {
+    reason: String,
+    /// RFC 3339.
+    at: String,
+}
+
+/// A connection that ended or was refused.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Disconnect {
+    id: String,
+    pub(crate) username: String,
+    pub(crate) ip: String,
+    pub(crate) reason: String,
+    /// RFC 3339.
+    pub(crate) at: String,
+    node: String,
+}
+
+impl Disconnect {
+    pub(super) fn new(of: &inspect::Disconnect, node: &str) -> Self {
+        Self {
+            id: of.id.to_string(),
+            username: of.username.to_string(),
+            ip: of.remote.clone(),
+            reason: of.reason.clone(),
+            at: rfc3339(of.at_ms),
+            node: node.to_owned(),
+        }
+    }
+}
+
+/// The client that was acted on.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClientId {
+    pub(crate) id: String,
+}
+
+pub(crate) fn rfc3339(unix_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+}
+
+impl Client {
+    pub(super) fn new(report: ClientReport, node: &str) -> Self {
+        let details = report.details;
+        let will = details.will.as_ref();
+        Self {
+            id: details.id.into(),
+            ip: details.remote,
+            online: details.online,
+            username: details.username.into(),
+            topic_filters: details
+                .subscriptions
+                .into_iter()
+                .map(|(filter, _)| filter.into())
+                .collect(),
+            protocol_version: details.protocol_version,
+            session_clean: details.is_clean,
+            will_topic_name: will.map(|will| will.topic.to_string()).unwrap_or_default(),
+            will_payload: will
+                .map(|will| String::from_utf8_lossy(&will.payload).into_owned())
+                .unwrap_or_default(),
+            will_retain: will.is_some_and(|will| will.retain),
+            inflight_count: details.inflight,
+            connected_at: rfc3339(details.connected_at_ms),
+            bytes_received: details.bytes_received,
+            bytes_sent: details.bytes_sent,
+            keepalive: details.keep_alive_secs,
+            shard: details.shard,
+            node: node.to_owned(),
+            queue: details.queued,
+            dropped: details.dropped,
+            subscription_count: details.subscription_count,
+            counters: ClientCounters {
+                messages_received: report.messages_received,
+                messages_sent: report.messages_sent,
+                received_rate: report.received_per_sec,
+                sent_rate: report.sent_per_sec,
+                queue_bytes: report.queued_bytes,
+                unread_bytes: report.unread_bytes,
+                refused: report.refused,
+                reconnects: report.reconnects,
+                unacknowledged_secs: report.unacknowledged_secs,
+            },
+            subscriptions: None,
+            last_disconnect: details.last_disconnect.map(|last| LastDisconnect {
+                reason: last.reason.clone(),
+                at: rfc3339(last.at_ms),
+            }),
+        }
+    }
+}
+
+pub(super) async fn find(sources: &Sources, mut window: Window) -> Result<Found<Client>, Failure> {
+    let node = own_name(sources);
+    let mut found = Found {
+        items: Vec::new(),
+        total: 0,
+    };
+    for shard in 0..sources.queries.requests().shards() {
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let step = scan(sources, shard, from, &window).await?;
+            window.advance(step.matched);
+            found.total += step.matched;
+            found
+                .items
+                .extend(step.rows.into_iter().map(|row| Client::new(row, &node)));
+            cursor = step.next;
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn next(
+    sources: &Sources,
+    search: &str,
+    (shard, from): (usize, u64),
+) -> Result<Slice<Client, (usize, u64)>, Failure> {
+    let shards = sources.queries.requests().shards();
+    if shard >= shards {
+        return Err(Failure::conflict(
+            "the node has restarted with fewer shards",
+        ));
+    }
+    let window = Window {
+        search: search.to_owned(),
+        skip: 0,
+        take: u64::MAX,
+    };
+    let step = scan(sources, shard, from, &window).await?;
+    let node = own_name(sources);
+    let next_shard = (shard + 1 < shards).then_some((shard + 1, 0));
+    Ok(Slice {
+        items: step
+            .rows
+            .into_iter()
+            .map(|row| Client::new(row, &node))
+            .collect(),
+        next: step.next.map(|from| (shard, from)).or(next_shard),
+    })
+}
+
+async fn scan(
+    sources: &Sources,
+    shard: usize,
+    from: u64,
+    window: &Window,
+) -> Result<Scanned<ClientReport>, Failure> {
+    Ok(sources
+        .api
+        .probes
+        .ask(shard, |to| Probe::Clients(window.scan(from), to))
+        .await?)
+}
+
+pub(super) async fn one(sources: &Sources, id: &str) -> Result<Option<Client>, Failure> {
+    let Some((_, report)) = sources
+        .api
+        .probes
+        .ask_owner(|to| Probe::Client(id.into(), to))
+        .await?
+    else {
+        return Ok(None);
+    };
+    let subscriptions = report
+        .details
+        .subscriptions
+        .iter()
+        .map(|(filter, qos)| Subscription {
+            filter: filter.to_string(),
+            qos: qos.bits(),
+        });
+    let subscriptions = Some(subscriptions.collect());
+    Ok(Some(Client {
+        subscriptions,
+        ..Client::new(report, &own_name(sources))
+    }))
+}
+
+pub(super) async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    let answers = sources
+        .queries
+        .requests()
+        .ask_each(|| Ask::Disconnect(id.into()))
+        .await?;
+    sources.api.scans.clear();
+    let is_found = answers.iter().any(|answer| matches!(answer, Answer::Done));
+    is_found
+        .then(|| ClientId { id: id.to_owned() })
+        .ok_or_else(|| no_session(id))
+}
+
+pub(super) async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    let responses = sources
+        .queries
+        .requests()
+        .inspect_each(&Request::EndSession(id.into()))
+        .await?;
+    sources.api.scans.clear();
+    match responses
+        .iter()
+        .find(|response| !matches!(response, Response::NotHere))
+    {
+        Some(Response::Done) => Ok(ClientId { id: id.to_owned() }),
+        Some(_) => Err(Failure::conflict(
+            "the session is connecting or moving to another node, or its node is cut off; try again",
+        )),
+        None => Err(no_session(id)),
+    }
+}
+
+pub(crate) fn no_session(id: &str) -> Failure {
+    Failure::not_found(format!("there is no session for the client id {id}"))
+}
+
+/// Newest first.
+pub(super) async fn disconnects(
+    sources: &Sources,
+    search: &str,
+) -> Result<Vec<Disconnect>, Failure> {
+    let request = Request::Disconnects(Search::new(search));
+    let mut all = Vec::new();
+    for response in sources.queries.requests().inspect_each(&request).await? {
+        if let Response::Disconnects(recent) = response {
+            all.extend(recent);
+        }
+    }
+    all.sort_by_key(|disconnect| std::cmp::Reverse(disconnect.at_ms));
+    let node = own_name(sources);
+    Ok(all
+        .iter()
+        .take(DISCONNECTS_MAX)
+        .map(|of| Disconnect::new(of, &node))
+        .collect())
+}

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What this node knows about one client id.
+
+use corqtt_shards::Probe;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::clients::{self, Client, Disconnect, rfc3339};
+use super::membership::own_name;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Evidence {
+    pub(crate) client: Option<Client>,
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) disconnects: Vec<Disconnect>,
+}
+
+/// A client's drops or refusals for one reason, and the last of them.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Problem {
+    /// `dropped`, `publish-refused` or `subscription-refused`.
+    pub(crate) kind: String,
+    /// As in the metrics.
+    pub(crate) reason: String,
+    pub(crate) count: u64,
+    /// The topic or filter; empty if it is not known.
+    pub(crate) topic: String,
+    /// Empty unless an access rule decided.
+    pub(crate) rule: String,
+    /// RFC 3339.
+    pub(crate) at: String,
+    node: String,
+}
+
+pub(super) async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
+    let mut evidence = Evidence {
+        client: clients::one(sources, id).await?,
+        ..Evidence::default()
+    };
+    let node = own_name(sources);
+    for (problems, disconnects) in sources
+        .api
+        .probes
+        .ask_each(|to| Probe::History(id.into(), to))
+        .await?
+    {
+        evidence
+            .disconnects
+            .extend(disconnects.iter().map(|of| Disconnect::new(of, &node)));
+        evidence
+            .problems
+            .extend(problems.into_iter().map(|of| Problem {
+                kind: of.kind.name().into(),
+                reason: of.reason.into(),
+                count: of.count,
+                topic: of.topic.into(),
+                rule: of.rule.into(),
+                at: rfc3339(of.at_ms),
+                node: node.clone(),
+            }));
+    }
+    Ok(evidence)
+}

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's links, drain state and membership in its cluster.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+use crate::shard_queries::Phase;
+
+/// A node's link to one peer.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Link {
+    peer: String,
+    /// `up` or `down`.
+    state: String,
+    outbox_messages: u64,
+    outbox_bytes: u64,
+}
+
+pub(super) fn links(sources: &Sources) -> Result<Vec<Link>, Failure> {
+    let peers = sources.proposer()?.metrics().peers.into_iter();
+    let links = peers.map(|peer| Link {
+        peer: peer.name.into(),
+        state: if peer.is_linked { "up" } else { "down" }.to_owned(),
+        outbox_messages: peer.streams.outbox.messages,
+        outbox_bytes: peer.streams.outbox.bytes,
+    });
+    Ok(links.collect())
+}
+
+/// Whether this node sends its clients away, because it was drained or because it stops.
+pub(super) fn is_draining(sources: &Sources) -> bool {
+    let is_drained = sources
+        .proposer()
+        .is_ok_and(|cluster| cluster.is_drained() || cluster.is_to_leave());
+    is_drained || matches!(sources.queries.phase(), Phase::Draining | Phase::Over)
+}
+
+/// Stops this node as SIGTERM does with `leave: leave`. Returns before it has left.
+pub(super) fn leave(sources: &Sources) -> Result<bool, Failure> {
+    let proposer = sources.proposer()?;
+    if proposer.status().members.len() < 2 {
+        return Err(Failure::conflict(
+            "the last member cannot leave its cluster; stop it instead",
+        ));
+    }
+    if !proposer.is_to_leave() {
+        if matches!(sources.queries.phase(), Phase::Draining | Phase::Over) {
+            return Err(Failure::conflict(
+                "the node is shutting down already, and stays a member",
+            ));
+        }
+        log::warn!("an operator has ordered this node to leave the cluster");
+        proposer.order_leave();
+        let stopped = kill(Pid::this(), Signal::SIGTERM);
+        stopped.map_err(|error| Failure::unavailable("the node cannot stop", error.to_string()))?;
+    }
+    Ok(true)
+}
+
+/// This node's name; empty on a single node.
+pub(crate) fn own_name(sources: &Sources) -> String {
+    let status = sources
+        .cluster
+        .as_ref()
+        .map(corqtt_cluster::Proposer::status);
+    let own = status.and_then(|status| {
+        status
+            .members
+            .into_iter()
+            .find(|member| member.row.node == status.node)
+    });
+    own.map(|member| member.row.name.into()).unwrap_or_default()
+}

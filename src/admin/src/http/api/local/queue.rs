@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The queue of a session on this node.
+
+use std::time::{Duration, Instant};
+
+use corqtt_session::TransferredMessage;
+use corqtt_shards::Probe;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::clients::{no_session, rfc3339};
+use crate::http::api::values::Payload;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+/// How long one request purges. It leaves a peer time to answer.
+const PURGE_TIME_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct QueuePage {
+    items: Vec<QueuedMessage>,
+    /// The `from` of the next page.
+    next: Option<u64>,
+}
+
+/// A message that waits for a client. Its payload is cut at 16 KiB.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct QueuedMessage {
+    sequence: u64,
+    /// Set for a message in flight.
+    packet_id: Option<u16>,
+    /// `null` for a message in flight that will never be sent again, and is therefore not kept.
+    topic: Option<String>,
+    qos: u8,
+    retain: bool,
+    expires_at: Option<String>,
+    #[serde(flatten)]
+    payload: Payload,
+}
+
+impl From<TransferredMessage> for QueuedMessage {
+    fn from(of: TransferredMessage) -> Self {
+        let message = of.message.as_deref();
+        let payload = message.map_or(&[][..], |message| &message.payload);
+        Self {
+            sequence: of.seq,
+            packet_id: of.packet_id.map(|id| id.value()),
+            topic: message.map(|message| message.topic.to_string()),
+            qos: of.delivery.qos.bits(),
+            retain: of.delivery.retain,
+            expires_at: message
+                .and_then(|message| message.expires_at_ms)
+                .map(rfc3339),
+            payload: Payload::beginning(
+                &payload[..payload.len().min(PAYLOAD_BYTES_MAX)],
+                payload.len(),
+            ),
+        }
+    }
+}
+
+pub(super) async fn read(
+    sources: &Sources,
+    id: &str,
+    from: u64,
+    limit: usize,
+) -> Result<QueuePage, Failure> {
+    let (mut items, mut next) = (Vec::<QueuedMessage>::new(), Some(from));
+    // one message more shows whether there is a next page
+    while let Some(from) = next.filter(|_| items.len() <= limit) {
+        let read = sources
+            .api
+            .probes
+            .ask_owner(|to| Probe::ReadQueue(id.into(), from, to))
+            .await?;
+        let (_, page) = read.ok_or_else(|| no_session(id))?;
+        items.extend(
+            page.messages
+                .into_iter()
+                .take(limit + 1 - items.len())
+                .map(Into::into),
+        );
+        next = page.next;
+    }
+    let next = items
+        .get(limit)
+        .map(|message| message.sequence.max(from + 1));
+    items.truncate(limit);
+    Ok(QueuePage { items, next })
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Purge {
+    purged: u64,
+    /// False if the queue was too long for one request; repeat it.
+    complete: bool,
+}
+
+pub(super) async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure> {
+    let (probes, began) = (&sources.api.probes, Instant::now());
+    let (mut purged, mut next) = (0, Some(u64::MAX));
+    while let Some(upto) = next.filter(|_| began.elapsed() < PURGE_TIME_MAX) {
+        let step = probes
+            .ask_owner(|to| Probe::Purge(id.into(), upto, to))
+            .await?;
+        let (shard, step) = step.ok_or_else(|| no_session(id))?;
+        if step.is_refused {
+            return Err(Failure::conflict(
+                "the session is moving to another node, or its node is cut off; try again",
+            ));
+        }
+        probes.ask(shard, Probe::Commit).await?;
+        (purged, next) = (purged + step.messages, step.next);
+    }
+    sources.api.scans.clear();
+    Ok(Purge {
+        purged,
+        complete: next.is_none(),
+    })
+}

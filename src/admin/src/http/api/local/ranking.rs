@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's clients, filtered and sorted.
+
+use corqtt_port::inspect::Search;
+use corqtt_shards::{Measure, Probe, Ranking};
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+
+use super::clients::Client;
+use super::membership::own_name;
+use crate::http::api::paging::{Found, Window};
+use crate::http::api::values::network;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+const MEASURES: [(&str, Measure); 8] = [
+    ("received_rate", Measure::ReceivedRate),
+    ("sent_rate", Measure::SentRate),
+    ("bytes", Measure::Bytes),
+    ("queue", Measure::Queued),
+    ("inflight", Measure::Inflight),
+    ("dropped", Measure::Dropped),
+    ("refused", Measure::Refused),
+    ("reconnects", Measure::Reconnects),
+];
+
+/// With any of these parameters, the answer is always one page.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(crate) struct Selection {
+    /// Highest first: `received_rate`, `sent_rate`, `bytes`, `queue`, `inflight`, `dropped`, `refused` or `reconnects`.
+    sort: String,
+    /// `online` or `offline`.
+    state: String,
+    /// A node's name.
+    node: String,
+    /// An IP address, or a range such as `10.1.0.0/16`.
+    address: String,
+}
+
+impl Selection {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn ranking(&self) -> Result<Ranking, Failure> {
+        let mut ranking = Ranking::default();
+        ranking.measure = MEASURES
+            .iter()
+            .find(|(name, _)| *name == self.sort)
+            .map(|(_, measure)| *measure);
+        if ranking.measure.is_none() && !self.sort.is_empty() {
+            return Err(Failure::bad_request(format!(
+                "sort must be one of {}",
+                MEASURES.map(|(name, _)| name).join(", ")
+            )));
+        }
+        ranking.is_online = match self.state.as_str() {
+            "" => None,
+            "online" => Some(true),
+            "offline" => Some(false),
+            _ => return Err(Failure::bad_request("state must be online or offline")),
+        };
+        if !self.address.is_empty() {
+            ranking.network = Some(network(&self.address)?);
+        }
+        Ok(ranking)
+    }
+}
+
+/// A client's place in a ranking.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Rank {
+    value: f64,
+    node: String,
+    shard: usize,
+    id: Box<str>,
+}
+
+/// Keeps the `count` highest, and the order of equal ones.
+pub(crate) fn keep_highest(ranks: &mut Vec<Rank>, count: usize) {
+    ranks.sort_by(|one, other| other.value.total_cmp(&one.value));
+    ranks.truncate(count);
+}
+
+/// The first `window.take` clients.
+pub(super) async fn rank(
+    sources: &Sources,
+    selection: &Selection,
+    window: &Window,
+) -> Result<Found<Rank>, Failure> {
+    let (probes, node, count) = (&sources.api.probes, own_name(sources), window.take as usize);
+    let mut ranking = selection.ranking()?;
+    ranking.search = Search::new(&window.search);
+    let mut found = Found {
+        items: Vec::new(),
+        total: 0,
+    };
+    for shard in probes
+        .shards()
+        .filter(|_| selection.node.is_empty() || selection.node == node)
+    {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            ranking.from = from;
+            let step = probes
+                .ask(shard, |to| Probe::Rank(ranking.clone(), to))
+                .await?;
+            found.total += step.matched;
+            found
+                .items
+                .extend(step.rows.into_iter().map(|(value, id)| Rank {
+                    value,
+                    node: node.clone(),
+                    shard,
+                    id,
+                }));
+            keep_highest(&mut found.items, count);
+            ranking.floor = found
+                .items
+                .last()
+                .filter(|_| found.items.len() == count)
+                .map(|last| last.value);
+            next = step.next;
+        }
+    }
+    Ok(found)
+}
+
+/// The clients of this node among `ranks` that are still there, each with its position.
+pub(crate) async fn describe(
+    sources: &Sources,
+    ranks: &[Rank],
+) -> Result<Vec<(usize, Client)>, Failure> {
+    let (node, mut asked, mut clients) = (own_name(sources), Vec::new(), Vec::new());
+    for (position, rank) in ranks
+        .iter()
+        .enumerate()
+        .filter(|(_, rank)| rank.node == node)
+    {
+        asked.push((
+            position,
+            sources
+                .api
+                .probes
+                .ask(rank.shard, |to| Probe::Client((*rank.id).into(), to)),
+        ));
+    }
+    for (position, report) in asked {
+        clients.extend(
+            report
+                .await?
+                .map(|report| (position, Client::new(report, &node))),
+        );
+    }
+    Ok(clients)
+}

@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's retained messages in topic order: a merge of the shards' ordered tables, one slice of each at a time.
+
+use std::collections::VecDeque;
+
+use corqtt_port::inspect::{Request, Response, RetainedMessage, Search};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::membership::own_name;
+use crate::http::api::paging::{Found, Window};
+use crate::http::api::values::Payload;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+/// A retained message.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Retained {
+    topic: String,
+    #[serde(flatten)]
+    payload: Payload,
+    qos: u8,
+    /// Always empty: the broker does not store the publisher.
+    client_id: String,
+    /// Unix time in seconds.
+    created: u64,
+    /// The node whose copy this is; empty on a single node.
+    node: String,
+}
+
+impl Retained {
+    pub(crate) fn new((message, created): &RetainedMessage, node: &str) -> Self {
+        Self {
+            topic: message.topic.to_string(),
+            payload: Payload::whole(&message.payload),
+            qos: message.qos.bits(),
+            client_id: String::new(),
+            created: *created,
+            node: node.to_owned(),
+        }
+    }
+}
+
+/// What has been read from one shard.
+#[derive(Debug)]
+struct Source {
+    messages: VecDeque<RetainedMessage>,
+    next: Option<Box<str>>,
+    total: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Merge {
+    search: Search,
+    shards: Vec<Source>,
+}
+
+impl Merge {
+    pub(crate) fn new(sources: &Sources, search: &str) -> Self {
+        let unread = |_| Source {
+            messages: VecDeque::new(),
+            next: Some(Box::default()),
+            total: 0,
+        };
+        Self {
+            search: Search::new(search),
+            shards: (0..sources.queries.requests().shards())
+                .map(unread)
+                .collect(),
+        }
+    }
+
+    pub(crate) async fn next(
+        &mut self,
+        sources: &Sources,
+    ) -> Result<Option<RetainedMessage>, Failure> {
+        for (shard, source) in self.shards.iter_mut().enumerate() {
+            while source.messages.is_empty()
+                && let Some(from) = source.next.take()
+            {
+                let request = Request::Retained {
+                    from,
+                    search: self.search.clone(),
+                };
+                if let Response::Retained {
+                    messages,
+                    next,
+                    total,
+                } = sources.queries.requests().inspect(shard, request).await?
+                {
+                    *source = Source {
+                        messages: messages.into(),
+                        next,
+                        total,
+                    };
+                }
+            }
+        }
+        let unread = self
+            .shards
+            .iter_mut()
+            .filter(|source| !source.messages.is_empty());
+        let first =
+            unread.min_by(|one, other| one.messages[0].0.topic.cmp(&other.messages[0].0.topic));
+        Ok(first.and_then(|source| source.messages.pop_front()))
+    }
+
+    /// The number of all retained messages, if counting them would take further requests.
+    fn known_total(&self) -> Option<u64> {
+        let has_more = self.shards.iter().any(|source| source.next.is_some());
+        (has_more && self.search.is_empty())
+            .then(|| self.shards.iter().map(|source| source.total).sum())
+    }
+}
+
+pub(super) async fn find(sources: &Sources, window: &Window) -> Result<Found<Retained>, Failure> {
+    let node = own_name(sources);
+    let mut merge = Merge::new(sources, &window.search);
+    let mut found = Found {
+        items: Vec::new(),
+        total: 0,
+    };
+    while let Some(message) = merge.next(sources).await? {
+        if found.total >= window.skip {
+            if (found.items.len() as u64) < window.take {
+                found.items.push(Retained::new(&message, &node));
+            } else if let Some(total) = merge.known_total() {
+                found.total = total;
+                break;
+            }
+        }
+        found.total += 1;
+    }
+    Ok(found)
+}

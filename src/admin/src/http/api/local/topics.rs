@@ -1,0 +1,252 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The topics that are published on this node, and this node's subscribers of a topic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_shards::Probe;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::membership::own_name;
+use crate::http::api::paging::{Found, Window};
+use crate::http::api::values::check_filter;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+const BUSIEST_MAX: usize = 100;
+/// A topic below this rate counts as quiet.
+const RATE_MIN: f64 = 0.01;
+
+/// Rates are per second, averaged over the last few seconds, and estimated from a sample.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BusyTopic {
+    topic: String,
+    message_rate: f64,
+    /// Of payloads.
+    byte_rate: f64,
+    /// A recent publisher; empty for the API.
+    client_id: String,
+}
+
+/// Adds up the rates of each topic, and keeps the highest.
+pub(crate) fn merge(parts: impl Iterator<Item = BusyTopic>) -> Vec<BusyTopic> {
+    let mut by_topic = BTreeMap::<_, BusyTopic>::new();
+    for part in parts {
+        let Some(sum) = by_topic.get_mut(&part.topic) else {
+            by_topic.insert(part.topic.clone(), part);
+            continue;
+        };
+        if part.message_rate > sum.message_rate {
+            sum.client_id = part.client_id;
+        }
+        sum.message_rate += part.message_rate;
+        sum.byte_rate += part.byte_rate;
+    }
+    let mut all: Vec<_> = by_topic.into_values().collect();
+    all.sort_by(|one, other| other.message_rate.total_cmp(&one.message_rate));
+    all.truncate(BUSIEST_MAX);
+    all
+}
+
+pub(super) async fn busiest(sources: &Sources) -> Result<Vec<BusyTopic>, Failure> {
+    let rates = sources
+        .api
+        .probes
+        .ask_each(|to| Probe::Topics(true, to))
+        .await?
+        .into_iter()
+        .flatten();
+    Ok(merge(
+        rates
+            .filter(|rate| rate.messages_per_sec >= RATE_MIN)
+            .map(|rate| BusyTopic {
+                topic: rate.topic.to_string(),
+                message_rate: rate.messages_per_sec,
+                byte_rate: rate.bytes_per_sec,
+                client_id: rate.publisher.into(),
+            }),
+    ))
+}
+
+/// How close a filter comes to the topics that were published.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Fit {
+    Unknown,
+    /// The filter would match this topic, but for a likely typing error.
+    NearMiss(String),
+    Matches,
+}
+
+pub(super) async fn fits(sources: &Sources, filters: &[String]) -> Result<Vec<Fit>, Failure> {
+    let rates = sources
+        .api
+        .probes
+        .ask_each(|to| Probe::Topics(false, to))
+        .await?;
+    let mut fits = Vec::new();
+    for filter in filters {
+        fits.push(
+            rates
+                .iter()
+                .flatten()
+                .filter_map(|rate| fit(filter, &rate.topic))
+                .max()
+                .unwrap_or(Fit::Unknown),
+        );
+        tokio::task::yield_now().await;
+    }
+    Ok(fits)
+}
+
+fn fit(filter: &str, topic: &str) -> Option<Fit> {
+    let filter = TopicFilter::parse(filter).ok()?;
+    if filter.matches(TopicName::parse(topic).ok()?) {
+        return Some(Fit::Matches);
+    }
+    let [mut wanted, mut levels] = [filter.filter(), topic].map(|name| {
+        name.split('/')
+            .map(str::trim)
+            .filter(|level| !level.is_empty())
+    });
+    let mut has_typo = false;
+    loop {
+        match (wanted.next(), levels.next()) {
+            (Some("#"), _) | (None, None) => return Some(Fit::NearMiss(topic.to_owned())),
+            (Some("+" | "*"), Some(_)) => {}
+            (Some(a), Some(b)) if a.eq_ignore_ascii_case(b) => {}
+            (Some(a), Some(b)) if !has_typo && is_typo(a, b) => has_typo = true,
+            _ => return None,
+        }
+    }
+}
+
+/// Levels that differ in a digit or only in their last letter, such as `pump-7` and `pump-8`, name different things. So
+/// do short ones, such as `get` and `set`.
+fn is_typo(a: &str, b: &str) -> bool {
+    let [digits_a, digits_b] = [a, b].map(|level| level.bytes().filter(u8::is_ascii_digit));
+    let [stem_a, stem_b] = [a, b].map(|level| &level.as_bytes()[..level.len() - 1]);
+    a.len().max(b.len()) >= 4
+        && a.len().abs_diff(b.len()) <= 1
+        && digits_a.eq(digits_b)
+        && stem_a != stem_b
+        && strsim::osa_distance(a, b) == 1
+}
+
+/// A subscription that matches a topic. Of the subscribers with the same `$share` filter, one gets each message.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Subscriber {
+    pub(crate) client_id: String,
+    pub(crate) username: String,
+    node: String,
+    filter: String,
+    qos: u8,
+    online: bool,
+    queue: usize,
+    /// Whether the client may read the topic; `null` if that is not known before it connects.
+    pub(crate) allowed: Option<bool>,
+    /// What decides that.
+    pub(crate) rule: String,
+}
+
+pub(super) async fn subscribers(
+    sources: &Sources,
+    topic: &str,
+    mut window: Window,
+) -> Result<Found<Subscriber>, Failure> {
+    check_name(topic)?;
+    let (probes, node) = (&sources.api.probes, own_name(sources));
+    let mut found = Found {
+        items: Vec::new(),
+        total: 0,
+    };
+    for shard in probes.shards() {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let step = probes
+                .ask(shard, |to| {
+                    Probe::Subscribers(topic.into(), window.scan(from), to)
+                })
+                .await?;
+            window.advance(step.matched);
+            found.total += step.matched;
+            found.items.extend(step.rows.into_iter().map(|of| {
+                let is_free = of.is_online || sources.auth.is_none();
+                let (allowed, rule) = of
+                    .ruling
+                    .or_else(|| is_free.then(|| (true, "no rules apply".to_owned())))
+                    .unzip();
+                Subscriber {
+                    client_id: of.client_id.into(),
+                    username: of.username.into(),
+                    node: node.clone(),
+                    filter: of.filter.into(),
+                    qos: of.qos.bits(),
+                    online: of.is_online,
+                    queue: of.queued,
+                    allowed,
+                    rule: rule.unwrap_or_default(),
+                }
+            }));
+            next = step.next;
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) fn check_name(topic: &str) -> Result<(), Failure> {
+    TopicName::parse(topic)
+        .map(drop)
+        .map_err(|error| Failure::bad_request(format!("the topic is not valid: {error}")))
+}
+
+/// See [`Probe::Publishers`].
+pub(super) async fn publishers(
+    sources: &Sources,
+    filter: &str,
+    hashes: &[u64],
+) -> Result<Vec<(u64, Box<str>)>, Failure> {
+    check_filter(filter)?;
+    let (filter, hashes) = (Arc::<str>::from(filter), Arc::<[u64]>::from(hashes));
+    Ok(sources
+        .api
+        .probes
+        .ask_each(|to| Probe::Publishers(filter.clone(), hashes.clone(), to))
+        .await?
+        .concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_typing_error_is_told_from_another_topic() {
+        let topic = "plant/pump-7/valve-a";
+        for filter in [
+            "/plant/#",
+            "Plant/+/valve-a",
+            "palnt/#",
+            "plants/#",
+            "plant/pump7/#",
+            "plant/*/valve-a",
+            "$share/g/plant/pump-7/valve-a/ ",
+        ] {
+            assert_eq!(
+                fit(filter, topic),
+                Some(Fit::NearMiss(topic.to_owned())),
+                "{filter}"
+            );
+        }
+        for filter in [
+            "plant/pump-8/#",
+            "plant/+/valve-b",
+            "plant/+/status",
+            "palnt/pupm-7/#",
+        ] {
+            assert_eq!(fit(filter, topic), None, "{filter}");
+        }
+        assert_eq!(fit("plant/#", topic), Some(Fit::Matches));
+    }
+}

@@ -1,0 +1,137 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's part of each trace.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use corqtt_shards::{Probe, Trace, TraceOptions};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Slice;
+use super::membership::own_name;
+use crate::http::api::values::{Payload, network};
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+use crate::http::trace_table::TraceSpec;
+
+/// The memory of the events in one answer.
+const READ_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TracePart {
+    pub(crate) spec: TraceSpec,
+    pub(crate) is_running: bool,
+    pub(crate) is_full: bool,
+    pub(crate) events: usize,
+}
+
+/// A packet or a decision.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TraceEvent {
+    /// RFC 3339, by the node's clock.
+    time: String,
+    pub(crate) node: String,
+    client_id: String,
+    username: String,
+    ip: String,
+    /// `received`, `sent`, `decision` or `gap`.
+    kind: String,
+    /// The packet's type, or what was decided.
+    event: String,
+    topic: String,
+    detail: String,
+    #[serde(flatten)]
+    payload: Payload,
+}
+
+/// `is_late`: the trace is older than this process.
+pub(crate) async fn start(
+    sources: &Sources,
+    spec: &TraceSpec,
+    is_late: bool,
+) -> Result<(), Failure> {
+    let order = spec.order.clone();
+    let mut options = TraceOptions::default();
+    options.network = order.address.as_deref().map(network).transpose()?;
+    (options.client_id, options.username, options.filter) =
+        (order.client_id, order.username, order.topic);
+    (options.bytes_max, options.payload_bytes_max) =
+        (order.max_bytes as usize, order.payload_bytes as usize);
+    let trace = Arc::new(Trace::new(options, spec.ends_at_ms()));
+    if is_late {
+        trace.mark_gap(
+            "this node has started during the trace, and has lost any events that it had recorded",
+        );
+    }
+    if sources.api.traces.add(spec.clone(), trace.clone())? {
+        sources
+            .api
+            .probes
+            .ask_each(|to| Probe::Trace(trace.clone(), to))
+            .await?;
+    }
+    Ok(())
+}
+
+pub(super) fn list(sources: &Sources) -> Vec<TracePart> {
+    let rows = sources.api.traces.rows();
+    rows.iter()
+        .map(|(spec, trace)| TracePart {
+            spec: spec.clone(),
+            is_running: trace.is_running(),
+            is_full: trace.is_full(),
+            events: trace.event_count(),
+        })
+        .collect()
+}
+
+/// Returns whether this node has the trace.
+pub(super) fn stop(sources: &Sources, id: &str, deletes: bool) -> bool {
+    let trace = sources.api.traces.get(id).inspect(|trace| trace.stop());
+    if deletes {
+        sources.api.traces.remove(id);
+    }
+    trace.is_some()
+}
+
+/// The next events, each with its time in microseconds.
+pub(super) fn read(
+    sources: &Sources,
+    id: &str,
+    after_us: u64,
+) -> Result<Slice<(u64, TraceEvent), u64>, Failure> {
+    let trace = sources.api.traces.get(id).ok_or_else(no_trace)?;
+    let (events, node) = (trace.read(after_us, READ_BYTES), own_name(sources));
+    let next = events
+        .last()
+        .map(|last| last.at_us)
+        .filter(|last| !trace.read(*last, 1).is_empty());
+    let items = events.into_iter().map(|of| {
+        let event = TraceEvent {
+            time: humantime::format_rfc3339_micros(UNIX_EPOCH + Duration::from_micros(of.at_us))
+                .to_string(),
+            node: node.clone(),
+            client_id: of.client_id.into(),
+            username: of.username.into(),
+            ip: of.remote.into(),
+            kind: of.kind.into(),
+            event: of.name.into(),
+            topic: of.topic.into(),
+            detail: of.detail.into(),
+            payload: of
+                .payload
+                .map(|(bytes, size)| Payload::beginning(&bytes, size))
+                .unwrap_or_default(),
+        };
+        (of.at_us, event)
+    });
+    Ok(Slice {
+        items: items.collect(),
+        next,
+    })
+}
+
+pub(crate) fn no_trace() -> Failure {
+    Failure::not_found("there is no such trace; GET /api/v1/traces lists them")
+}

@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's webhooks.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use corqtt_events as events;
+use corqtt_settings::without_secrets;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::clients::rfc3339;
+use crate::http::sources::Sources;
+
+/// One webhook on one node.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Webhook {
+    pub(crate) name: String,
+    node: String,
+    /// With its path and query masked.
+    url: String,
+    events: Vec<String>,
+    topics: Vec<String>,
+    /// Their names.
+    headers: Vec<String>,
+    signed: bool,
+    batch: usize,
+    /// `idle` before the first request, and then `up` or `failing` by the last one.
+    state: String,
+    backlog_bytes: u64,
+    /// The age of the oldest event that waits.
+    backlog_age_seconds: u64,
+    /// Events since the start, by outcome.
+    counters: BTreeMap<String, u64>,
+    last_error: Option<String>,
+    last_error_at: Option<String>,
+}
+
+/// What became of one node's test event.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct WebhookTest {
+    node: String,
+    /// The receiver's status, if it is a success.
+    status: Option<u16>,
+    /// Otherwise the cause, and the next step.
+    error: Option<String>,
+    duration_ms: u64,
+}
+
+pub(super) fn list(sources: &Sources) -> Vec<Webhook> {
+    sources
+        .api
+        .events
+        .webhooks()
+        .iter()
+        .flatten()
+        .map(|webhook| describe(webhook))
+        .collect()
+}
+
+/// `None` if this node has no such webhook.
+pub(super) async fn test(sources: &Sources, name: &str) -> Option<WebhookTest> {
+    let webhook = sources
+        .api
+        .events
+        .webhooks()?
+        .into_iter()
+        .find(|of| of.endpoint().settings().name == name)?;
+    let began = Instant::now();
+    let result = webhook.test().await;
+    Some(WebhookTest {
+        node: webhook.node().to_owned(),
+        status: result.as_ref().ok().copied(),
+        error: result.err(),
+        duration_ms: began.elapsed().as_millis() as u64,
+    })
+}
+
+fn describe(webhook: &events::Webhook) -> Webhook {
+    let (endpoint, health) = (webhook.endpoint(), webhook.health());
+    let (settings, metrics) = (endpoint.settings(), health.metrics());
+    let state = match (health.is_up(), metrics.sent.load(Relaxed)) {
+        (false, _) => "failing",
+        (true, 0) => "idle",
+        (true, _) => "up",
+    };
+    let (error_ms, last_error) = health.last_error().unzip();
+    Webhook {
+        name: settings.name.clone(),
+        node: webhook.node().to_owned(),
+        url: without_secrets(settings.url.expose()),
+        events: settings
+            .selection
+            .events
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        topics: settings.selection.topics.clone(),
+        headers: settings
+            .headers
+            .iter()
+            .map(|(name, _)| name.clone())
+            .collect(),
+        signed: settings.secret_file.is_some(),
+        batch: settings.batch,
+        state: state.to_owned(),
+        backlog_bytes: metrics.backlog.total_bytes(),
+        backlog_age_seconds: metrics.age_secs(),
+        counters: metrics
+            .outcomes()
+            .map(|(name, count)| (name.to_owned(), count))
+            .into(),
+        last_error,
+        last_error_at: error_ms.map(rfc3339),
+    }
+}

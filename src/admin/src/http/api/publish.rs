@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Publishes an operator's message.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use corqtt_codec::{InvalidProperty, Message, PropertiesBuf, QoS, TopicName};
+use corqtt_port::inspect::{Refusal, Request, Response};
+use corqtt_port::kernel::wall_ms;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::topics::check_name;
+use crate::http::error::Failure;
+use crate::http::extract::JsonBody;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(publish))
+}
+
+/// A message to publish.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct Publication {
+    topic_name: String,
+    payload: String,
+    retain: bool,
+    #[schema(maximum = 2)]
+    qos: u8,
+    /// `base64`, or `plain` (the default).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_encoding: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    properties: Option<Properties>,
+    #[serde(flatten, skip_serializing)]
+    #[schema(ignore, value_type = Object)]
+    unknown: BTreeMap<String, IgnoredAny>,
+}
+
+/// The message that was published.
+#[derive(Debug, Serialize, ToSchema)]
+struct Published {
+    #[serde(flatten)]
+    publication: Publication,
+    /// The unknown fields of the request, which had no effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ignored_fields: Vec<String>,
+}
+
+/// The properties of MQTT 5, named as in the Kafka bridge's records.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct Properties {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_topic: Option<String>,
+    /// In base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    correlation_data: Option<String>,
+    /// 1: the payload is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_format: Option<u8>,
+    /// Seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_expiry: Option<u32>,
+    /// Pairs of name and value.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Vec<String>>)]
+    user: Vec<(String, String)>,
+    #[serde(flatten, skip_serializing)]
+    #[schema(ignore, value_type = Object)]
+    unknown: BTreeMap<String, IgnoredAny>,
+}
+
+/// Publishes a message without checking access rules. Answers when the message is durable.
+#[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", request_body = Publication, responses((status = OK, body = Published)))]
+async fn publish(
+    State(sources): State<Arc<Sources>>,
+    JsonBody(publication): JsonBody<Publication>,
+) -> Result<Json<Published>, Failure> {
+    submit(
+        &sources,
+        &Request::Publish(Arc::new(publication.message()?)),
+    )
+    .await?;
+    let nested = publication
+        .properties
+        .iter()
+        .flat_map(|of| of.unknown.keys())
+        .map(|name| format!("properties.{name}"));
+    let ignored_fields = publication.unknown.keys().cloned().chain(nested).collect();
+    Ok(Json(Published {
+        publication,
+        ignored_fields,
+    }))
+}
+
+impl Publication {
+    fn message(&self) -> Result<Message, Failure> {
+        check_topic(&self.topic_name)?;
+        let qos =
+            QoS::from_bits(self.qos).ok_or_else(|| Failure::bad_request("qos is 0, 1 or 2"))?;
+        let payload = match self.payload_encoding.as_deref() {
+            None | Some("" | "plain") => self.payload.clone().into_bytes(),
+            Some("base64") => from_base64("payload", &self.payload)?,
+            Some(_) => return Err(Failure::bad_request("payload_encoding is plain or base64")),
+        };
+        let properties = self.properties.as_ref();
+        let expiry_secs = properties.and_then(|properties| properties.message_expiry);
+        Ok(Message {
+            topic: self.topic_name.as_str().into(),
+            qos,
+            retain: self.retain,
+            properties: properties
+                .map(|properties| properties.encode(&payload))
+                .transpose()?
+                .unwrap_or_default(),
+            expires_at_ms: expiry_secs
+                .filter(|secs| *secs > 0)
+                .map(|secs| wall_ms() + u64::from(secs) * 1000),
+            payload: payload.into(),
+        })
+    }
+}
+
+impl Properties {
+    fn encode(&self, payload: &[u8]) -> Result<Box<[u8]>, Failure> {
+        let invalid = |error: InvalidProperty| Failure::bad_request(format!("properties: {error}"));
+        let mut block = PropertiesBuf::new();
+        match self.payload_format {
+            None | Some(0) => {}
+            Some(1) if str::from_utf8(payload).is_ok() => {
+                block.payload_is_utf8(true).map_err(invalid)?;
+            }
+            Some(_) => {
+                return Err(Failure::bad_request(
+                    "payload_format is 0, or 1 for a payload in UTF-8",
+                ));
+            }
+        }
+        if let Some(text) = &self.content_type {
+            block.content_type(text).map_err(invalid)?;
+        }
+        if let Some(topic) = &self.response_topic {
+            let topic = TopicName::parse(topic)
+                .map_err(|error| Failure::bad_request(format!("response_topic: {error}")))?;
+            block.response_topic(topic).map_err(invalid)?;
+        }
+        if let Some(data) = &self.correlation_data {
+            block
+                .correlation_data(&from_base64("correlation_data", data)?)
+                .map_err(invalid)?;
+        }
+        for (name, value) in &self.user {
+            block.user_property(name, value).map_err(invalid)?;
+        }
+        Ok(block.as_bytes().into())
+    }
+}
+
+fn from_base64(field: &str, text: &str) -> Result<Vec<u8>, Failure> {
+    BASE64_STANDARD
+        .decode(text)
+        .map_err(|error| Failure::bad_request(format!("{field} is no base64: {error}")))
+}
+
+pub(super) fn check_topic(topic: &str) -> Result<(), Failure> {
+    check_name(topic)?;
+    if corqtt_topics::is_system(topic) {
+        return Err(Failure::bad_request("only the broker publishes below $SYS"));
+    }
+    Ok(())
+}
+
+/// Waits until the shard that owns the topic has made a message durable.
+pub(super) async fn submit(sources: &Sources, request: &Request) -> Result<(), Failure> {
+    let responses = sources.queries.requests().inspect_each(request).await?;
+    sources.api.scans.clear();
+    responses.iter().try_for_each(check_refusal)
+}
+
+pub(super) fn check_refusal(response: &Response) -> Result<(), Failure> {
+    let Response::Refused(refusal) = response else {
+        return Ok(());
+    };
+    let detail = match refusal {
+        Refusal::NotSupported => {
+            return Err(Failure::bad_request(
+                "the settings maximum-qos, retain-available or topic-levels rule this message out",
+            ));
+        }
+        Refusal::Quota => {
+            "a queue, an outbox, the store or the retained messages are full; other subscribers may have got the message"
+        }
+        Refusal::BridgeFull => {
+            "the Kafka bridge's buffer is full, or a webhook's; try again when Kafka or the receiver takes records"
+        }
+        Refusal::NoLease => "this node is cut off from its cluster; ask another node",
+        Refusal::Busy => "too many requests are waiting; try again",
+    };
+    Err(Failure::unavailable("refused", detail))
+}

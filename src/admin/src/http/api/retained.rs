@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Retained messages.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use corqtt_codec::{Message, QoS};
+use corqtt_port::inspect::Request;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::membership::own_name;
+use super::local::retained::{Merge, Retained};
+use super::local::{NodeRequest, answer_as};
+use super::paging::{Found, Page, Paging};
+use super::peers::{self, ask_all};
+use super::publish::{check_topic, submit};
+use super::stream::{self, JsonWriter};
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(remove))
+        .routes(routes!(cluster_list))
+}
+
+/// The retained messages of this node in topic order, without `$SYS`. `search` looks at the topic.
+#[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Paging), responses((status = OK, body = Page<Retained>)))]
+async fn list(
+    State(sources): State<Arc<Sources>>,
+    paging: Paging,
+) -> Result<Json<Page<Retained>>, Failure> {
+    let found = answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
+    Ok(Json(paging.page(found)))
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct RemovedTopic {
+    topic: String,
+}
+
+/// Removes a retained message from the store and from all nodes. Subscribers are not told.
+#[utoipa::path(delete, path = "/api/v1/mqtt/retained/{*topic}", tag = "retained", params(("topic" = String, Path)), responses((status = OK, body = RemovedTopic)))]
+async fn remove(
+    State(sources): State<Arc<Sources>>,
+    PathParts(topic): PathParts<String>,
+) -> Result<Json<RemovedTopic>, Failure> {
+    check_topic(&topic)?;
+    let removal = Message {
+        topic: topic.as_str().into(),
+        // Other nodes confirm only what has a QoS above 0.
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        properties: Box::default(),
+        expires_at_ms: None,
+        payload: Bytes::new(),
+    };
+    submit(&sources, &Request::RemoveRetained(Arc::new(removal))).await?;
+    Ok(Json(RemovedTopic { topic }))
+}
+
+/// The retained messages of the cluster: the whole list, unless `page` or `page_size` is given.
+///
+/// Every node has a copy of all of them, so this node lists its own. A missing node may have some that are not copied yet.
+#[utoipa::path(get, path = "/api/v1/cluster/retained", tag = "retained", params(Paging), responses((status = OK, body = Vec<Retained>)))]
+async fn cluster_list(
+    State(sources): State<Arc<Sources>>,
+    paging: Paging,
+) -> Result<Response, Failure> {
+    let missing = peers::missing(&ask_all(&sources, &NodeRequest::Online).await?);
+    let found: Found<Retained> =
+        answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
+    let headers = peers::list_headers(found.total, &missing);
+    if paging.is_paged() {
+        return Ok((headers, Json(found.items)).into_response());
+    }
+    let write = move |mut out: JsonWriter| async move {
+        let node = own_name(&sources);
+        let mut merge = Merge::new(&sources, &paging.window().search);
+        out.open_array();
+        while let Some(message) = merge.next(&sources).await? {
+            out.item(&Retained::new(&message, &node)).await?;
+        }
+        out.close_array();
+        Ok(out)
+    };
+    Ok((headers, stream::respond(stream::chunks(write)).await?).into_response())
+}

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The copies of the nodes' stores.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_cluster::{ReplicaStatus, StoreStatus};
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(stores))
+}
+
+/// The store of one node.
+#[derive(Debug, Serialize, ToSchema)]
+struct Store {
+    node: String,
+    /// The node that writes to the store: its own, or its adopter.
+    leader: String,
+    /// Empty if the store is not replicated.
+    copies: Vec<StoreCopy>,
+    /// The node is dead, and can be removed without a loss.
+    adopted: bool,
+    /// The store has as many current copies as `cluster.replicas` and the number of nodes allow.
+    complete: bool,
+    /// The store would survive the loss of any one more node.
+    survives_loss: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct StoreCopy {
+    node: String,
+    voter: bool,
+    /// `current`, `behind`, `filling`, `full`, `unreachable`, or `unknown` if the store's leader does not answer.
+    state: &'static str,
+    /// The bytes of the store's log that the copy lacks.
+    lag_bytes: Option<u64>,
+}
+
+impl From<ReplicaStatus> for StoreCopy {
+    fn from(of: ReplicaStatus) -> Self {
+        Self {
+            node: of.node,
+            voter: of.votes,
+            state: of.state,
+            lag_bytes: of.lag_bytes,
+        }
+    }
+}
+
+impl From<StoreStatus> for Store {
+    fn from(of: StoreStatus) -> Self {
+        Self {
+            node: of.node,
+            leader: of.leader,
+            copies: of.replicas.into_iter().map(Into::into).collect(),
+            adopted: of.is_adopted,
+            complete: of.is_complete,
+            survives_loss: of.survives_loss,
+        }
+    }
+}
+
+/// Each node's store and its copies. Empty with Redis or the memory store.
+#[utoipa::path(get, path = "/api/v1/cluster/stores", tag = "nodes", responses((status = OK, body = Vec<Store>)))]
+async fn stores(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Store>>, Failure> {
+    let Some(replication) = sources.proposer()?.replication() else {
+        return Ok(Json(Vec::new()));
+    };
+    Ok(Json(
+        replication
+            .status()
+            .await
+            .into_iter()
+            .map(Into::into)
+            .collect(),
+    ))
+}

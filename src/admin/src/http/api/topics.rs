@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The busiest topics, and who would get a message on a topic.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use corqtt_topics::acl::Action;
+use futures_util::future::join_all;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::local::topics::{BusyTopic, Subscriber, check_name, merge};
+use super::paging::{Found, Page, Paging};
+use super::peers::{gather, list_headers};
+use crate::http::error::Failure;
+use crate::http::extract::Params;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(busiest))
+        .routes(routes!(subscribers))
+}
+
+/// The 100 topics to which most is published, on all nodes.
+#[utoipa::path(get, path = "/api/v1/topics/busiest", tag = "topics", responses((status = OK, body = Vec<BusyTopic>)))]
+async fn busiest(State(sources): State<Arc<Sources>>) -> Response {
+    let mut gathered = gather::<Vec<BusyTopic>>(&sources, &NodeRequest::BusiestTopics).await;
+    let all = merge(gathered.items());
+    (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Topic {
+    /// A topic name.
+    topic: String,
+}
+
+/// The subscriptions on all nodes that match a topic, each with the access rule that decides.
+#[utoipa::path(get, path = "/api/v1/topics/subscribers", tag = "topics", params(Topic, Paging), responses((status = OK, body = Page<Subscriber>)))]
+async fn subscribers(
+    State(sources): State<Arc<Sources>>,
+    Params(Topic { topic }): Params<Topic>,
+    paging: Paging,
+) -> Result<Response, Failure> {
+    check_name(&topic)?;
+    let request = NodeRequest::Subscribers(topic.clone(), paging.window_from_start()?);
+    let gathered = gather::<Found<Subscriber>>(&sources, &request).await;
+    let mut found: Found<_> = gathered
+        .answers
+        .into_iter()
+        .map(|(_, found)| found)
+        .collect();
+    paging.cut(&mut found.items);
+    join_all(
+        found
+            .items
+            .iter_mut()
+            .map(|subscriber| judge_offline(&sources, subscriber, &topic)),
+    )
+    .await;
+    Ok((
+        list_headers(found.total, &gathered.missing),
+        Json(paging.page(found)),
+    )
+        .into_response())
+}
+
+/// A shard has no rules for an offline client, so the auth source says what they would be.
+async fn judge_offline(sources: &Sources, subscriber: &mut Subscriber, topic: &str) {
+    if let Some(admin) = sources
+        .auth_admin
+        .as_ref()
+        .filter(|_| subscriber.allowed.is_none())
+    {
+        (subscriber.allowed, subscriber.rule) = match admin
+            .explain(
+                &subscriber.client_id,
+                &subscriber.username,
+                Action::Read,
+                topic,
+            )
+            .await
+        {
+            Ok(explained) => (Some(explained.allowed), explained.reason),
+            Err(error) => (None, error.to_string()),
+        };
+    }
+}

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The webhooks of all nodes.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::local::webhooks::{Webhook, WebhookTest};
+use super::peers::{gather, list_headers};
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(test))
+}
+
+/// The state, backlog and last error of each webhook on each node.
+#[utoipa::path(get, path = "/api/v1/webhooks", tag = "webhooks", responses((status = OK, body = Vec<Webhook>)))]
+async fn list(State(sources): State<Arc<Sources>>) -> Response {
+    let mut gathered = gather::<Vec<Webhook>>(&sources, &NodeRequest::Webhooks).await;
+    let mut all: Vec<_> = gathered.items().collect();
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct WebhookTests {
+    results: Vec<WebhookTest>,
+    missing_nodes: Vec<String>,
+}
+
+/// Sends the event `webhook.test` from each node, once and ahead of any backlog.
+#[utoipa::path(post, path = "/api/v1/webhooks/{name}/test", tag = "webhooks", params(("name" = String, Path)), responses((status = OK, body = WebhookTests)))]
+async fn test(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<WebhookTests>, Failure> {
+    let gathered =
+        gather::<Option<WebhookTest>>(&sources, &NodeRequest::TestWebhook(name.clone())).await;
+    let results: Vec<_> = gathered
+        .answers
+        .into_iter()
+        .filter_map(|(_, result)| result)
+        .collect();
+    if results.is_empty() && gathered.missing.is_empty() {
+        return Err(Failure::not_found(format!(
+            "there is no webhook {name:?}; GET /api/v1/webhooks lists them"
+        )));
+    }
+    Ok(Json(WebhookTests {
+        results,
+        missing_nodes: gathered.missing,
+    }))
+}

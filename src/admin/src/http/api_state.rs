@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the API's handlers keep between requests.
+
+use std::sync::Arc;
+
+use corqtt_events as events;
+use corqtt_port::mailbox::Sender;
+use corqtt_shards::Probe;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use utoipa::ToSchema;
+
+use super::scan_cache::ScanCache;
+use super::trace_table::TraceTable;
+use crate::shard_probes::ShardProbes;
+
+/// Live subscriptions that may be open at a time.
+pub(super) const STREAMS_MAX: usize = 32;
+
+#[derive(Debug)]
+pub struct ApiState {
+    /// The setting `comqtt-api`: the routes that differ from comqtt's answer as comqtt does.
+    pub(super) is_comqtt: bool,
+    pub(super) scans: ScanCache,
+    pub(super) streams: Arc<Semaphore>,
+    pub(super) probes: ShardProbes,
+    pub(super) traces: TraceTable,
+    pub(super) listeners: Vec<ListenerInfo>,
+    pub(super) events: Arc<events::Status>,
+}
+
+impl ApiState {
+    pub fn new(
+        is_comqtt: bool,
+        probes: Vec<Sender<Probe>>,
+        listeners: Vec<ListenerInfo>,
+        events: Arc<events::Status>,
+    ) -> Self {
+        Self {
+            is_comqtt,
+            scans: ScanCache::default(),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            probes: ShardProbes(probes),
+            traces: TraceTable::default(),
+            listeners,
+            events,
+        }
+    }
+}
+
+/// An address that a node listens on.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ListenerInfo {
+    id: String,
+    protocol: String,
+    address: String,
+}
+
+impl ListenerInfo {
+    pub fn new(id: &str, protocol: &str, address: &dyn ToString) -> Self {
+        Self {
+            id: id.to_owned(),
+            protocol: protocol.to_owned(),
+            address: address.to_string(),
+        }
+    }
+}

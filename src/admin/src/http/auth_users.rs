@@ -1,0 +1,384 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `/api/v1/auth`: the users and rules of MQTT clients, in the configured source.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_auth::{Admin, Edit, EditError, Explanation};
+use corqtt_codec::TopicFilter;
+use corqtt_topics::acl::Action;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::error::Failure;
+use super::extract::{JsonBody, Params, PathParts};
+use super::sources::Sources;
+
+type Shared = State<Arc<Sources>>;
+type Answer<T> = Result<Json<T>, Failure>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(source))
+        .routes(routes!(common_rules))
+        .routes(routes!(check_by_query, check_by_body))
+        .routes(routes!(users, put_user))
+        .routes(routes!(update_user, delete_user))
+        .routes(routes!(rules, put_rule, update_rule))
+        .routes(routes!(delete_rule))
+}
+
+#[derive(Serialize, ToSchema)]
+struct AuthSourceInfo {
+    enabled: bool,
+    kind: &'static str,
+    /// Whether the API can change its users.
+    writable: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+struct MqttUser {
+    username: String,
+    allow: bool,
+}
+
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(default)]
+struct MqttUserChange {
+    /// POST only.
+    username: String,
+    password: String,
+    /// If absent, POST forbids the user and PUT changes nothing.
+    allow: Option<bool>,
+    /// `false` hashes a password that has the form of a hash, too.
+    hashed: Option<bool>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct MqttUserName {
+    username: String,
+}
+
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct AclRule {
+    topic: String,
+    /// 0 deny, 1 read, 2 write, 3 both.
+    access: i64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AclFilter {
+    topic: String,
+}
+
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(default)]
+struct AclQuestion {
+    username: String,
+    client_id: String,
+    topic: String,
+    /// `publish` or `subscribe`.
+    action: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AclDecision {
+    allowed: bool,
+    /// The deciding rule.
+    rule: Option<AclRule>,
+    /// `list` for the black and white list, otherwise the kind of the source.
+    source: &'static str,
+    reason: String,
+}
+
+impl From<EditError> for Failure {
+    fn from(error: EditError) -> Self {
+        match error {
+            EditError::Unknown => Self::not_found(error.to_string()),
+            EditError::Unsupported(why) => Self::conflict(why),
+            EditError::Failed(why) => Self::unavailable("the auth source fails", why),
+        }
+    }
+}
+
+fn admin(sources: &Sources) -> Result<&Arc<Admin>, Failure> {
+    let off = "authentication is off; --auth-way, --auth-ds and --auth-path name a source of users";
+    sources
+        .auth_admin
+        .as_ref()
+        .ok_or_else(|| Failure::conflict(off))
+}
+
+fn kind(sources: &Sources) -> &'static str {
+    sources
+        .auth_admin
+        .as_ref()
+        .map_or("none", |admin| admin.source().name())
+}
+
+/// MQTT cannot carry other texts, and databases refuse them.
+fn check_text(field: &str, text: &str) -> Result<(), Failure> {
+    if text.contains('\0') || text.len() > usize::from(u16::MAX) {
+        return Err(Failure::bad_request(format!(
+            "{field} holds U+0000, or exceeds 65535 bytes"
+        )));
+    }
+    Ok(())
+}
+
+async fn edit(sources: &Sources, key: &str, edit: Edit) -> Result<(), Failure> {
+    check_text("username", key)?;
+    Ok(admin(sources)?
+        .clone()
+        .edit(key.to_owned(), edit, sources.cluster.clone())
+        .await?)
+}
+
+async fn stored_form(sources: &Sources, change: &MqttUserChange) -> Result<String, Failure> {
+    check_text("password", &change.password)?;
+    Ok(admin(sources)?
+        .stored_form(change.password.clone(), change.hashed != Some(false))
+        .await?)
+}
+
+fn check_rule(rule: &AclRule) -> Result<(), Failure> {
+    if TopicFilter::parse(&rule.topic).is_err() {
+        return Err(Failure::bad_request(
+            "topic must be a topic filter, such as plant/#",
+        ));
+    }
+    if !(0..=3).contains(&rule.access) {
+        return Err(Failure::bad_request(
+            "access must be 0 (deny), 1 (read), 2 (write) or 3 (both)",
+        ));
+    }
+    Ok(())
+}
+
+/// Where users and rules come from.
+#[utoipa::path(get, path = "/api/v1/auth/source", tag = "auth", responses((status = OK, body = AuthSourceInfo)))]
+async fn source(State(sources): Shared) -> Json<AuthSourceInfo> {
+    let writable = match &sources.auth_admin {
+        Some(admin) => admin.is_writable().await,
+        None => false,
+    };
+    Json(AuthSourceInfo {
+        enabled: sources.auth_admin.is_some(),
+        kind: kind(&sources),
+        writable,
+    })
+}
+
+/// All users, without passwords.
+#[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", responses((status = OK, body = Vec<MqttUser>)))]
+async fn users(State(sources): Shared) -> Answer<Vec<MqttUser>> {
+    let mut users = admin(&sources)?.users().await?;
+    users.sort_unstable();
+    Ok(Json(
+        users
+            .into_iter()
+            .map(|(username, allow)| MqttUser { username, allow })
+            .collect(),
+    ))
+}
+
+/// Adds or replaces a user.
+#[utoipa::path(post, path = "/api/v1/auth/users", tag = "auth", request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
+async fn put_user(
+    State(sources): Shared,
+    JsonBody(user): JsonBody<MqttUserChange>,
+) -> Answer<MqttUserName> {
+    if user.username.is_empty() {
+        return Err(Failure::bad_request("username is missing"));
+    }
+    let (password, allow) = (
+        stored_form(&sources, &user).await?,
+        user.allow.unwrap_or(false),
+    );
+    edit(&sources, &user.username, Edit::PutUser { password, allow }).await?;
+    log::info!(username = user.username.as_str(), allow = allow; "MQTT user stored");
+    Ok(Json(MqttUserName {
+        username: user.username,
+    }))
+}
+
+/// Changes a user's password, or whether the user is allowed. A forbidden user's clients are disconnected.
+#[utoipa::path(put, path = "/api/v1/auth/users/{username}", tag = "auth", params(("username" = String, Path)), request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
+async fn update_user(
+    State(sources): Shared,
+    PathParts(username): PathParts<String>,
+    JsonBody(change): JsonBody<MqttUserChange>,
+) -> Answer<MqttUserName> {
+    let password = match change.password.as_str() {
+        "" => None,
+        _ => Some(stored_form(&sources, &change).await?),
+    };
+    edit(
+        &sources,
+        &username,
+        Edit::UpdateUser {
+            password,
+            allow: change.allow,
+        },
+    )
+    .await?;
+    Ok(Json(MqttUserName { username }))
+}
+
+/// Removes a user with its rules, and disconnects its clients.
+#[utoipa::path(delete, path = "/api/v1/auth/users/{username}", tag = "auth", params(("username" = String, Path)), responses((status = OK, body = MqttUserName)))]
+async fn delete_user(
+    State(sources): Shared,
+    PathParts(username): PathParts<String>,
+) -> Answer<MqttUserName> {
+    edit(&sources, &username, Edit::DeleteUser).await?;
+    Ok(Json(MqttUserName { username }))
+}
+
+/// The rules of a user name or client id.
+#[utoipa::path(get, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), responses((status = OK, body = Vec<AclRule>)))]
+async fn rules(State(sources): Shared, PathParts(key): PathParts<String>) -> Answer<Vec<AclRule>> {
+    check_text("username", &key)?;
+    Ok(sorted(admin(&sources)?.rules(key).await?))
+}
+
+/// The rules that every user has beside its own: the top-level `acl` of a users file, and mosquitto's patterns.
+#[utoipa::path(get, path = "/api/v1/auth/acl", tag = "auth", responses((status = OK, body = Vec<AclRule>)))]
+async fn common_rules(State(sources): Shared) -> Answer<Vec<AclRule>> {
+    Ok(sorted(admin(&sources)?.common_rules().await?))
+}
+
+fn sorted(mut rules: Vec<(String, i64)>) -> Json<Vec<AclRule>> {
+    rules.sort_unstable();
+    Json(
+        rules
+            .into_iter()
+            .map(|(topic, access)| AclRule { topic, access })
+            .collect(),
+    )
+}
+
+/// Adds or replaces a rule.
+#[utoipa::path(post, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
+async fn put_rule(
+    State(sources): Shared,
+    PathParts(key): PathParts<String>,
+    JsonBody(rule): JsonBody<AclRule>,
+) -> Answer<AclRule> {
+    check_rule(&rule)?;
+    edit(
+        &sources,
+        &key,
+        Edit::PutRule {
+            filter: rule.topic.clone(),
+            access: rule.access,
+        },
+    )
+    .await?;
+    Ok(Json(rule))
+}
+
+/// Changes a rule that exists.
+#[utoipa::path(put, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
+async fn update_rule(
+    State(sources): Shared,
+    PathParts(key): PathParts<String>,
+    JsonBody(rule): JsonBody<AclRule>,
+) -> Answer<AclRule> {
+    check_rule(&rule)?;
+    edit(
+        &sources,
+        &key,
+        Edit::UpdateRule {
+            filter: rule.topic.clone(),
+            access: rule.access,
+        },
+    )
+    .await?;
+    Ok(Json(rule))
+}
+
+/// Removes a rule.
+#[utoipa::path(delete, path = "/api/v1/auth/users/{username}/acl/{*filter}", tag = "auth", params(("username" = String, Path), ("filter" = String, Path)), responses((status = OK, body = AclFilter)))]
+async fn delete_rule(
+    State(sources): Shared,
+    PathParts((key, topic)): PathParts<(String, String)>,
+) -> Answer<AclFilter> {
+    check_text("the filter", &topic)?;
+    edit(
+        &sources,
+        &key,
+        Edit::DeleteRule {
+            filter: topic.clone(),
+        },
+    )
+    .await?;
+    Ok(Json(AclFilter { topic }))
+}
+
+/// Whether a client may publish or subscribe, and by which rule.
+#[utoipa::path(get, path = "/api/v1/auth/check", tag = "auth", params(("username" = Option<String>, Query), ("client_id" = Option<String>, Query), ("topic" = String, Query), ("action" = String, Query)), responses((status = OK, body = AclDecision)))]
+async fn check_by_query(
+    State(sources): Shared,
+    Params(question): Params<AclQuestion>,
+) -> Answer<AclDecision> {
+    check(&sources, question).await
+}
+
+/// As the GET, with the question in the body.
+#[utoipa::path(post, path = "/api/v1/auth/check", tag = "auth", request_body = AclQuestion, responses((status = OK, body = AclDecision)))]
+async fn check_by_body(
+    State(sources): Shared,
+    JsonBody(question): JsonBody<AclQuestion>,
+) -> Answer<AclDecision> {
+    check(&sources, question).await
+}
+
+async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> {
+    let AclQuestion {
+        username,
+        client_id,
+        topic,
+        action,
+    } = question;
+    check_text("username", &username)?;
+    check_text("client_id", &client_id)?;
+    let is_valid = TopicFilter::parse(&topic).is_ok();
+    let (action, topic) = match action.as_str() {
+        "publish" if is_valid && !topic.contains(['+', '#']) => (Action::Write, topic.as_str()),
+        "subscribe" if is_valid => {
+            let shared = topic
+                .strip_prefix("$share/")
+                .and_then(|rest| rest.split_once('/'));
+            (
+                Action::Read,
+                shared.map_or(topic.as_str(), |(_, filter)| filter),
+            )
+        }
+        _ => {
+            return Err(Failure::bad_request(
+                "give action publish with a topic name, or subscribe with a topic filter",
+            ));
+        }
+    };
+    let explained = match &sources.auth_admin {
+        Some(admin) => admin.explain(&client_id, &username, action, topic).await?,
+        None => Explanation::without_rule(true, "authentication is off"),
+    };
+    Ok(Json(AclDecision {
+        allowed: explained.allowed,
+        rule: explained
+            .rule
+            .map(|(topic, access)| AclRule { topic, access }),
+        source: if explained.by_list {
+            "list"
+        } else {
+            kind(sources)
+        },
+        reason: explained.reason,
+    }))
+}

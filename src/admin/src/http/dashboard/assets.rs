@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The dashboard's scripts, style sheet and icon, compiled into the binary.
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+
+macro_rules! files {
+    ($($name:literal,)*) => {
+        &[$(($name, include_str!(concat!("assets/", $name))),)*]
+    };
+}
+
+const FILES: &[(&str, &str)] = files![
+    "dashboard.css",
+    "icon.svg",
+    "shell.js",
+    "lib/api.js",
+    "lib/bans.js",
+    "lib/chart.js",
+    "lib/client-actions.js",
+    "lib/dom.js",
+    "lib/format.js",
+    "lib/forms.js",
+    "lib/history.js",
+    "lib/payload.js",
+    "lib/poll.js",
+    "lib/queue.js",
+    "lib/reasons.js",
+    "lib/table.js",
+    "lib/traces.js",
+    "lib/widgets.js",
+    "pages/acl.js",
+    "pages/auth.js",
+    "pages/bans.js",
+    "pages/bridges.js",
+    "pages/client.js",
+    "pages/clients.js",
+    "pages/login.js",
+    "pages/nodes.js",
+    "pages/overview.js",
+    "pages/profile.js",
+    "pages/publish.js",
+    "pages/retained.js",
+    "pages/subscriptions.js",
+    "pages/system.js",
+    "pages/topics.js",
+    "pages/trace.js",
+    "pages/traces.js",
+    "pages/webhooks.js",
+];
+
+pub(super) async fn serve(PathParts(name): PathParts<String>) -> Result<Response, Failure> {
+    let Some(&(_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
+        return Err(Failure::not_found(format!(
+            "the dashboard has no file {name}"
+        )));
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Ok(([(CONTENT_TYPE, content_type)], content).into_response())
+}

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The error answer of every route: a status, and `{"error": what, "detail": why and what next}`.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::shard_queries::Silent;
+use crate::shard_requests::{NoReply, REPLY_MAX};
+
+/// An error.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct Failure {
+    #[serde(skip)]
+    pub(crate) status: StatusCode,
+    /// What went wrong, in a few words.
+    pub(crate) error: &'static str,
+    /// The cause and the next step.
+    pub(crate) detail: String,
+}
+
+impl Failure {
+    pub(crate) fn new(status: StatusCode, error: &'static str, detail: impl Into<String>) -> Self {
+        Self {
+            status,
+            error,
+            detail: detail.into(),
+        }
+    }
+
+    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "bad request", detail)
+    }
+
+    pub(crate) fn not_found(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "not found", detail)
+    }
+
+    pub(crate) fn conflict(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, "conflict", detail)
+    }
+
+    /// Status 503: the same request may succeed later.
+    pub(crate) fn unavailable(error: &'static str, detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error, detail)
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        (self.status, Json(self)).into_response()
+    }
+}
+
+impl From<Silent> for Failure {
+    fn from(silent: Silent) -> Self {
+        Self::unavailable(
+            "the broker does not answer",
+            format!("{silent}; if that lasts, restart it and report what its threads were doing"),
+        )
+    }
+}
+
+impl From<NoReply> for Failure {
+    fn from(NoReply(shard): NoReply) -> Self {
+        let secs = REPLY_MAX.as_secs();
+        let detail = format!(
+            "no answer from shard {shard} within {secs} s; a change may still take effect; check the store and the cluster"
+        );
+        Self::unavailable("the broker does not answer", detail)
+    }
+}

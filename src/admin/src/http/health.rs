@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The health checks for load balancers and orchestrators.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{RawQuery, State};
+use corqtt_cluster::{CoreStatus, Proposer};
+use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::error::Failure;
+use super::sources::Sources;
+use crate::shard_queries::Phase;
+
+pub(super) const HEALTH: &str = "/healthz";
+const AWAITS_STORE: &str =
+    "it waits for the copies of its store, which /api/v1/cluster/stores lists";
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(health))
+        .routes(routes!(ready))
+}
+
+/// Whether every shard answers.
+#[utoipa::path(get, path = "/healthz", tag = "health", responses((status = OK, body = Object)))]
+async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    // do not check the shards in a drain, where they stop one by one
+    if matches!(sources.queries.phase(), Phase::Joining | Phase::Serving) {
+        sources.queries.snapshot().await?;
+    }
+    Ok(Json(json!({"status": "ok"})))
+}
+
+/// Whether this node accepts clients. With `copies=complete`, also whether all stores of its cluster have their copies.
+#[utoipa::path(get, path = "/readyz", tag = "health", params(("copies" = Option<String>, Query)), responses((status = OK, body = Object)))]
+async fn ready(
+    State(sources): State<Arc<Sources>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Value>, Failure> {
+    let why = match sources.queries.phase() {
+        Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
+            Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
+        }
+        Phase::Serving => None,
+        Phase::Joining => {
+            let cluster = sources.cluster.as_ref();
+            let store = cluster.filter(|of| of.awaits_store()).map(|_| AWAITS_STORE);
+            Some(joining(
+                cluster.and_then(Proposer::not_ready_reason).or(store),
+            ))
+        }
+        Phase::Draining | Phase::Over => {
+            Some("the broker is shutting down; send new clients elsewhere".to_owned())
+        }
+    };
+    if let Some(why) = why {
+        return Err(Failure::unavailable("not ready", why));
+    }
+    sources.queries.snapshot().await?;
+    let status = sources.cluster.as_ref().map(Proposer::status);
+    let readiness = status.as_ref().map(cluster_readiness).transpose()?;
+    let mut body = readiness.unwrap_or_else(|| json!({"status": "ready"}));
+    if let Some(store) = &sources.store {
+        body["store"] = store.state().into();
+    }
+    // only on request, because this asks the other nodes; any value counts, so that a mistyped one does not skip the check
+    let asks_for_copies = query.is_some_and(|query| {
+        query
+            .split('&')
+            .any(|pair| pair.split('=').next() == Some("copies"))
+    });
+    if let Some(replication) = sources
+        .cluster
+        .as_ref()
+        .and_then(Proposer::replication)
+        .filter(|_| asks_for_copies)
+    {
+        let stores = replication.status().await.into_iter();
+        let lacking: Vec<_> = stores
+            .filter(|store| !store.is_complete)
+            .map(|store| store.node)
+            .collect();
+        if !lacking.is_empty() {
+            let why = format!(
+                "the stores of {} lack a current copy; wait before you stop a node, or see /api/v1/cluster/stores",
+                lacking.join(", ")
+            );
+            return Err(Failure::unavailable("not ready", why));
+        }
+        body["copies"] = "complete".into();
+    }
+    // clients are served while records wait for Kafka, so the node stays ready
+    if let Some(bridge) = &sources.bridge {
+        body["bridge"] = if bridge.is_up() { "ok" } else { "failing" }.into();
+    }
+    Ok(Json(body))
+}
+
+/// The `/readyz` message for a node that has not joined its cluster yet.
+pub(super) fn joining(reason: Option<&str>) -> String {
+    let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+    format!("this node has no place in its cluster yet{why}; send clients elsewhere")
+}
+
+/// The `/readyz` answer of a cluster node: its lease, the leader, and the voters it reaches. Fails without a lease.
+pub(super) fn cluster_readiness(status: &CoreStatus) -> Result<Value, Failure> {
+    let leader = status.leader_name();
+    let (reached, voters) = status.voters_reached();
+    if !status.is_current() {
+        let detail = match leader {
+            Some(name) => format!(
+                "this node's copy of the cluster's table is not current; {name} leads, as far as it knows"
+            ),
+            None => "this node knows of no leader; most of the cluster's voters have to be up and to reach each other".to_owned(),
+        };
+        let from_here = match voters {
+            // the node does not know the membership yet
+            0 => String::new(),
+            _ => format!("; from here {reached} of {voters} voters are reached"),
+        };
+        return Err(Failure::unavailable(
+            "not ready",
+            format!("{detail}{from_here}"),
+        ));
+    }
+    Ok(json!({
+        "status": "ready",
+        "lease": true,
+        "leader": leader,
+        "voters": voters,
+        "voters_reached": reached,
+    }))
+}

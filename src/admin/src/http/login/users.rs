@@ -1,0 +1,168 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The users file of the HTTP interface, in comqtt's format.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, ensure};
+use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_settings::side_file::read_text;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// As comqtt hashes passwords.
+const BCRYPT_COST: u32 = 10;
+/// bcrypt ignores the rest of a longer password.
+const PASSWORD_BYTES_MAX: usize = 72;
+/// The minimum length of a new password. An existing password may be shorter.
+pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
+/// The password of comqtt's sample file.
+pub(super) const SAMPLE_PASSWORD: &str = "admin";
+
+/// What a caller may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Admin,
+    Viewer,
+    Metrics,
+}
+
+impl Role {
+    pub(super) fn parse(name: &str) -> Result<Self, String> {
+        match name {
+            "admin" => Ok(Self::Admin),
+            "viewer" => Ok(Self::Viewer),
+            "metrics" => Ok(Self::Metrics),
+            _ => Err("the role must be admin, viewer or metrics".to_owned()),
+        }
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Viewer => "viewer",
+            Self::Metrics => "metrics",
+        }
+    }
+}
+
+/// An entry of the file. Times are Unix seconds.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct User {
+    pub(super) username: String,
+    pub(super) hash: String,
+    /// Text, because an unknown role refuses only this user.
+    pub(super) role: String,
+    pub(super) must_change: bool,
+    pub(super) password_set_at: i64,
+    /// comqtt's counter. It is kept as it is.
+    failed_attempts: i64,
+    pub(super) locked_until: i64,
+    created_at: i64,
+}
+
+impl User {
+    pub(super) fn new(username: &str, role: Role) -> Self {
+        Self {
+            username: username.to_owned(),
+            role: role.name().to_owned(),
+            created_at: now(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn set_password(&mut self, hash: String, must_change: bool) {
+        (self.hash, self.must_change) = (hash, must_change);
+        (self.password_set_at, self.locked_until) = (now(), 0);
+    }
+}
+
+/// The time in Unix seconds.
+pub(super) fn now() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |since| since.as_secs().cast_signed())
+}
+
+/// # Errors
+/// Why `password` cannot become a user's password.
+pub(super) fn check_new_password(password: &str) -> Result<(), String> {
+    Err(match password {
+        "" => "the new password is empty".to_owned(),
+        SAMPLE_PASSWORD => "the password admin is public; choose another one".to_owned(),
+        _ if password.chars().count() < PASSWORD_CHARS_MIN => {
+            format!(
+                "the new password is too short; it needs at least {PASSWORD_CHARS_MIN} characters"
+            )
+        }
+        _ if password.len() > PASSWORD_BYTES_MAX => {
+            format!("the new password exceeds {PASSWORD_BYTES_MAX} bytes")
+        }
+        _ => return Ok(()),
+    })
+}
+
+/// Takes about 0.1 s of CPU.
+pub(super) fn hash(password: &str) -> bcrypt::BcryptResult<String> {
+    bcrypt::hash(password, BCRYPT_COST)
+}
+
+/// The users of a file; `None` if it is missing or empty.
+pub(super) fn read(path: &Path) -> anyhow::Result<Option<Vec<User>>> {
+    let shown = path.display();
+    let text = match read_text(path) {
+        Ok(text) if !text.trim().is_empty() => text,
+        Err(error) if !is_missing(&error) => {
+            return Err(error).with_context(|| format!("cannot read {shown}"));
+        }
+        _ => return Ok(None),
+    };
+    // Go writes an empty list as `null`. serde's own message may quote a hash, unless it is about the syntax.
+    let users: Option<Vec<User>> = serde_json::from_str(&text).map_err(|error| {
+        let line = error.line();
+        if error.is_syntax() || error.is_eof() {
+            return anyhow::anyhow!("{shown}:{line}: not JSON: {error}");
+        }
+        anyhow::anyhow!(
+            "{shown}:{line}: expected a JSON array of objects with username, hash and role"
+        )
+    })?;
+    let (users, mut names) = (users.unwrap_or_default(), BTreeSet::new());
+    for User { username, .. } in &users {
+        ensure!(!username.is_empty(), "{shown}: an entry has no username");
+        ensure!(
+            names.insert(username),
+            "{shown}: {username:?} is listed twice"
+        );
+    }
+    Ok(Some(users))
+}
+
+pub(super) fn is_missing(error: &io::Error) -> bool {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    matches!(error.kind(), NotFound | NotADirectory)
+}
+
+pub(super) fn write(path: &Path, users: &[User], durability: Durability) -> io::Result<()> {
+    let text = serde_json::to_string_pretty(users)? + "\n";
+    write_private(path, text.as_bytes(), durability)
+}
+
+/// Replaces a file in one step, with mode 0600. The file keeps its owner, and a link keeps pointing at it.
+pub(super) fn write_private(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
+    if let Some(above) = directory.parent() {
+        fs::create_dir_all(above)?;
+    }
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+    atomic_file::replace(&path, &[bytes], Ownership::Private, durability)
+}

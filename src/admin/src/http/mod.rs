@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The HTTP interface: the admin API, metrics and health checks.
+//!
+//! ```text
+//!  connection ─> serve (limits) ─> access (who may ask) ─> handler ─> shards, or other nodes
+//! ```
+
+mod access;
+pub(crate) mod api;
+mod api_state;
+mod auth_users;
+mod backup_source;
+mod caller;
+mod cors;
+mod dashboard;
+mod error;
+mod extract;
+mod health;
+mod history;
+mod login;
+mod metrics;
+mod openapi;
+mod permissions;
+mod scan_cache;
+mod serve;
+mod sources;
+mod trace_table;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::header::{ALLOW, CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde_json::json;
+use utoipa_axum::router::OpenApiRouter;
+
+pub(crate) use access::Access;
+pub use api_state::{ApiState, ListenerInfo};
+pub(crate) use backup_source::BackupSource;
+use error::Failure;
+pub(crate) use history::History;
+pub use login::command::main as dashboard_command;
+pub use login::{Login, LoginTask};
+pub use metrics::Maxima;
+pub(crate) use serve::serve;
+pub(crate) use sources::Sources;
+
+fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .merge(health::routes())
+        .merge(auth_users::routes())
+        .merge(login::routes::routes())
+        .merge(api::routes())
+}
+
+/// All routes, behind the access check.
+pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
+    let pages = sources.has_dashboard.then(dashboard::routes);
+    let checked = openapi::documented(routes().merge(pages.unwrap_or_default()))
+        .fallback(not_found)
+        .with_state(sources.clone())
+        .layer(from_fn_with_state(
+            (Arc::new(access), sources),
+            access::check,
+        ));
+    // axum sets `Allow` outside of a router's own layers, so only an outer router sees that header.
+    Router::new()
+        .fallback_service(checked)
+        .layer(from_fn(explain_wrong_method))
+        .layer(from_fn(finish))
+}
+
+/// The routes while the broker starts: `/healthz` answers 200, and everything else 503.
+pub(crate) fn starting() -> Router {
+    let not_yet = async || {
+        let why = "the broker is starting, and reads its store first; send clients elsewhere";
+        Failure::unavailable("not ready", why)
+    };
+    Router::new()
+        .route(health::HEALTH, get(async || Json(json!({"status": "ok"}))))
+        .fallback(not_yet)
+        .layer(from_fn(finish))
+}
+
+async fn not_found(request: Request) -> Failure {
+    Failure::not_found(format!("there is nothing at {}", request.uri().path()))
+}
+
+/// Gives axum's empty 405 answer a body.
+async fn explain_wrong_method(request: Request, next: Next) -> Response {
+    let uri = request.uri().clone();
+    let response = next.run(request).await;
+    let status = response.status();
+    match response.headers().get(ALLOW) {
+        Some(allowed) if status == StatusCode::METHOD_NOT_ALLOWED => {
+            let methods = allowed.to_str().unwrap_or_default().split(',');
+            let methods: Vec<_> = methods.filter(|method| *method != "HEAD").collect();
+            let detail = format!("{} only answers {}", uri.path(), methods.join(" and "));
+            let failure = Failure::new(status, "method not allowed", detail);
+            ([(ALLOW, allowed.clone())], failure).into_response()
+        }
+        _ => response,
+    }
+}
+
+/// Adds the headers that every answer has.
+async fn finish(request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    let headers = response.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lets callers that poll a large node share one scan. A small node scans for each caller, so its answers are current.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::http::error::Failure;
+
+/// Sessions, subscriptions and retained messages from which a node counts as large.
+pub(super) const LARGE_ROWS: u64 = 100_000;
+/// How long a result is reused.
+const FRESH: Duration = Duration::from_secs(2);
+/// Results that are kept; the oldest makes room.
+const RESULTS_MAX: usize = 16;
+
+type Slot = Arc<tokio::sync::Mutex<Option<(Instant, Value)>>>;
+
+#[derive(Debug, Default)]
+pub(super) struct ScanCache(Mutex<Vec<(String, Slot)>>);
+
+impl ScanCache {
+    /// The fresh result for `key`, or that of `scan`. A caller waits for a scan that is running for the same key.
+    pub(super) async fn share(
+        &self,
+        key: String,
+        scan: impl Future<Output = Result<Value, Failure>>,
+    ) -> Result<Value, Failure> {
+        let slot = self.slot(key);
+        let mut slot = slot.lock().await;
+        if let Some((at, result)) = &*slot
+            && at.elapsed() < FRESH
+        {
+            return Ok(result.clone());
+        }
+        let result = scan.await?;
+        *slot = Some((Instant::now(), result.clone()));
+        Ok(result)
+    }
+
+    /// Discards all cached results. Call it after a change through the API, whose caller expects to see the change.
+    pub(super) fn clear(&self) {
+        self.slots().clear();
+    }
+
+    fn slot(&self, key: String) -> Slot {
+        let mut slots = self.slots();
+        if let Some((_, slot)) = slots.iter().find(|(known, _)| *known == key) {
+            return slot.clone();
+        }
+        if slots.len() == RESULTS_MAX {
+            slots.remove(0);
+        }
+        let slot = Slot::default();
+        slots.push((key, slot.clone()));
+        slot
+    }
+
+    fn slots(&self) -> MutexGuard<'_, Vec<(String, Slot)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state that all handlers share.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use axum::extract::FromRef;
+use corqtt_bridges::{BridgeReport, MqttBridges};
+use corqtt_cluster::Proposer;
+use corqtt_store::StoreMetrics;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::api_state::ApiState;
+use super::backup_source::BackupSource;
+use super::error::Failure;
+use super::history::History;
+use super::login::Login;
+use super::login::routes::LoginState;
+use super::metrics::Maxima;
+use crate::shard_queries::ShardQueries;
+
+/// Where handlers get their data.
+pub(crate) struct Sources {
+    pub(crate) queries: Arc<ShardQueries>,
+    /// The setting `dashboard-enable`.
+    pub(crate) has_dashboard: bool,
+    pub(crate) history: Arc<History>,
+    /// Log lines that were dropped since start.
+    pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The store's metrics, if it has any.
+    pub(crate) store: Option<Arc<StoreMetrics>>,
+    pub(crate) backup: BackupSource,
+    /// The Kafka bridge's metrics, if there is a bridge.
+    pub(crate) bridge: Option<Arc<corqtt_events::kafka::Metrics>>,
+    /// Connections that were closed to make room for newer ones.
+    pub(crate) evicted: Arc<AtomicU64>,
+    /// `None` on a single node.
+    pub(crate) cluster: Option<Proposer>,
+    /// `None` if authentication is off.
+    pub(crate) auth: Option<Arc<corqtt_auth::Metrics>>,
+    /// `None` if authentication is off.
+    pub(crate) auth_admin: Option<Arc<corqtt_auth::Admin>>,
+    /// The settings in force, with secrets masked.
+    pub(crate) settings: watch::Receiver<Value>,
+    pub(crate) maxima: Maxima,
+    pub(crate) api: ApiState,
+    pub(crate) mqtt_bridges: Option<Arc<MqttBridges>>,
+    pub(crate) login: Arc<Login>,
+}
+
+impl Sources {
+    pub(crate) async fn bridge_reports(&self) -> Vec<BridgeReport> {
+        match &self.mqtt_bridges {
+            Some(bridges) => bridges.reports().await,
+            None => Vec::new(),
+        }
+    }
+
+    /// The cluster, or the 404 that a single node answers on a cluster route.
+    pub(crate) fn proposer(&self) -> Result<&Proposer, Failure> {
+        self.cluster.as_ref().ok_or_else(|| {
+            Failure::not_found(
+                "this broker is a node by itself; --members and --raft-bootstrap make a cluster",
+            )
+        })
+    }
+}
+
+impl FromRef<Arc<Sources>> for LoginState {
+    fn from_ref(sources: &Arc<Sources>) -> Self {
+        Self {
+            login: sources.login.clone(),
+            cluster: sources.cluster.clone(),
+        }
+    }
+}
+
+impl fmt::Debug for Sources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sources").finish_non_exhaustive()
+    }
+}

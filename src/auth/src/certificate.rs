@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The user name in a client certificate that the listener has verified.
+
+use std::sync::Arc;
+
+use corqtt_settings::CertificateUser;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::der_parser::asn1_rs::Tag;
+use x509_parser::extensions::GeneralName;
+
+use super::refusal::Refusal;
+
+/// The user name that `auth.certificate-user` selects; `None` if that setting is off.
+///
+/// # Errors
+/// The certificate has no such name, or the name cannot be a user name.
+pub(super) fn user(der: &[u8], from: CertificateUser) -> Result<Option<Arc<str>>, Refusal> {
+    let (find, kind): (fn(&X509Certificate<'_>) -> Name, _) = match from {
+        CertificateUser::Off => return Ok(None),
+        CertificateUser::CommonName => (common_name, "common name"),
+        CertificateUser::AlternativeName => (dns_name, "DNS name"),
+    };
+    let (_, certificate) = x509_parser::parse_x509_certificate(der)
+        .map_err(|error| Refusal::login(format!("the certificate cannot be parsed: {error}")))?;
+    let cause = match find(&certificate) {
+        Ok(name) if is_user_name(&name) => return Ok(Some(name.into())),
+        Ok(name) if name.is_empty() => "the name is empty",
+        Ok(_) => "the name has a NUL character, or more than 65,535 bytes",
+        Err(cause) => cause,
+    };
+    Err(Refusal::login(format!(
+        "the certificate has no usable {kind}: {cause}"
+    )))
+}
+
+/// Whether CONNECT could have carried `name`, and it is not empty.
+pub(super) fn is_user_name(name: &str) -> bool {
+    (1..=usize::from(u16::MAX)).contains(&name.len()) && !name.contains('\0')
+}
+
+/// A name, or why there is none.
+type Name = Result<String, &'static str>;
+
+/// The first common name, as in mosquitto, in any of the encodings of a DirectoryString (RFC 5280, section 4.1.2.4).
+fn common_name(certificate: &X509Certificate<'_>) -> Name {
+    let name = certificate.subject().iter_common_name().next();
+    let name =
+        name.ok_or("its subject has no CN; issue it with one, or set certificate-user to san")?;
+    let bytes = name.as_slice();
+    let utf8 = || str::from_utf8(bytes).ok().map(str::to_owned);
+    let decoded = match name.attr_value().tag() {
+        Tag::Utf8String
+        | Tag::PrintableString
+        | Tag::Ia5String
+        | Tag::NumericString
+        | Tag::VisibleString => utf8(),
+        // nobody writes real T.61: OpenSSL puts Latin-1 here, and some libraries UTF-8
+        Tag::T61String => utf8().or_else(|| Some(bytes.iter().copied().map(char::from).collect())),
+        Tag::BmpString => units(bytes).and_then(|units| {
+            let units = units.iter().copied().map(u16::from_be_bytes);
+            char::decode_utf16(units).map(Result::ok).collect()
+        }),
+        Tag::UniversalString => units(bytes).and_then(|units| {
+            let units = units.iter().copied().map(u32::from_be_bytes);
+            units.map(char::from_u32).collect()
+        }),
+        _ => return Err("the CN is not of a string type; issue it as a UTF8String"),
+    };
+    decoded.ok_or("the bytes of the CN are not valid in its string type; issue it as a UTF8String")
+}
+
+/// `None` if the last unit is cut.
+fn units<const BYTES: usize>(bytes: &[u8]) -> Option<&[[u8; BYTES]]> {
+    let (units, rest) = bytes.as_chunks();
+    rest.is_empty().then_some(units)
+}
+
+fn dns_name(certificate: &X509Certificate<'_>) -> Name {
+    let names = certificate.subject_alternative_name();
+    let names = names.map_err(|_| "its subjectAltName cannot be parsed")?;
+    let mut names = names.iter().flat_map(|names| &names.value.general_names);
+    let name = names.find_map(|name| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        _ => None,
+    });
+    name.ok_or("no subjectAltName is of type DNS; issue it with one, or set certificate-user to cn")
+}

@@ -1,0 +1,269 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The files that `auth.conf-path` and `auth.blacklist-path` name.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_settings::side_file::{self, Block, Comments, Field};
+use corqtt_settings::{AuthSettings, AuthSource, AuthWay, CertificateUser, Settings};
+use corqtt_topics::acl::{Matching, Rules};
+
+use super::file_rules::{Warnings, read_rules};
+use super::list::List;
+use super::passwd::edit::Entries;
+use super::source::{self, Source};
+use super::{cache, one_line};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX_SECS: u64 = 600;
+
+/// Everything that authentication is configured with.
+pub struct Config {
+    pub(super) source: SourceFile,
+    pub(super) list: List,
+    pub(super) certificate_user: CertificateUser,
+}
+
+impl Config {
+    /// Reads the files, and contacts no server. `None`: authentication is off, and no file is read.
+    ///
+    /// # Errors
+    /// All problems of the files.
+    pub fn read(settings: &Settings) -> anyhow::Result<Option<Self>> {
+        let auth = &settings.auth;
+        let mut ways = settings
+            .listeners
+            .iter()
+            .filter_map(|listener| listener.auth);
+        if auth.way == AuthWay::Anonymous && ways.all(|way| way == AuthWay::Anonymous) {
+            return Ok(None);
+        }
+        let list = auth.blacklist_file.as_deref().map(List::read).transpose();
+        let list = list.map_err(|error| one_line(&error));
+        let (source, list) = match (SourceFile::read(auth), list) {
+            (Ok(source), Ok(list)) => (source, list.unwrap_or_default()),
+            (source, list) => {
+                let errors = [source.err(), list.err()];
+                let errors: Vec<_> = errors.into_iter().flatten().collect();
+                anyhow::bail!("{}", errors.join("; "));
+            }
+        };
+        // the settings read `auth-mode` to choose the default addresses; a pipe is empty the second time
+        let is_exposed = settings.listeners.iter().any(|listener| {
+            let address = listener.socket.tcp_address();
+            !listener.is_named && address.is_some_and(|address| !address.is_loopback())
+        });
+        anyhow::ensure!(
+            !is_exposed || source.auth_mode != AuthWay::Anonymous,
+            "the file of --auth-path changed while the broker started; start the broker again"
+        );
+        Ok(Some(Self {
+            source,
+            list,
+            certificate_user: auth.certificate_user,
+        }))
+    }
+
+    /// What an operator should know about these files.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        let warnings = self.source.warnings.iter().chain(self.list.warnings());
+        warnings.map(String::as_str)
+    }
+
+    /// One line for `--check`.
+    pub fn summary(&self) -> String {
+        let file = &self.source;
+        let (place, auth, acl) = (file.source.place(), file.auth_mode, file.acl_mode);
+        let anonymous = if file.allows_anonymous {
+            ", anonymous clients allowed"
+        } else {
+            ""
+        };
+        format!("{place}, auth-mode {auth}, acl-mode {acl}{anonymous}")
+    }
+}
+
+/// The file of a source.
+pub(super) struct SourceFile {
+    /// The key of a login; `Anonymous`: logins are not checked.
+    pub(super) auth_mode: AuthWay,
+    /// The key of a client's rules; `Anonymous`: every topic is allowed.
+    pub(super) acl_mode: AuthWay,
+    /// `acl-mode` is written in the file, not only its default.
+    pub(super) names_acl_mode: bool,
+    pub(super) cache: cache::Settings,
+    /// Bounds one lookup, and the wait for a password hash.
+    pub(super) timeout: Duration,
+    pub(super) source: Box<dyn Source>,
+    /// Clients without a user name are admitted.
+    pub(super) allows_anonymous: bool,
+    /// `None`: their rules are those that the source has under the empty key.
+    pub(super) anonymous_rules: Option<Arc<Rules>>,
+    pub(super) warnings: Vec<String>,
+    /// The files that it names.
+    pub(super) paths: Vec<PathBuf>,
+    /// Its text, if the users are in it.
+    users_text: Option<String>,
+}
+
+impl SourceFile {
+    pub(super) fn path(settings: &AuthSettings) -> &Path {
+        let path = settings.source_file.as_deref();
+        path.expect("the settings require a file when authentication is on")
+    }
+
+    pub(super) fn read(settings: &AuthSettings) -> Result<Self, String> {
+        let path = Self::path(settings);
+        let may_be_missing = settings.users_optional && settings.source == AuthSource::File;
+        let text = match side_file::read_commented(path, Comments::Yaml) {
+            Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => {
+                String::new()
+            }
+            read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
+        };
+        Self::parse(settings, text, &Entries::new())
+    }
+
+    /// `overrides` count instead of the entries of a users file.
+    pub(super) fn parse(
+        settings: &AuthSettings,
+        text: String,
+        overrides: &Entries,
+    ) -> Result<Self, String> {
+        let name = Self::path(settings).display().to_string();
+        let file = side_file::parse(&name, &text, |root| Self::build(root, settings, overrides));
+        let file = file.map_err(|error| one_line(&error))?;
+        let mut file = file.expect("a source that cannot be built records a problem");
+        // the only files that a users file names are mosquitto's
+        if settings.source == AuthSource::File && file.paths.is_empty() {
+            file.users_text = Some(text);
+        }
+        Ok(file)
+    }
+
+    pub(super) fn checks_logins(&self) -> bool {
+        self.auth_mode != AuthWay::Anonymous
+    }
+
+    pub(super) fn judges_rules(&self) -> bool {
+        self.acl_mode != AuthWay::Anonymous
+    }
+
+    pub(super) const fn take_users_text(&mut self) -> Option<String> {
+        self.users_text.take()
+    }
+
+    fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
+        let path = Self::path(settings);
+        let kind = settings.source;
+        let names_acl_mode = root.has("acl-mode");
+        let (auth_mode, acl_mode) = (kind.mode(root, "auth-mode"), kind.mode(root, "acl-mode"));
+        let cache = cache::Settings::read(&mut root.take("cache").block());
+        let field = root.take("timeout");
+        let timeout = field.duration(TIMEOUT_MAX_SECS).unwrap_or(TIMEOUT);
+        if timeout.is_zero() {
+            field.refuse("must be longer than 0");
+        }
+        let mut warnings = mode_warnings(auth_mode, acl_mode, settings);
+        let allows_anonymous = root.take("allow-anonymous").bool().unwrap_or(false);
+        let mut located = Vec::new();
+        let mut anonymous_rules = read_anonymous_rules(
+            root,
+            allows_anonymous && acl_mode != AuthWay::Anonymous,
+            path,
+            &mut located,
+        );
+        let source: Box<dyn Source> = match kind {
+            AuthSource::Redis => Box::new(source::Redis::read(root, timeout)?),
+            AuthSource::Mysql => Box::new(source::mysql(root, timeout)),
+            AuthSource::Postgresql => Box::new(source::postgres(root, timeout)),
+            AuthSource::Http => Box::new(source::Http::read(
+                root,
+                auth_mode,
+                acl_mode,
+                timeout,
+                &mut warnings,
+            )?),
+            AuthSource::File => {
+                let users = source::Users::read(root, path, overrides, &mut warnings, &mut located);
+                anonymous_rules.get_or_insert_with(|| users.anonymous_rules());
+                Box::new(users)
+            }
+            AuthSource::Jwt => Box::new(source::Jwt::read(root, &mut warnings)?),
+            AuthSource::Free => {
+                unreachable!("the settings require a source when authentication is on")
+            }
+        };
+        warnings.extend(source.warning().map(str::to_owned));
+        let has_no_rules = anonymous_rules
+            .as_ref()
+            .map_or(kind == AuthSource::Jwt, |rules| rules.rules().is_empty());
+        if allows_anonymous && acl_mode != AuthWay::Anonymous && has_no_rules {
+            warnings.push(
+                "anonymous clients have no rules, and may use no topic; add anonymous-acl"
+                    .to_owned(),
+            );
+        }
+        let named = |text| format!("{}: {text}", path.display());
+        Some(Self {
+            auth_mode,
+            acl_mode,
+            names_acl_mode,
+            cache,
+            timeout,
+            source,
+            allows_anonymous,
+            anonymous_rules,
+            warnings: warnings.into_iter().map(named).chain(located).collect(),
+            paths: root.paths(),
+            users_text: None,
+        })
+    }
+}
+
+/// Reads `anonymous-acl`. `applies`: anonymous clients are admitted, and rules are judged.
+fn read_anonymous_rules(
+    root: &mut Block<'_>,
+    applies: bool,
+    path: &Path,
+    located: &mut Vec<String>,
+) -> Option<Arc<Rules>> {
+    let field = Some(root.take("anonymous-acl")).filter(Field::is_present)?;
+    let mut warnings = Warnings::default();
+    if !applies {
+        warnings.add(
+            path,
+            field.line(),
+            "anonymous-acl has no effect without allow-anonymous: true and an acl-mode of 1 or 2",
+        );
+    }
+    let rules = read_rules(field, path, &mut warnings);
+    located.extend(warnings.into_lines());
+    Some(Arc::new(Rules::new(rules, Matching::Longest)))
+}
+
+fn mode_warnings(auth_mode: AuthWay, acl_mode: AuthWay, settings: &AuthSettings) -> Vec<String> {
+    use AuthWay::{Anonymous, ClientId, Username};
+    let has_certificates = settings.certificate_user != CertificateUser::Off;
+    let of_logins = (auth_mode == Anonymous)
+        .then_some("auth-mode is 0 or absent, so no password is checked; set it to 1 (user name) or 2 (client id)");
+    let of_rules = match (auth_mode, acl_mode) {
+        (_, Anonymous) => Some("acl-mode is 0 or absent, so every client may use every topic"),
+        // a token holds its own rules
+        _ if settings.source == AuthSource::Jwt => None,
+        (Username, ClientId) | (ClientId, Username) => Some(
+            "auth-mode and acl-mode differ, so a client chooses its rules by a name that no password proves; give both the same value",
+        ),
+        (_, ClientId) if has_certificates => Some(
+            "acl-mode is 2, so a client with a certificate chooses its rules by a client id that the certificate does not prove; set acl-mode to 1",
+        ),
+        _ => None,
+    };
+    of_logins
+        .into_iter()
+        .chain(of_rules)
+        .map(str::to_owned)
+        .collect()
+}

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The changes that the HTTP API makes to a source, and why one may fail.
+
+/// A change of one key. Passwords are in their stored form.
+#[derive(Clone)]
+pub enum Edit {
+    /// Adds or replaces a user. Its rules stay.
+    PutUser {
+        password: String,
+        allow: bool,
+    },
+    /// Changes a user who exists.
+    UpdateUser {
+        password: Option<String>,
+        allow: Option<bool>,
+    },
+    /// Removes a user and its rules.
+    DeleteUser,
+    PutRule {
+        filter: String,
+        access: i64,
+    },
+    /// Changes a rule that exists.
+    UpdateRule {
+        filter: String,
+        access: i64,
+    },
+    DeleteRule {
+        filter: String,
+    },
+}
+
+/// Why a request of the API was not carried out. It holds no secret.
+#[derive(Debug)]
+pub enum EditError {
+    /// The user or rule does not exist.
+    Unknown,
+    /// The source cannot do that.
+    Unsupported(String),
+    /// The source or the cluster fails.
+    Failed(String),
+}
+
+impl std::fmt::Display for EditError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unknown => f.write_str("there is no such user or rule; POST adds one"),
+            Self::Unsupported(why) | Self::Failed(why) => f.write_str(why),
+        }
+    }
+}

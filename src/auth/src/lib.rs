@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Authentication, off the shards: checks logins and fetches the rules that the shards then apply.
+//!
+//! ```text
+//! shard ─ port ─► service (thread "auth") ─► policy ─┬► list
+//!   ▲                │                                ├► directory (cache) ─► source
+//!   └─── verdict ────┘                                └► pool (threads "hash")
+//! ```
+//!
+//! * Every question is answered exactly once.
+//! * No password, hash or token is part of an error, a log line or the cause of a refusal.
+
+mod admin;
+mod cache;
+mod certificate;
+mod config;
+mod directory;
+mod edit;
+mod file_rules;
+mod fingerprint;
+mod health;
+mod interner;
+mod list;
+mod loader;
+mod metrics;
+pub mod passwd;
+mod password;
+mod policy;
+mod pool;
+mod port;
+mod refusal;
+mod scram;
+mod service;
+mod shared_users;
+mod source;
+mod verified;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Context;
+use corqtt_port::auth::Auth;
+use corqtt_port::mailbox::Sender;
+use corqtt_settings::reload::Outcome;
+use corqtt_settings::{Settings, SettingsError};
+use corqtt_shards::{Listener, ToShard};
+use tokio::sync::watch;
+
+pub use admin::Admin;
+pub use config::Config;
+pub use edit::{Edit, EditError};
+pub use metrics::Metrics;
+pub use policy::Explanation;
+
+use list::List;
+use loader::Loader;
+use policy::Listeners;
+use port::Port;
+use service::{ClusterView, Command, Thread};
+
+/// The running auth thread. It ends when this is dropped.
+#[derive(Debug)]
+pub struct Authority {
+    loader: Arc<Loader>,
+    admin: Arc<Admin>,
+    listeners: Listeners,
+    commands: Sender<Command>,
+    metrics: Arc<Metrics>,
+}
+
+impl Authority {
+    /// Starts the thread. It does not wait for the source, which may be down.
+    ///
+    /// # Errors
+    /// When the process has no thread or file descriptor left.
+    pub fn start(
+        mut config: Config,
+        settings: &Settings,
+        listeners: &[Listener],
+        inboxes: &[Sender<ToShard>],
+    ) -> anyhow::Result<Self> {
+        config.warnings().for_each(|text| log::warn!("{text}"));
+        let listeners = Listeners::new(settings, listeners);
+        let metrics = Arc::new(Metrics::default());
+        let (thread, commands) = Thread::new().context(CANNOT_START)?;
+        let (has_users, awaits_users) = watch::channel(false);
+        let loader = Arc::new(Loader::new(
+            settings,
+            &mut config.source,
+            commands.clone(),
+            has_users,
+        ));
+        let proposer = Arc::new(OnceLock::new());
+        let admin = Admin::new(settings, loader.clone(), commands.clone(), proposer.clone());
+        let cluster = ClusterView {
+            proposer,
+            has_users: awaits_users,
+        };
+        thread
+            .start(
+                config,
+                listeners.clone(),
+                cluster,
+                inboxes.to_vec(),
+                metrics.clone(),
+            )
+            .context(CANNOT_START)?;
+        Ok(Self {
+            loader,
+            admin: Arc::new(admin),
+            listeners,
+            commands,
+            metrics,
+        })
+    }
+
+    /// Through this, a shard asks its questions.
+    pub fn port(&self, shard: u8) -> Box<dyn Auth> {
+        Box::new(Port {
+            shard,
+            listeners: self.listeners.clone(),
+            commands: self.commands.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    /// Through this, the HTTP API reads and changes users and rules.
+    pub fn admin(&self) -> Arc<Admin> {
+        self.admin.clone()
+    }
+
+    pub fn metrics(&self) -> Arc<Metrics> {
+        self.metrics.clone()
+    }
+
+    /// The files that [`Self::reload`] reads.
+    pub fn files(&self) -> Vec<PathBuf> {
+        self.loader.files()
+    }
+
+    /// Reads the files again, empties the cache, and has the shards renew all clients. A bad file leaves the old one in force.
+    pub fn reload(&self) -> Vec<Outcome> {
+        let path = self.loader.settings().blacklist_file.as_deref();
+        let (list, of_list) = match path.map(read_list_again) {
+            None => (None, None),
+            Some(Err(why)) => (None, Some(outcome(LIST, Err(why)))),
+            Some(Ok(list)) => {
+                let warnings = list.warnings().to_vec();
+                (Some(list), Some(outcome(LIST, Ok(warnings))))
+            }
+        };
+        let of_source = outcome(SOURCE, self.loader.reload(list));
+        [of_source].into_iter().chain(of_list).collect()
+    }
+}
+
+impl Drop for Authority {
+    fn drop(&mut self) {
+        self.commands.push(Command::Stop);
+    }
+}
+
+const CANNOT_START: &str = "the auth thread cannot be started";
+/// The subjects of a reload's log lines.
+const SOURCE: &str = "the source's settings and users";
+const LIST: &str = "the entries of the black and white list";
+
+fn read_list_again(path: &Path) -> Result<List, String> {
+    // a file that was truncated is valid, but would lift every bar
+    if path.metadata().is_ok_and(|file| file.len() == 0) {
+        let path = path.display();
+        return Err(format!(
+            "{path} is empty; write `auth: []` for a list without entries"
+        ));
+    }
+    List::read(path).map_err(|error| one_line(&error))
+}
+
+/// Logs the warnings of a file that was read.
+fn outcome(what: &'static str, read: Result<Vec<String>, String>) -> Outcome {
+    match read {
+        Ok(warnings) => {
+            warnings.iter().for_each(|text| log::warn!("{text}"));
+            Outcome::taken_over(what, "auth")
+        }
+        Err(why) => Outcome::kept(what, "auth", why),
+    }
+}
+
+fn one_line(error: &SettingsError) -> String {
+    let problems: Vec<_> = error.problems().iter().map(ToString::to_string).collect();
+    problems.join("; ")
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What authentication counts, for `/metrics`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::auth::Verdict;
+use corqtt_port::histogram::Histogram;
+
+/// Counters since start, and gauges.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    accepted: AtomicU64,
+    refused: AtomicU64,
+    unavailable: AtomicU64,
+    busy: AtomicU64,
+    /// The weight of the logins that wait for their verdict; the ports bound it.
+    pub(super) pending: AtomicUsize,
+    pub(super) cache_hits: AtomicU64,
+    pub(super) cache_misses: AtomicU64,
+    pub(super) cache_entries: AtomicUsize,
+    source_failures: AtomicU64,
+    /// The latest lookup failed.
+    source_is_down: AtomicBool,
+    source_latency: Mutex<Histogram>,
+}
+
+impl Metrics {
+    /// Logins by result.
+    pub fn logins(&self) -> [(&'static str, u64); 4] {
+        [
+            ("accepted", self.accepted.load(Relaxed)),
+            ("refused", self.refused.load(Relaxed)),
+            ("unavailable", self.unavailable.load(Relaxed)),
+            ("busy", self.busy.load(Relaxed)),
+        ]
+    }
+
+    pub fn cache_lookups(&self) -> [(&'static str, u64); 2] {
+        [
+            ("hit", self.cache_hits.load(Relaxed)),
+            ("miss", self.cache_misses.load(Relaxed)),
+        ]
+    }
+
+    pub fn source_failures(&self) -> u64 {
+        self.source_failures.load(Relaxed)
+    }
+
+    /// Name, help and value.
+    #[rustfmt::skip]
+    pub fn gauges(&self) -> [(&'static str, &'static str, usize); 3] {
+        [
+            ("corqtt_auth_pending_logins", "logins that wait for their verdict; a large one counts as several",
+                self.pending.load(Relaxed)),
+            ("corqtt_auth_cache_entries", "keys in the cache", self.cache_entries.load(Relaxed)),
+            ("corqtt_auth_source_up", "0 if the latest lookup in the source failed, else 1",
+                usize::from(!self.source_is_down.load(Relaxed))),
+        ]
+    }
+
+    /// Whether the latest lookup in the source failed.
+    pub fn is_source_down(&self) -> bool {
+        self.source_is_down.load(Relaxed)
+    }
+
+    /// The durations of all lookups, failed ones included.
+    pub fn source_latency(&self) -> MutexGuard<'_, Histogram> {
+        self.source_latency
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count_login(&self, verdict: &Verdict) {
+        let counter = match verdict {
+            Verdict::Grant(_) => &self.accepted,
+            Verdict::Refuse { reason, .. } => match *reason {
+                ReasonCode::SERVER_UNAVAILABLE => &self.unavailable,
+                ReasonCode::SERVER_BUSY => &self.busy,
+                _ => &self.refused,
+            },
+            // a step of an exchange
+            _ => return,
+        };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn count_lookup(&self, took: Duration, has_failed: bool) {
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        self.source_latency().record(took_ns);
+        self.source_failures.fetch_add(has_failed.into(), Relaxed);
+        self.source_is_down.store(has_failed, Relaxed);
+    }
+}

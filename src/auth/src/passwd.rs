@@ -1,0 +1,286 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt passwd`: adds, changes and removes the users of a users file.
+
+pub(super) mod document;
+pub(super) mod edit;
+mod ownership;
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use argh::FromArgs;
+use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_settings::side_file::{self, Comments};
+use corqtt_topics::acl::Permission;
+
+use super::fingerprint;
+use super::password::{NewHash, Scheme};
+
+use document::Document;
+
+/// The longest password that CONNECT can carry.
+const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
+
+const HELP: &str = "\
+corqtt passwd, for the users file of --auth-ds=file
+
+usage: corqtt passwd FILE USER [--flag=value]...
+
+Adds USER to FILE, or changes the user's password. The password is asked for at a terminal; otherwise it is the first
+line of standard input. FILE is created if it is missing. A running broker notices the change by itself.
+
+  --acl FILTER=ACCESS
+        add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+  --generate
+        make a random secret and print it once; the broker checks it at once, so use it for devices
+  --hash argon2id|bcrypt|scram
+        how the password is stored, in a file with password-hash auto; default: argon2id
+  --keep-password
+        change only the rules
+  --delete
+        remove the user
+
+example: corqtt passwd users.yml ann --acl 'plant/#=3'
+";
+
+/// The command line, as [`HELP`] describes it.
+#[derive(FromArgs)]
+#[argh(help_triggers("-h", "-help", "--help"))]
+struct Command {
+    #[argh(positional)]
+    file: PathBuf,
+    #[argh(positional)]
+    user: String,
+    #[argh(option, from_str_fn(rule))]
+    acl: Vec<(String, Permission)>,
+    #[argh(option, from_str_fn(new_hash))]
+    hash: Option<NewHash>,
+    #[argh(switch)]
+    generate: bool,
+    #[argh(switch)]
+    keep_password: bool,
+    #[argh(switch)]
+    delete: bool,
+}
+
+fn rule(text: &str) -> Result<(String, Permission), String> {
+    let (filter, access) = text.rsplit_once('=').unwrap_or((text, ""));
+    let access = access
+        .parse()
+        .ok()
+        .filter(|access| (0..=3).contains(access));
+    let access =
+        access.ok_or("expected FILTER=ACCESS with an access of 0 to 3, like 'plant/#=3'")?;
+    corqtt_codec::TopicFilter::parse(filter).map_err(|_| "this is not a topic filter")?;
+    Ok((filter.to_owned(), Permission::from_number(access)))
+}
+
+fn new_hash(text: &str) -> Result<NewHash, String> {
+    match text {
+        "argon2id" => Ok(NewHash::Argon2id),
+        "bcrypt" => Ok(NewHash::Bcrypt),
+        "scram" => Ok(NewHash::Scram),
+        _ => Err("expected argon2id, bcrypt or scram".to_owned()),
+    }
+}
+
+/// Runs the command with the words behind `passwd`. The exit code is 1 if it fails, and 2 for a wrong command line.
+pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    let (text, code) = match parse(words) {
+        Ok(command) => match command.run() {
+            Ok((done, None)) => (done, 0),
+            // scripts take the secret from standard output
+            Ok((done, Some(secret))) => {
+                let _ = writeln!(io::stderr(), "{done}");
+                match writeln!(io::stdout(), "{secret}") {
+                    Ok(()) => return ExitCode::SUCCESS,
+                    Err(error) => (
+                        format!("cannot print the secret: {error}; generate another one"),
+                        1,
+                    ),
+                }
+            }
+            Err(error) => (format!("{error:#}"), 1),
+        },
+        Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
+        Err(exit) => (
+            format!(
+                "{}\n`corqtt passwd --help` shows the usage",
+                exit.output.trim_end()
+            ),
+            2,
+        ),
+    };
+    // that nobody reads the output is no error
+    let _ = match code {
+        0 => writeln!(io::stdout(), "{}", text.trim_end()),
+        _ => writeln!(io::stderr(), "corqtt: {text}"),
+    };
+    ExitCode::from(code)
+}
+
+/// Splits each `--flag=value`, as the broker's other flags are written, into the two words that argh takes.
+pub fn split_flags(words: impl Iterator<Item = OsString>) -> Result<Vec<String>, argh::EarlyExit> {
+    let words: Result<Vec<String>, _> = words.map(OsString::into_string).collect();
+    let words = words.map_err(|word| format!("{} is not UTF-8", word.display()))?;
+    let words = words.iter().flat_map(|word| match word.split_once('=') {
+        Some((flag, value)) if flag.starts_with("--") => vec![flag, value],
+        _ => vec![word.as_str()],
+    });
+    Ok(words.map(str::to_owned).collect())
+}
+
+fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyExit> {
+    let words = split_flags(words)?;
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let command = Command::from_args(&["corqtt", "passwd"], &words)?;
+    if command.delete
+        && (command.keep_password
+            || command.generate
+            || command.hash.is_some()
+            || !command.acl.is_empty())
+    {
+        return Err("--delete cannot be combined with other flags"
+            .to_owned()
+            .into());
+    }
+    if command.generate && command.keep_password {
+        return Err("--generate cannot be combined with --keep-password"
+            .to_owned()
+            .into());
+    }
+    Ok(command)
+}
+
+impl Command {
+    /// Returns what to tell the operator, and the secret of `--generate`.
+    fn run(&self) -> anyhow::Result<(String, Option<String>)> {
+        let name = &self.user;
+        ensure!(
+            !name.is_empty() && !name.contains(char::is_control),
+            "a user name must not be empty or hold control characters"
+        );
+        let secret = self.generate.then(|| hex::encode(fingerprint::random()));
+        // a bad file is reported before the prompt, and the lock is not held while somebody types
+        let stored = self.new_password(&self.read()?, secret.as_deref())?;
+        let path = &self.file;
+        let _lock = lock(path)
+            .with_context(|| format!("cannot lock the directory of {}", path.display()))?;
+        let (is_new, document) = (!path.exists(), self.read()?);
+        let (file, old) = (self.file.display(), document.user(name));
+        ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
+        let user = (!self.delete).then(|| {
+            let mut user = old.cloned().unwrap_or_default();
+            user.password = stored.or(user.password);
+            self.acl
+                .iter()
+                .for_each(|(filter, permission)| user.set_rule(filter, *permission));
+            user
+        });
+        let text = document.with_user(name, user.as_ref())?;
+        replace(path, &text).with_context(|| format!("cannot write {file}"))?;
+        let mut done = match (old, &user) {
+            (_, None) => format!("removed {name:?} from {file}"),
+            (None, _) => format!("added {name:?} to {file}"),
+            _ => format!("changed {name:?} in {file}"),
+        };
+        if user.is_some_and(|user| document.denies_everything_to(&user)) {
+            done.push_str(
+                "\nthis user has no rules and may use no topic; --acl 'FILTER=3' adds a rule",
+            );
+        }
+        if let Some(note) = ownership::make_readable(path, is_new) {
+            done = format!("{done}\n{note}");
+        }
+        Ok((done, secret))
+    }
+
+    fn read(&self) -> anyhow::Result<Document> {
+        let text = match side_file::read_commented(&self.file, Comments::Yaml) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {}", self.file.display()))?,
+        };
+        Document::parse(&self.file.display().to_string(), text)
+    }
+
+    /// The value to store; `None` if the password stays.
+    fn new_password(
+        &self,
+        document: &Document,
+        secret: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
+        if self.delete || self.keep_password {
+            return Ok(None);
+        }
+        let scheme = document.scheme();
+        ensure!(
+            self.hash.is_none() || matches!(scheme, Scheme::Auto),
+            "--hash is for a file with password-hash auto; this file names its own kind"
+        );
+        if let Some(secret) = secret {
+            // nobody can guess 128 random bits, however fast the hash is
+            return scheme
+                .hash(secret, self.hash.unwrap_or(NewHash::Sha512))
+                .map(Some);
+        }
+        let password = read_password()?;
+        ensure!(!password.is_empty(), "the password is empty");
+        ensure!(
+            password.len() <= PASSWORD_BYTES_MAX,
+            "the password is longer than MQTT allows"
+        );
+        scheme
+            .hash(&password, self.hash.unwrap_or(NewHash::Argon2id))
+            .map(Some)
+    }
+}
+
+/// Asks at a terminal, or reads the first line of standard input.
+pub fn read_password() -> anyhow::Result<String> {
+    if io::stdin().is_terminal() {
+        let password = rpassword::prompt_password("Password: ")?;
+        ensure!(
+            rpassword::prompt_password("Password again: ")? == password,
+            "the passwords differ"
+        );
+        return Ok(password);
+    }
+    let input = io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64);
+    let line = input.lines().next().transpose();
+    let line = line
+        .context("cannot read a password from standard input")?
+        .unwrap_or_default();
+    Ok(line.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Keeps other writers of this file out, in all processes, until the result is dropped.
+fn lock(path: &Path) -> io::Result<File> {
+    let directory = File::open(directory_of(&behind_links(path)))?;
+    directory.lock()?;
+    Ok(directory)
+}
+
+/// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only. A link keeps pointing at it.
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
+    atomic_file::replace(
+        &behind_links(path),
+        &[text.as_bytes()],
+        Ownership::Inherited,
+        Durability::Synced,
+    )
+}
+
+fn behind_links(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
+}

@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers the HTTP API's requests on the auth thread, which owns the source.
+
+use std::borrow::Cow;
+
+use corqtt_port::auth::{Identity, LoginKey, Proof};
+use corqtt_settings::CertificateUser;
+use corqtt_topics::acl::Action;
+use tokio::sync::oneshot;
+
+use super::{Policy, names};
+use crate::directory::Purpose;
+use crate::edit::{Edit, EditError};
+use crate::password::Scheme;
+use crate::refusal::Refusal;
+use crate::source::{Account, Editable, Logins, Lookup};
+
+pub(crate) type Reply<T> = oneshot::Sender<Result<T, EditError>>;
+
+pub(crate) enum Request {
+    /// Fails if the source cannot be changed.
+    Scheme(Reply<Scheme>),
+    Users(Reply<Vec<(String, bool)>>),
+    Rules(String, Reply<Vec<(String, i64)>>),
+    CommonRules(Reply<Vec<(String, i64)>>),
+    Place(Reply<String>),
+    Edit(String, Edit, Reply<()>),
+    Explain(Identity, Action, String, Reply<Explanation>),
+}
+
+/// What the rules say about a client and a topic.
+pub struct Explanation {
+    pub allowed: bool,
+    /// The deciding rule's filter and access.
+    pub rule: Option<(String, i64)>,
+    pub by_list: bool,
+    pub reason: String,
+}
+
+impl Explanation {
+    pub fn without_rule(allowed: bool, reason: impl Into<String>) -> Self {
+        Self {
+            allowed,
+            rule: None,
+            by_list: false,
+            reason: reason.into(),
+        }
+    }
+}
+
+impl Policy {
+    pub(crate) async fn serve(&self, request: Request) {
+        // a caller that has gone needs no answer
+        match request {
+            Request::Scheme(reply) => drop(reply.send(self.scheme())),
+            Request::Users(reply) => drop(reply.send(self.with_server(Editable::users).await)),
+            Request::Rules(key, reply) => {
+                drop(reply.send(self.with_server(|server| server.own_rules(&key)).await))
+            }
+            Request::CommonRules(reply) => {
+                let rules = self
+                    .file
+                    .source
+                    .common_rules()
+                    .map_or(&[][..], |common| common.rules());
+                let rules = rules
+                    .iter()
+                    .map(|rule| (rule.filter().to_owned(), rule.permission() as i64));
+                drop(reply.send(Ok(rules.collect())));
+            }
+            Request::Place(reply) => drop(reply.send(Ok(self.file.source.place()))),
+            Request::Edit(key, edit, reply) => drop(reply.send(self.edit(&key, &edit).await)),
+            Request::Explain(client, action, topic, reply) => {
+                drop(reply.send(self.explain(&client, action, &topic).await))
+            }
+        }
+    }
+
+    /// Drops what is cached about a key.
+    pub(crate) fn forget(&self, key: &str) {
+        self.directory.forget(key);
+    }
+
+    /// How often [`Self::forget`] was called.
+    pub(crate) fn changes(&self) -> u64 {
+        self.directory.changes()
+    }
+
+    fn scheme(&self) -> Result<Scheme, EditError> {
+        match self.file.source.logins() {
+            Logins::Stored(accounts) => Ok(accounts.scheme().clone()),
+            Logins::Service(_) | Logins::Token(_) => Err(unsupported()),
+        }
+    }
+
+    async fn with_server<'a, T>(
+        &'a self,
+        ask: impl FnOnce(&'a dyn Editable) -> Lookup<'a, T>,
+    ) -> Result<T, EditError> {
+        let (source, timeout) = (&self.file.source, self.file.timeout);
+        let answer =
+            tokio::time::timeout(timeout, ask(source.editable().ok_or_else(unsupported)?)).await;
+        let failed = |why| EditError::Failed(format!("{}: {why}", source.place()));
+        let answer = answer.map_err(|_| failed(format!("no answer within {timeout:?}")))?;
+        answer.map_err(|failure| failed(failure.to_string()))
+    }
+
+    async fn edit(&self, key: &str, edit: &Edit) -> Result<(), EditError> {
+        let exists = self.with_server(|server| server.edit(key, edit)).await?;
+        exists.then_some(()).ok_or(EditError::Unknown)
+    }
+
+    async fn explain(
+        &self,
+        client: &Identity,
+        action: Action,
+        topic: &str,
+    ) -> Result<Explanation, EditError> {
+        let failed = |refusal: Refusal| EditError::Failed(refusal.cause().to_owned());
+        let key = self.login_key(client);
+        let is_anonymous =
+            self.file.allows_anonymous && client.username.is_none() && key != LoginKey::ClientId;
+        let mut client = Cow::Borrowed(client);
+        match self.file.source.logins() {
+            _ if is_anonymous => {}
+            Logins::Token(_) => {
+                return Err(EditError::Unsupported(
+                    "a client's rules are in its token".to_owned(),
+                ));
+            }
+            Logins::Stored(accounts)
+                if key != LoginKey::None && self.list.login(&client).is_none() =>
+            {
+                let found = self.find(accounts, &client, key, Purpose::Login).await;
+                let (found, account) = found.map_err(failed)?;
+                client = Cow::Owned(found.into_owned());
+                // the holder of a certificate needs no account
+                if account.value == Account::Unknown
+                    && self.common.certificate_user == CertificateUser::Off
+                {
+                    return Ok(Explanation::without_rule(
+                        false,
+                        "the user is unknown, and cannot connect",
+                    ));
+                }
+            }
+            _ => {}
+        }
+        let proof = if is_anonymous {
+            Proof::Unchecked
+        } else {
+            Proof::Certificate
+        };
+        let client = &*client;
+        if let Err(refusal) = self
+            .standing(client, key, proof, Purpose::Login, Refusal::login)
+            .await
+        {
+            return Ok(Explanation::without_rule(false, refusal.cause()));
+        }
+        let Some(acl) = self
+            .permissions(client, proof, None, Purpose::Login)
+            .await
+            .map_err(failed)?
+            .acl
+        else {
+            return Ok(Explanation::without_rule(
+                true,
+                "no rules apply to this client",
+            ));
+        };
+        let names = names(client);
+        let decision = match action {
+            Action::Write => acl.judge(action, topic, names),
+            Action::Read => acl.judge_subscription(topic, names),
+        };
+        let Some(rule) = decision.rule else {
+            return Ok(Explanation::without_rule(false, "no rule matches"));
+        };
+        let verb = if decision.allowed {
+            "allows"
+        } else {
+            "forbids"
+        };
+        Ok(Explanation {
+            allowed: decision.allowed,
+            rule: Some((rule.filter().to_owned(), rule.permission() as i64)),
+            by_list: decision.by_list,
+            reason: format!("the rule for {} {verb} it", rule.filter()),
+        })
+    }
+}
+
+fn unsupported() -> EditError {
+    EditError::Unsupported(
+        "the broker can list and change users only in Redis, SQL or a users file".to_owned(),
+    )
+}

@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logins and re-authentication by SCRAM, the enhanced authentication of MQTT 5.0.
+//!
+//! A user who cannot log in gets a challenge like any other, and fails at the proof.
+
+use std::num::NonZeroUsize;
+use std::time::{Duration, Instant};
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::{Identity, LoginKey, Proof, Verdict};
+use lru::LruCache;
+
+use super::{Policy, name, with_user};
+use crate::directory::Purpose;
+use crate::fingerprint::{self, Fingerprint};
+use crate::password::{Salted, Scheme, Stored};
+use crate::pool::Flow;
+use crate::refusal::Refusal;
+use crate::scram::{self, ClientFirst, Exchange, Verifier};
+use crate::source::{Accounts, Logins};
+
+/// Beyond this number, the oldest exchange is dropped; its client is told to retry.
+const EXCHANGES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A shard, and one of its connections.
+type Connection = (u8, ConnectionKey);
+
+/// The exchanges that wait for their client's proof, each with the time at which it began.
+pub(super) struct Exchanges(LruCache<Connection, (Exchange, Instant)>);
+
+impl Default for Exchanges {
+    fn default() -> Self {
+        Self(LruCache::sparse(EXCHANGES_MAX))
+    }
+}
+
+impl Exchanges {
+    pub(super) fn sweep(&mut self) {
+        self.0
+            .retain(|_, (_, began)| began.elapsed() < EXCHANGE_TIMEOUT);
+    }
+}
+
+impl Policy {
+    /// Answers a client-first-message. Without one, asks for it.
+    pub(super) async fn begin_scram(
+        &self,
+        connection: Connection,
+        client: &Identity,
+        message: Option<&[u8]>,
+    ) -> Result<Verdict, Refusal> {
+        let key = self.login_key(client);
+        if key == LoginKey::None {
+            return self.admit(client, None).await;
+        }
+        let accounts = self.scram_accounts()?;
+        let Some(message) = message else {
+            return Ok(Verdict::Continue {
+                data: Box::default(),
+            });
+        };
+        let first = ClientFirst::parse(message)?;
+        let client = &with_user(client, first.user.clone());
+        // a whitelisted client proves its password too: it expects the server's proof in return
+        self.is_whitelisted(client, Refusal::login)?;
+        let (client, account) = self
+            .find(accounts, client, key, Purpose::WrongPassword)
+            .await?;
+        let name = name(key, &client);
+        let stored = account.value.password().ok();
+        let (salt, rounds) = match stored.and_then(stored_verifier) {
+            Some(verifier) => {
+                self.decoy.replace(stored.cloned());
+                (verifier.salt, verifier.rounds)
+            }
+            None => {
+                let typical = stored_verifier(&self.decoy(accounts));
+                (
+                    salt_for(name),
+                    typical.map_or(scram::ROUNDS, |verifier| verifier.rounds),
+                )
+            }
+        };
+        let (exchange, challenge) =
+            first.challenge(&hex::encode(fingerprint::random()), &salt, rounds);
+        self.common
+            .exchanges
+            .borrow_mut()
+            .0
+            .put(connection, (exchange, Instant::now()));
+        let data = challenge.into_bytes().into();
+        Ok(Verdict::Continue { data })
+    }
+
+    /// Answers AUTH: the proof of an exchange, or the beginning of one.
+    pub(super) async fn continue_scram(
+        &self,
+        connection: Connection,
+        client: &Identity,
+        message: &[u8],
+    ) -> Result<Verdict, Refusal> {
+        let exchange = self.common.exchanges.borrow_mut().0.pop(&connection);
+        match exchange {
+            Some((exchange, _)) => self.finish_scram(&exchange, client, message).await,
+            None if Exchange::is_final(message) => {
+                Err(Refusal::busy("the SCRAM exchange has expired"))
+            }
+            None => self.begin_scram(connection, client, Some(message)).await,
+        }
+    }
+
+    async fn finish_scram(
+        &self,
+        exchange: &Exchange,
+        client: &Identity,
+        message: &[u8],
+    ) -> Result<Verdict, Refusal> {
+        // the files may have been reloaded since the challenge, so everything is checked again
+        let (key, accounts) = (self.login_key(client), self.scram_accounts()?);
+        let client = &with_user(client, exchange.user.clone());
+        self.is_whitelisted(client, Refusal::login)?;
+        let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
+        // the source may spell the name as the list does
+        let (client, name) = (&*client, name(key, &client));
+        self.is_whitelisted(client, Refusal::login)?;
+        let stored = account.value.password();
+        let verifier = match stored.cloned().unwrap_or_else(|_| self.decoy(accounts)) {
+            Stored::Plain(password) => {
+                let salt = salt_for(name);
+                let derive = move || Verifier::derive(&password, &salt, scram::ROUNDS);
+                let flow = Flow::new(&client.remote, name);
+                Some(
+                    self.common
+                        .pool
+                        .run(flow, self.file.timeout, derive)
+                        .await?,
+                )
+            }
+            other => stored_verifier(&other),
+        };
+        let signature = verifier
+            .as_ref()
+            .map(|verifier| exchange.finish(message, verifier));
+        stored.map_err(Refusal::login)?;
+        let signature = signature
+            .ok_or_else(|| Refusal::login("the stored password is not in the SCRAM form"))?;
+        let signature = signature.ok_or_else(|| Refusal::login("wrong password"))?;
+        let mut grant = self
+            .grant(client, key, Proof::Password, Some(account.age))
+            .await?;
+        grant.username.clone_from(&client.username);
+        grant.data = signature.into_bytes().into();
+        Ok(Verdict::Grant(grant))
+    }
+
+    fn scram_accounts(&self) -> Result<&dyn Accounts, Refusal> {
+        match self.file.source.logins() {
+            Logins::Stored(accounts)
+                if matches!(accounts.scheme(), Scheme::Plain | Scheme::Auto) =>
+            {
+                Ok(accounts)
+            }
+            _ => Err(Refusal::new(
+                ReasonCode::BAD_AUTHENTICATION_METHOD,
+                "SCRAM needs a source with password-hash 0 or auto",
+            )),
+        }
+    }
+}
+
+fn stored_verifier(stored: &Stored) -> Option<Verifier> {
+    match stored {
+        Stored::Salted(text) => match Salted::parse(text)? {
+            Salted::Scram(verifier) => Some(verifier),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The salt of a user who has none stored. Like a stored salt, it is the same at each attempt.
+fn salt_for(name: &str) -> Vec<u8> {
+    Fingerprint::of(&[b"SCRAM salt", name.as_bytes()])
+        .bytes()
+        .to_vec()
+}

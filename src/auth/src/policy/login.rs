@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logins that take one step: by certificate, by the list, by password, by token.
+
+use std::time::Duration;
+
+use corqtt_port::auth::{Grant, Identity, LoginKey, Proof, Verdict};
+
+use super::{Policy, key_of, name, with_user};
+use crate::certificate;
+use crate::directory::Purpose;
+use crate::pool::Flow;
+use crate::refusal::Refusal;
+use crate::source::{Account, Attempt, Jwt, Logins};
+
+impl Policy {
+    /// `None`: no certificate gives this client its user name.
+    pub(super) async fn admit_by_certificate(
+        &self,
+        client: &Identity,
+    ) -> Result<Option<Verdict>, Refusal> {
+        let Some(der) = &client.certificate else {
+            return Ok(None);
+        };
+        let Some(user) = certificate::user(der, self.common.certificate_user)? else {
+            return Ok(None);
+        };
+        let client = &with_user(client, user);
+        // whatever `auth-mode` is, the user name is what the certificate proves
+        let (key, proof) = (LoginKey::Username, Proof::Certificate);
+        let (_, age) = self
+            .standing(client, key, proof, Purpose::Login, Refusal::login)
+            .await?;
+        let mut grant = self.grant(client, key, proof, age).await?;
+        grant.username.clone_from(&client.username);
+        Ok(Some(Verdict::Grant(grant)))
+    }
+
+    pub(super) async fn admit(
+        &self,
+        client: &Identity,
+        password: Option<&[u8]>,
+    ) -> Result<Verdict, Refusal> {
+        let key = self.login_key(client);
+        let (sent, password) = (password, password.unwrap_or_default());
+        let grant = match self.file.source.logins() {
+            logins if key == LoginKey::None => {
+                self.admit_unchecked(client, logins, password).await?
+            }
+            _ if self.is_whitelisted(client, Refusal::login)? => {
+                self.grant(client, key, Proof::List, None).await?
+            }
+            _ if self.is_anonymous(client, key, sent).await? => {
+                self.grant(client, LoginKey::None, Proof::Unchecked, None)
+                    .await?
+            }
+            Logins::Stored(accounts) => {
+                self.admit_by_password(accounts, client, key, password)
+                    .await?
+            }
+            Logins::Service(service) => {
+                let attempt = Attempt {
+                    key: name(key, client),
+                    password,
+                    client,
+                };
+                self.directory.check_login(service, &attempt).await?;
+                self.grant(client, key, Proof::Password, None).await?
+            }
+            Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
+        };
+        Ok(Verdict::Grant(grant))
+    }
+
+    /// Whether `allow-anonymous` admits the client.
+    async fn is_anonymous(
+        &self,
+        client: &Identity,
+        key: LoginKey,
+        password: Option<&[u8]>,
+    ) -> Result<bool, Refusal> {
+        let may_be = self.file.allows_anonymous && client.username.is_none();
+        if !may_be || key != LoginKey::ClientId {
+            return Ok(may_be);
+        }
+        // the client id is the login here, so a password, or an account under that id, has to be checked
+        match (password, self.file.source.logins()) {
+            (Some(_), _) => Ok(false),
+            (None, Logins::Stored(accounts)) => {
+                let account = self
+                    .directory
+                    .account(accounts, &client.client_id, Purpose::Login);
+                Ok(account.await?.value == Account::Unknown)
+            }
+            (None, Logins::Service(_) | Logins::Token(_)) => Ok(true),
+        }
+    }
+
+    /// With `auth-mode: 0` everybody gets in, but only a valid token brings a token's rules.
+    async fn admit_unchecked(
+        &self,
+        client: &Identity,
+        logins: Logins<'_>,
+        password: &[u8],
+    ) -> Result<Box<Grant>, Refusal> {
+        if let Logins::Token(jwt) = logins
+            && let key @ (LoginKey::Username | LoginKey::ClientId) = key_of(self.file.acl_mode)
+            && let Ok(grant) = self.admit_by_token(jwt, client, key, password).await
+        {
+            return Ok(grant);
+        }
+        self.grant(client, LoginKey::None, Proof::Unchecked, None)
+            .await
+    }
+
+    async fn admit_by_token(
+        &self,
+        jwt: &Jwt,
+        client: &Identity,
+        key: LoginKey,
+        token: &[u8],
+    ) -> Result<Box<Grant>, Refusal> {
+        let (jwt, name, token) = (jwt.clone(), name(key, client).to_owned(), token.to_vec());
+        let flow = Flow::new(&client.remote, &name);
+        let verify = move || jwt.verify(&name, &token);
+        let token = self
+            .common
+            .pool
+            .run(flow, self.file.timeout, verify)
+            .await??;
+        let rules = self.common.rules.borrow_mut().intern(token.rules);
+        Ok(Box::new(Grant {
+            username: None,
+            key,
+            proof: Proof::Token,
+            lease: self.token_permissions(client, rules),
+            expires_in: Some(token.expires_in),
+            data: Box::default(),
+        }))
+    }
+
+    /// Whether the list admits the client without a password.
+    ///
+    /// # Errors
+    /// The list bars the client.
+    pub(super) fn is_whitelisted(
+        &self,
+        client: &Identity,
+        refuse: fn(String) -> Refusal,
+    ) -> Result<bool, Refusal> {
+        match self.list.login(client) {
+            Some(entry) if !entry.allows => Err(refuse(format!(
+                "barred by line {} of the black and white list",
+                entry.line
+            ))),
+            entry => Ok(entry.is_some()),
+        }
+    }
+
+    /// Admits the client with the rules of the source. `account_age` is `Some` if a renewal checks its account.
+    pub(super) async fn grant(
+        &self,
+        client: &Identity,
+        key: LoginKey,
+        proof: Proof,
+        account_age: Option<Duration>,
+    ) -> Result<Box<Grant>, Refusal> {
+        Ok(Box::new(Grant {
+            username: None,
+            key,
+            proof,
+            lease: self
+                .permissions(client, proof, account_age, Purpose::Login)
+                .await?,
+            expires_in: None,
+            data: Box::default(),
+        }))
+    }
+}

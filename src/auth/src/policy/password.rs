@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logins with a password that the source stores.
+//!
+//! Every refusal costs one hash and one turn in its address's flow of refusals, so its time does not tell whether the user
+//! exists.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::auth::{Grant, Identity, LoginKey, Proof};
+
+use super::{Policy, name};
+use crate::cache::Aged;
+use crate::directory::Purpose;
+use crate::password::{Salted, Stored};
+use crate::pool::Flow;
+use crate::refusal::Refusal;
+use crate::source::{Account, Accounts};
+use crate::verified::Checked;
+
+impl Policy {
+    pub(super) async fn admit_by_password(
+        &self,
+        accounts: &dyn Accounts,
+        client: &Identity,
+        key: LoginKey,
+        password: &[u8],
+    ) -> Result<Box<Grant>, Refusal> {
+        let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
+        let is_renamed = matches!(client, Cow::Owned(_));
+        let mut grant = if is_renamed && self.is_whitelisted(&client, Refusal::login)? {
+            self.grant(&client, key, Proof::List, None).await?
+        } else {
+            let checking = self.check_password(accounts, &client, key, account, password);
+            let age = checking.await?;
+            self.grant(&client, key, Proof::Password, Some(age)).await?
+        };
+        if is_renamed {
+            grant.username.clone_from(&client.username);
+        }
+        Ok(grant)
+    }
+
+    /// The client's account, and the client with its login key as the source spells it.
+    pub(super) async fn find<'a>(
+        &self,
+        accounts: &dyn Accounts,
+        client: &'a Identity,
+        key: LoginKey,
+        purpose: Purpose,
+    ) -> Result<(Cow<'a, Identity>, Aged<Account>), Refusal> {
+        let directory = &self.directory;
+        let found = directory
+            .account(accounts, name(key, client), purpose)
+            .await?;
+        let Account::Alias(spelling) = found.value else {
+            return Ok((Cow::Borrowed(client), found));
+        };
+        let account = directory.account(accounts, &spelling, purpose).await?;
+        let mut client = client.clone();
+        match key {
+            LoginKey::ClientId => client.client_id = spelling,
+            LoginKey::Username | LoginKey::None => client.username = Some(spelling),
+        }
+        Ok((Cow::Owned(client), account))
+    }
+
+    /// Returns the age of the account that the password matches.
+    async fn check_password(
+        &self,
+        accounts: &dyn Accounts,
+        client: &Identity,
+        key: LoginKey,
+        first: Aged<Account>,
+        password: &[u8],
+    ) -> Result<Duration, Refusal> {
+        let key = name(key, client);
+        let flow = Flow::new(&client.remote, key);
+        let Err(cause) = self.verify(accounts, &first.value, password, flow).await? else {
+            return Ok(first.age);
+        };
+        // A changed password works after `negative-ttl`. Also, the source is now asked as often about an existing user as
+        // about an unknown one, so the time of a refusal does not tell them apart.
+        if first.age > self.file.cache.negative_ttl {
+            let directory = &self.directory;
+            // while the source fails, nobody knows whether the password is wrong or new
+            let second = directory
+                .account(accounts, key, Purpose::WrongPassword)
+                .await?;
+            if second.value != first.value {
+                let verified = self.verify(accounts, &second.value, password, flow).await?;
+                return verified.map(|()| second.age).map_err(Refusal::login);
+            }
+        }
+        Err(Refusal::login(cause))
+    }
+
+    /// Checks the password, or else a decoy. The inner error is the cause.
+    async fn verify(
+        &self,
+        accounts: &dyn Accounts,
+        account: &Account,
+        password: &[u8],
+        flow: Flow,
+    ) -> Result<Result<(), &'static str>, Refusal> {
+        let stored = account.password();
+        let checked = stored.cloned().unwrap_or_else(|_| self.decoy(accounts));
+        if let Stored::Salted(_) = checked {
+            self.decoy.replace(Some(checked.clone()));
+        }
+        let matches = match checked {
+            Stored::Salted(text) if Salted::is_fast(&text) => Salted::matches(&text, password),
+            Stored::Salted(text) if stored.is_ok() => {
+                self.verify_slowly(text, password, flow).await?
+            }
+            Stored::Salted(text) => self.hash(text, password, flow.of_refusals()).await?,
+            unsalted => accounts.scheme().verify_unsalted(&unsalted, password),
+        };
+        Ok(stored.and_then(|_| matches.then_some(()).ok_or("wrong password")))
+    }
+
+    /// Checks a user's own hash, which is slow on purpose.
+    async fn verify_slowly(
+        &self,
+        stored: Arc<str>,
+        password: &[u8],
+        flow: Flow,
+    ) -> Result<bool, Refusal> {
+        let (common, refusals) = (&self.common, flow.of_refusals());
+        let hash = async || self.hash(stored.clone(), password, flow).await;
+        let checking = common
+            .verified
+            .check(&stored, password, self.file.cache.size, hash);
+        match checking.await? {
+            Checked::Right => Ok(true),
+            Checked::Wrong => common.pool.run(refusals, self.file.timeout, || false).await,
+            Checked::WrongLikeAnother => self.hash(stored, password, refusals).await,
+        }
+    }
+
+    async fn hash(&self, stored: Arc<str>, password: &[u8], flow: Flow) -> Result<bool, Refusal> {
+        let password = password.to_vec();
+        let verify = move || Salted::matches(&stored, &password);
+        self.common.pool.run(flow, self.file.timeout, verify).await
+    }
+
+    pub(super) fn decoy(&self, accounts: &dyn Accounts) -> Stored {
+        let seen = self.decoy.borrow().clone();
+        seen.unwrap_or_else(|| accounts.decoy())
+    }
+}

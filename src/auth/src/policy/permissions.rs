@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The rules of an admitted client, for how long they hold, and whether the client may stay.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::auth::{Identity, LoginKey, Permissions, Proof};
+use corqtt_settings::AuthWay;
+use corqtt_topics::acl::{Acl, Action, Rules};
+
+use super::{Policy, key_of, name, names};
+use crate::directory::Purpose;
+use crate::list::Layers;
+use crate::refusal::Refusal;
+use crate::source::{Account, Logins, no_rules};
+
+/// With a shorter `cache.ttl`, clients are still renewed only this often.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+impl Policy {
+    /// `held`: the rules that the client has now.
+    pub(super) async fn renew(
+        &self,
+        client: &Identity,
+        held: Option<&Acl>,
+    ) -> Result<Permissions, Refusal> {
+        let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
+        self.current_permissions(client, Purpose::Renewal, of_token)
+            .await
+    }
+
+    pub(super) async fn judge_will(&self, client: &Identity, topic: &str) -> Result<(), Refusal> {
+        // the token is gone, and allowed this topic at CONNECT
+        let of_token = || Arc::new(Rules::allow_all());
+        let Some(acl) = self
+            .current_permissions(client, Purpose::Will, of_token)
+            .await?
+            .acl
+        else {
+            return Ok(());
+        };
+        let decision = acl.judge(Action::Write, topic, names(client));
+        let cause = match decision.rule {
+            _ if decision.allowed => return Ok(()),
+            Some(rule) if decision.by_list => format!("rule {rule} of the black and white list"),
+            Some(rule) => format!("rule {rule}"),
+            None => "no rule matches".to_owned(),
+        };
+        Err(Refusal::revoked(cause))
+    }
+
+    async fn current_permissions(
+        &self,
+        client: &Identity,
+        purpose: Purpose,
+        of_token: impl FnOnce() -> Arc<Rules>,
+    ) -> Result<Permissions, Refusal> {
+        let login = client.login.map(|login| (login.key, login.proof));
+        let (key, proof) = login.unwrap_or((LoginKey::None, Proof::Unchecked));
+        if proof == Proof::OpenListener {
+            return Ok(Permissions::default());
+        }
+        let (client, age) = self
+            .standing(client, key, proof, purpose, Refusal::revoked)
+            .await?;
+        match proof {
+            Proof::Token => Ok(self.token_permissions(&client, of_token())),
+            _ => self.permissions(&client, proof, age, purpose).await,
+        }
+    }
+
+    /// Checks that neither the list nor the source bars a client whose proof stands. Returns the client under the name that its
+    /// rules have, and the age of its account if one was looked up.
+    pub(super) async fn standing<'a>(
+        &self,
+        client: &'a Identity,
+        key: LoginKey,
+        proof: Proof,
+        purpose: Purpose,
+        refuse: fn(String) -> Refusal,
+    ) -> Result<(Cow<'a, Identity>, Option<Duration>), Refusal> {
+        let without_account = Ok((Cow::Borrowed(client), None));
+        // a will has no listener, whose `auth` may have had its login checked
+        let is_checked = self.login_key(client) != LoginKey::None || proof == Proof::Password;
+        if !is_checked || self.is_whitelisted(client, refuse)? {
+            return without_account;
+        }
+        if proof == Proof::List {
+            let cause = "the black and white list no longer admits it";
+            return Err(refuse(cause.to_owned()));
+        }
+        if client.login.is_some() && is_anonymous(client, proof) && !self.file.allows_anonymous {
+            return Err(refuse("anonymous clients are no longer allowed".to_owned()));
+        }
+        let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
+            (self.file.source.logins(), proof)
+        else {
+            return without_account;
+        };
+        let (found, account) = self.find(accounts, client, key, purpose).await?;
+        if let Cow::Owned(found) = &found {
+            self.is_whitelisted(found, refuse)?;
+        }
+        match account.value {
+            Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
+            // a certificate needs no account, and proves its own spelling of the name only
+            _ if proof == Proof::Certificate => Ok((Cow::Borrowed(client), Some(account.age))),
+            Account::Unknown | Account::Alias(_) => Err(refuse("the user was deleted".to_owned())),
+            Account::Allowed(_) => Ok((found, Some(account.age))),
+        }
+    }
+
+    /// The client's rules from the list and the source.
+    pub(super) async fn permissions(
+        &self,
+        client: &Identity,
+        proof: Proof,
+        account_age: Option<Duration>,
+        purpose: Purpose,
+    ) -> Result<Permissions, Refusal> {
+        // the list's rules for a client id are for the client that proves that id
+        let is_unproved =
+            self.login_key(client) == LoginKey::ClientId && is_anonymous(client, proof);
+        let layers = if self.file.allows_anonymous && is_unproved {
+            let client_id = Arc::default();
+            self.layers(&Identity {
+                client_id,
+                ..client.clone()
+            })
+        } else {
+            self.layers(client)
+        };
+        let (acl, rules_age) = match layers {
+            Layers::AllowAll => (None, None),
+            Layers::Complete(layers) => (Some(self.acl(layers, no_rules())), None),
+            Layers::Partial(layers) => {
+                let (rules, age) = self.rules(client, proof, purpose).await?;
+                let own = rules.for_names(names(client));
+                let rules = own.map_or(rules, |own| self.common.rules.borrow_mut().intern(own));
+                (Some(self.acl(layers, rules)), age)
+            }
+        };
+        // files change at a reload only, and then the shards are told to recheck
+        let is_remote = self.file.source.is_remote();
+        let ttl = self.file.cache.ttl.max(RENEWAL_INTERVAL_MIN);
+        let left = |span: Duration, age: Option<Duration>| {
+            age.filter(|_| is_remote)
+                .map(|age| span.saturating_sub(age))
+        };
+        Ok(Permissions {
+            acl,
+            // a tenth is left for the renewal itself
+            renew_in: left(ttl - ttl / 10, account_age.max(rules_age)),
+            lapses_in: left(ttl * 2, rules_age),
+        })
+    }
+
+    /// The source's rules for the client, and their age if they were looked up.
+    async fn rules(
+        &self,
+        client: &Identity,
+        proof: Proof,
+        purpose: Purpose,
+    ) -> Result<(Arc<Rules>, Option<Duration>), Refusal> {
+        let key = match &self.file.anonymous_rules {
+            _ if !self.file.allows_anonymous || !is_anonymous(client, proof) => {
+                name(key_of(self.file.acl_mode), client)
+            }
+            Some(rules) => return Ok((rules.clone(), None)),
+            // not its client id, which nothing proves
+            None => "",
+        };
+        let rules = self
+            .directory
+            .rules(key, purpose, &self.common.rules)
+            .await?;
+        Ok((rules.value, Some(rules.age)))
+    }
+
+    /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
+    pub(super) fn token_permissions(&self, client: &Identity, rules: Arc<Rules>) -> Permissions {
+        let layers = match self.layers(client) {
+            Layers::AllowAll if self.file.acl_mode == AuthWay::Anonymous => {
+                return Permissions::default();
+            }
+            Layers::AllowAll => vec![Arc::new(Rules::allow_all())],
+            Layers::Complete(layers) | Layers::Partial(layers) => layers,
+        };
+        Permissions {
+            acl: Some(self.acl(layers, rules)),
+            ..Permissions::default()
+        }
+    }
+
+    fn layers(&self, client: &Identity) -> Layers {
+        match self.file.acl_mode {
+            AuthWay::Anonymous => Layers::AllowAll,
+            AuthWay::Username | AuthWay::ClientId => self.list.layers(client),
+        }
+    }
+
+    fn acl(&self, layers: Vec<Arc<Rules>>, source: Arc<Rules>) -> Arc<Acl> {
+        self.common
+            .acls
+            .borrow_mut()
+            .intern(Acl::new(layers, source))
+    }
+}
+
+fn is_anonymous(client: &Identity, proof: Proof) -> bool {
+    proof == Proof::Unchecked && client.username.is_none()
+}

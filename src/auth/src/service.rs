@@ -1,0 +1,291 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The auth thread: takes the shards' questions, runs a task for each, and returns the verdicts in batches.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
+
+use corqtt_cluster::Proposer;
+use corqtt_platform::polled::Polled;
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::{Action, Answer, Identity, Question, Verdict};
+use corqtt_port::mailbox::Sender;
+use corqtt_shards::ToShard;
+use tokio::runtime::Runtime;
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::task::{LocalSet, spawn_local};
+
+use super::config::{Config, SourceFile};
+use super::list::List;
+use super::metrics::Metrics;
+use super::policy::{Listeners, Policy, Request};
+use super::pool::Pool;
+use super::refusal::Refusal;
+
+/// How often expired cache entries and unused rules are freed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// Wills that are judged at once. A dead node leaves many, and their lookups must not time out in a queue.
+const WILLS_MAX: usize = 128;
+
+/// To the auth thread.
+pub(super) enum Command {
+    /// From a shard, which gets one [`Answer`].
+    Ask {
+        shard: u8,
+        /// Its share of [`Metrics::pending`]; 0 if it is no login.
+        weight: usize,
+        question: Question,
+    },
+    /// From a shard, which gets one [`Answer`]: was the user who owns a session deleted?
+    AskOwner {
+        shard: u8,
+        connection: ConnectionKey,
+        owner: Identity,
+    },
+    /// A reload. `None` keeps what is in force.
+    Reload {
+        source: Option<Box<SourceFile>>,
+        list: Option<List>,
+        done: mpsc::Sender<()>,
+    },
+    /// From the HTTP API.
+    Admin(Box<Request>),
+    /// These keys have changed in the source.
+    Forget {
+        keys: Vec<String>,
+        done: oneshot::Sender<()>,
+    },
+    Stop,
+}
+
+impl std::fmt::Debug for Command {
+    /// Without the contents: a question holds a password.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Command")
+    }
+}
+
+/// The auth thread, before it runs.
+pub(super) struct Thread {
+    runtime: Runtime,
+    commands: Polled<Command>,
+}
+
+/// What the thread knows of the node's cluster.
+pub(super) struct ClusterView {
+    /// Empty on a single broker, and until the node has joined.
+    pub(super) proposer: Arc<OnceLock<Proposer>>,
+    /// False until the cluster's changes of users are in force.
+    pub(super) has_users: watch::Receiver<bool>,
+}
+
+impl Thread {
+    /// Returns the way to the thread too.
+    pub(super) fn new() -> io::Result<(Self, Sender<Command>)> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let (sender, commands) = {
+            let _context = runtime.enter();
+            Polled::mailbox()?
+        };
+        Ok((Self { runtime, commands }, sender))
+    }
+
+    /// Starts the thread and the pool.
+    pub(super) fn start(
+        self,
+        config: Config,
+        listeners: Listeners,
+        cluster: ClusterView,
+        inboxes: Vec<Sender<ToShard>>,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<()> {
+        let Self { runtime, commands } = self;
+        let pool = Pool::start()?;
+        let run = move || {
+            let service = Rc::new(Service {
+                policy: RefCell::new(Rc::new(Policy::new(
+                    config,
+                    listeners,
+                    pool,
+                    metrics.clone(),
+                ))),
+                answers: RefCell::new(inboxes.iter().map(|_| Vec::new()).collect()),
+                has_answers: Notify::new(),
+                wills: Semaphore::new(WILLS_MAX),
+                cluster,
+                inboxes,
+                metrics,
+            });
+            LocalSet::new().block_on(&runtime, service.run(commands));
+            runtime.shutdown_background();
+        };
+        std::thread::Builder::new()
+            .name("auth".to_owned())
+            .spawn(run)?;
+        Ok(())
+    }
+}
+
+struct Service {
+    /// Replaced as a whole by a reload; a task keeps the one that it began with.
+    policy: RefCell<Rc<Policy>>,
+    /// Per shard, the answers that wait for the next flush.
+    answers: RefCell<Vec<Vec<Answer>>>,
+    has_answers: Notify,
+    wills: Semaphore,
+    cluster: ClusterView,
+    inboxes: Vec<Sender<ToShard>>,
+    metrics: Arc<Metrics>,
+}
+
+impl Service {
+    async fn run(self: Rc<Self>, commands: Polled<Command>) {
+        self.probe();
+        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
+        let mut batch = Vec::new();
+        loop {
+            tokio::select! {
+                biased;
+                _ = sweeps.tick() => self.policy().sweep(),
+                () = self.has_answers.notified() => {}
+                () = commands.wait() => {}
+            }
+            self.flush();
+            commands.take(&mut batch);
+            for command in batch.drain(..) {
+                match command {
+                    Command::Ask {
+                        shard,
+                        weight,
+                        question,
+                    } => {
+                        spawn_local(self.clone().answer(shard, weight, question));
+                    }
+                    Command::AskOwner {
+                        shard,
+                        connection,
+                        owner,
+                    } => {
+                        spawn_local(self.clone().answer_owner(shard, connection, owner));
+                    }
+                    Command::Reload { source, list, done } => {
+                        self.reload(source.map(|source| *source), list);
+                        let _ = done.send(());
+                    }
+                    Command::Admin(request) => {
+                        let policy = self.policy();
+                        spawn_local(async move { policy.serve(*request).await });
+                    }
+                    Command::Forget { keys, done } => {
+                        keys.iter().for_each(|key| self.policy().forget(key));
+                        self.recheck();
+                        let _ = done.send(());
+                    }
+                    Command::Stop => return,
+                }
+            }
+            // while questions keep coming, `wait` returns at once, and the tasks need their turn
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn policy(&self) -> Rc<Policy> {
+        self.policy.borrow().clone()
+    }
+
+    /// Has the log name a source that is down before the first client comes.
+    fn probe(&self) {
+        let policy = self.policy();
+        spawn_local(async move { policy.probe().await });
+    }
+
+    fn reload(&self, source: Option<SourceFile>, list: Option<List>) {
+        self.policy
+            .replace(Rc::new(self.policy().reloaded(source, list)));
+        self.probe();
+        self.recheck();
+    }
+
+    /// Has the shards renew all clients.
+    fn recheck(&self) {
+        // the shards get the earlier verdicts before they are told to recheck
+        self.flush();
+        for inbox in &self.inboxes {
+            inbox.push(ToShard::Recheck);
+        }
+    }
+
+    async fn answer(self: Rc<Self>, shard: u8, weight: usize, question: Question) {
+        let _turn = match question.wish {
+            Action::Publish(_) => self.wills.acquire().await.ok(),
+            _ => None,
+        };
+        let may_decide = weight == 0 || self.await_users().await;
+        let policy = self.policy();
+        let changes = policy.changes();
+        let mut verdict = if may_decide {
+            // boxed, so that a will that waits for its turn is small
+            Box::pin(policy.decide(shard, &question)).await
+        } else {
+            Refusal::unavailable("the cluster's users are not in force on this node yet").into()
+        };
+        if !Rc::ptr_eq(&policy, &self.policy()) || changes != policy.changes() {
+            renew_at_once(&mut verdict);
+        }
+        if weight > 0 {
+            self.metrics.pending.fetch_sub(weight, Relaxed);
+            self.metrics.count_login(&verdict);
+        }
+        self.reply(shard, question.connection, verdict);
+    }
+
+    async fn answer_owner(self: Rc<Self>, shard: u8, connection: ConnectionKey, owner: Identity) {
+        let (policy, cluster) = (self.policy(), self.cluster.proposer.get());
+        let judged = policy.judge_owner(&owner, cluster).await;
+        self.reply(shard, connection, judged.unwrap_or_else(Verdict::from));
+    }
+
+    /// False: the cluster's users have not come into force within the timeout.
+    async fn await_users(&self) -> bool {
+        if *self.cluster.has_users.borrow() {
+            return true;
+        }
+        let (mut has_users, timeout) = (self.cluster.has_users.clone(), self.policy().timeout());
+        let waited = tokio::time::timeout(timeout, has_users.wait_for(|has| *has)).await;
+        matches!(waited, Ok(Ok(_)))
+    }
+
+    fn reply(&self, shard: u8, connection: ConnectionKey, verdict: Verdict) {
+        self.answers.borrow_mut()[usize::from(shard)].push(Answer {
+            connection,
+            verdict,
+        });
+        self.has_answers.notify_one();
+    }
+
+    /// Wakes each shard once for all its answers.
+    fn flush(&self) {
+        for (answers, inbox) in self.answers.borrow_mut().iter_mut().zip(&self.inboxes) {
+            if let Some(last) = answers.pop() {
+                answers
+                    .drain(..)
+                    .for_each(|answer| inbox.push_quietly(ToShard::Auth(answer)));
+                inbox.push(ToShard::Auth(last));
+            }
+        }
+    }
+}
+
+/// A verdict by files or users that were changed meanwhile has missed the shard's recheck.
+fn renew_at_once(verdict: &mut Verdict) {
+    match verdict {
+        Verdict::Grant(grant) => grant.lease.renew_in = Some(Duration::ZERO),
+        Verdict::Renew(permissions) => permissions.renew_in = Some(Duration::ZERO),
+        _ => {}
+    }
+}

@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where users and rules come from. A source only fetches: caching, timeouts and hashing are the caller's.
+
+mod contents;
+mod http;
+mod jwt;
+mod mosquitto;
+mod mysql;
+mod patience;
+mod postgres;
+mod redis;
+mod sql;
+mod stored_rules;
+mod users;
+
+use std::error::Error;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use corqtt_settings::side_file::Block;
+use corqtt_topics::acl::{Matching, Rules};
+use futures_util::future::LocalBoxFuture;
+
+use super::edit::Edit;
+use super::password::{Scheme, Stored};
+
+pub(super) use self::redis::Redis;
+pub(super) use http::{Attempt, Http};
+pub(super) use jwt::Jwt;
+pub(super) use mysql::read as mysql;
+pub(super) use postgres::read as postgres;
+pub(super) use users::Users;
+
+/// A request to a source. The caller drops it at its timeout.
+pub(super) type Lookup<'a, T> = LocalBoxFuture<'a, Result<T, Failure>>;
+
+/// A source. It is built from its file on any thread, and then used on the auth thread only.
+pub(super) trait Source: Send {
+    /// What and where it is, for the log. It holds no secret.
+    fn place(&self) -> String;
+    /// What an operator should know about its settings.
+    fn warning(&self) -> Option<&'static str> {
+        None
+    }
+    /// Whether it is a server, whose answers are cached and change without SIGHUP.
+    fn is_remote(&self) -> bool;
+    fn logins(&self) -> Logins<'_>;
+    /// All rules of `key`.
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>>;
+    /// The rules that every key has beside its own.
+    fn common_rules(&self) -> Option<&Rules> {
+        None
+    }
+    /// `Some` for a server that the HTTP API can change.
+    fn editable(&self) -> Option<&dyn Editable> {
+        None
+    }
+}
+
+/// A server whose users and rules can be listed and changed.
+pub(super) trait Editable {
+    /// Each user's name, and whether the user is allowed.
+    fn users(&self) -> Lookup<'_, Vec<(String, bool)>>;
+    /// The filter and access of each rule, as they are stored.
+    fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>>;
+    /// Gives false if the edit is an update of something that does not exist.
+    fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool>;
+}
+
+/// Who checks a password.
+#[derive(Clone, Copy)]
+pub(super) enum Logins<'a> {
+    /// The broker, against what the source has stored.
+    Stored(&'a dyn Accounts),
+    /// An HTTP service.
+    Service(&'a Http),
+    /// The broker, by its signature: the password is a token.
+    Token(&'a Jwt),
+}
+
+/// A source that stores passwords.
+pub(super) trait Accounts {
+    fn scheme(&self) -> &Scheme;
+    fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account>;
+    /// A value that takes as long to check as a typical user's.
+    fn decoy(&self) -> Stored {
+        self.scheme().decoy()
+    }
+}
+
+/// What a source has under a key.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Account {
+    Unknown,
+    Forbidden(Forbidden),
+    Allowed(Stored),
+    /// The source has the user under this other spelling of the key, as MySQL finds `42` for `042`.
+    Alias(Arc<str>),
+}
+
+/// Why a user who exists may not log in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Forbidden {
+    NotAllowed,
+    Malformed,
+}
+
+impl Forbidden {
+    pub(super) const fn text(self) -> &'static str {
+        match self {
+            Self::NotAllowed => "the user is not allowed",
+            Self::Malformed => "the user's record is malformed",
+        }
+    }
+}
+
+impl Account {
+    fn new(is_allowed: bool, password: Stored) -> Self {
+        if is_allowed {
+            Self::Allowed(password)
+        } else {
+            Self::Forbidden(Forbidden::NotAllowed)
+        }
+    }
+
+    /// The password to check against, or why no password admits this user.
+    pub(super) const fn password(&self) -> Result<&Stored, &'static str> {
+        match self {
+            Self::Unknown | Self::Alias(_) => Err("unknown user"),
+            Self::Forbidden(cause) => Err(cause.text()),
+            Self::Allowed(Stored::Unusable) => {
+                Err("the stored password is missing or does not fit password-hash")
+            }
+            Self::Allowed(stored) => Ok(stored),
+        }
+    }
+}
+
+/// Why a source gave no answer. It holds no secret.
+#[derive(Clone, Debug)]
+pub(super) struct Failure(String);
+
+impl Failure {
+    pub(super) const fn new(text: String) -> Self {
+        Self(text)
+    }
+
+    /// A client library's error with its causes, which often say more than the error itself.
+    fn of(error: &(dyn Error + 'static)) -> Self {
+        let mut text = error.to_string();
+        for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+            let cause = cause.to_string();
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        Self(text)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The rules of a key that has none: they deny everything.
+pub(super) fn no_rules() -> Arc<Rules> {
+    static NONE: LazyLock<Arc<Rules>> =
+        LazyLock::new(|| Arc::new(Rules::new([], Matching::Longest)));
+    NONE.clone()
+}
+
+/// Reads `prefix-match`.
+fn read_matching(root: &mut Block<'_>) -> Matching {
+    match root.take("prefix-match").bool() {
+        Some(true) => Matching::LongestPrefix,
+        Some(false) | None => Matching::Longest,
+    }
+}

@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The users and rules that were read from files, in either format.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use corqtt_settings::side_file::Field;
+use corqtt_topics::acl::{Permission, Rule};
+
+use super::Account;
+use crate::file_rules::{Warnings, read_rules};
+use crate::passwd::document::User;
+use crate::password::{Scheme, Stored};
+
+/// The contents of the files, before the rules are compiled.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) accounts: HashMap<Box<str>, Account>,
+    pub(super) rules: HashMap<Box<str>, Vec<Rule>>,
+    /// The top-level `acl`, for every user.
+    pub(super) common: Vec<Rule>,
+    /// mosquitto's patterns, for anonymous clients too.
+    pub(super) patterns: Vec<Rule>,
+    pub(super) warnings: Warnings,
+    /// The names of users whose stored password does not fit `password-hash`.
+    pub(super) unusable: Vec<String>,
+}
+
+impl Contents {
+    pub(super) fn add_account(&mut self, name: &str, is_allowed: bool, stored: Option<Stored>) {
+        if stored == Some(Stored::Unusable) {
+            self.unusable.push(name.to_owned());
+        }
+        let account = Account::new(is_allowed, stored.unwrap_or(Stored::Unusable));
+        self.accounts.insert(name.into(), account);
+    }
+
+    pub(super) fn read_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme, file: &Path) {
+        let mut user = user.block();
+        let (password, allow) = (user.take("password").text(), user.take("allow").bool());
+        let rules = read_rules(user.take("acl"), file, &mut self.warnings);
+        self.add_user(name, password.as_deref(), allow, rules, scheme);
+    }
+
+    /// Replaces what the file has under `name`.
+    pub(super) fn override_user(&mut self, name: &str, user: Option<&User>, scheme: &Scheme) {
+        self.accounts.remove(name);
+        self.rules.remove(name);
+        if let Some(user) = user {
+            let rule = |(filter, access): &(String, i64)| {
+                Rule::new(filter, Permission::from_number(*access))
+            };
+            let rules = user.acl.iter().map(rule).collect();
+            self.add_user(name, user.password.as_deref(), user.allow, rules, scheme);
+        }
+    }
+
+    fn add_user(
+        &mut self,
+        name: &str,
+        password: Option<&str>,
+        allow: Option<bool>,
+        rules: Vec<Rule>,
+        scheme: &Scheme,
+    ) {
+        // an empty entry is no user
+        if password.is_some() || allow.is_some() || !rules.is_empty() {
+            let stored = password.map(|text| scheme.stored(text.as_bytes()));
+            self.add_account(name, allow.unwrap_or(true), stored);
+        }
+        if !rules.is_empty() {
+            self.rules.insert(name.into(), rules);
+        }
+    }
+}

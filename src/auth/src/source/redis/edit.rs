@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lists and changes the users and rules in Redis.
+
+use std::collections::BTreeMap;
+
+use redis::cmd;
+use serde_json::{Map, Value};
+
+use super::{Redis, parse_record};
+use crate::edit::Edit;
+use crate::source::{Account, Editable, Failure, Lookup};
+
+type Fields = Vec<(Vec<u8>, Vec<u8>)>;
+
+impl Redis {
+    /// Sets fields of a user's record, and keeps its others. Returns false if the user must exist and does not.
+    async fn set_user(
+        &self,
+        key: &str,
+        fields: [(&str, Option<Value>); 2],
+        must_exist: bool,
+    ) -> Result<bool, Failure> {
+        let old = self.record(key).await?;
+        if must_exist && old.is_none() {
+            return Ok(false);
+        }
+        let old = old
+            .filter(|_| must_exist)
+            .and_then(|old| serde_json::from_slice(&old).ok());
+        let mut record: Map<String, Value> = old.unwrap_or_default();
+        for (name, value) in fields {
+            if let Some(value) = value {
+                record.retain(|other, _| !other.eq_ignore_ascii_case(name));
+                record.insert(name.to_owned(), value);
+            }
+        }
+        let record = Value::from(record).to_string();
+        self.query::<()>(cmd("HSET").arg(&self.auth_prefix).arg(key).arg(record))
+            .await?;
+        Ok(true)
+    }
+}
+
+impl Editable for Redis {
+    fn users(&self) -> Lookup<'_, Vec<(String, bool)>> {
+        Box::pin(async move {
+            // in pages, so that logins do not wait behind one long command
+            let (mut users, mut cursor) = (BTreeMap::new(), 0);
+            loop {
+                let (next, page): (u64, Fields) = self
+                    .query(
+                        cmd("HSCAN")
+                            .arg(&self.auth_prefix)
+                            .arg(cursor)
+                            .arg("COUNT")
+                            .arg(1000),
+                    )
+                    .await?;
+                for (name, record) in page {
+                    let is_allowed = matches!(
+                        parse_record(&record, &self.scheme),
+                        Some(Account::Allowed(_))
+                    );
+                    users.insert(String::from_utf8_lossy(&name).into_owned(), is_allowed);
+                }
+                if next == 0 {
+                    return Ok(users.into_iter().collect());
+                }
+                cursor = next;
+            }
+        })
+    }
+
+    fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>> {
+        Box::pin(self.stored_rules(key))
+    }
+
+    fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool> {
+        let fields = |password: Option<&str>, allow: Option<bool>| {
+            [
+                ("password", password.map(Value::from)),
+                ("allow", allow.map(Value::from)),
+            ]
+        };
+        Box::pin(async move {
+            let rules = self.rules_key(key);
+            match edit {
+                Edit::PutUser { password, allow } => {
+                    return self
+                        .set_user(key, fields(Some(password), Some(*allow)), false)
+                        .await;
+                }
+                Edit::UpdateUser { password, allow } => {
+                    return self
+                        .set_user(key, fields(password.as_deref(), *allow), true)
+                        .await;
+                }
+                Edit::DeleteUser => {
+                    self.query::<()>(cmd("HDEL").arg(&self.auth_prefix).arg(key))
+                        .await?;
+                    self.query::<()>(cmd("DEL").arg(rules)).await?;
+                }
+                Edit::UpdateRule { filter, .. }
+                    if !self
+                        .query::<bool>(cmd("HEXISTS").arg(&rules).arg(filter))
+                        .await? =>
+                {
+                    return Ok(false);
+                }
+                Edit::PutRule { filter, access } | Edit::UpdateRule { filter, access } => {
+                    self.query::<()>(cmd("HSET").arg(rules).arg(filter).arg(access))
+                        .await?
+                }
+                Edit::DeleteRule { filter } => {
+                    self.query::<()>(cmd("HDEL").arg(rules).arg(filter)).await?
+                }
+            }
+            Ok(true)
+        })
+    }
+}

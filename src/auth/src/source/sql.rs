@@ -1,0 +1,264 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Users and rules in two SQL tables, in comqtt's layout: what MySQL and PostgreSQL have in common.
+//!
+//! - A lookup is one text in one message, with its own time limit. Nothing is prepared, because a pooler may send the next
+//!   message to another server connection.
+//! - The names of tables and columns come from the operator and enter the SQL as they are. Every other text enters it through
+//!   [`Database::literal`].
+//! - The database compares a key by the column's type and collation, which lets it use the index. It may therefore find other
+//!   spellings, so every lookup also selects the key that the row holds.
+
+mod database;
+mod edit;
+mod pool;
+mod tls;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_topics::acl::{Matching, Permission, Rules};
+use tokio::time::Instant;
+
+pub(super) use self::database::{Answer, Database, Dsn, Error, Fault};
+use self::pool::{Pool, Row, Select};
+pub(super) use self::tls::{SslMode, Tls, TlsFiles};
+use corqtt_settings::side_file::Block;
+
+use super::stored_rules::{self, DENY, StoredRule};
+use super::{Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching};
+use crate::password::{Scheme, Stored};
+
+pub(crate) struct Sql<D: Database> {
+    pool: Arc<Pool<D>>,
+    timeout: Duration,
+    users: Table,
+    rules: Table,
+    scheme: Scheme,
+    matching: Matching,
+}
+
+/// The names of a table, its key column and its two other columns.
+struct Table {
+    name: String,
+    key: String,
+    columns: [String; 2],
+    /// The names that a SELECT gives to the key and the columns.
+    labels: [&'static str; 3],
+}
+
+/// The rows of the rules table that the database finds for a key.
+#[derive(Default)]
+struct RuleRows {
+    /// The key's rules, each with the spelling of the key in its row.
+    own: Vec<(Arc<str>, StoredRule)>,
+    /// Rules under a spelling that belongs to no user.
+    unowned: Vec<StoredRule>,
+}
+
+impl<D: Database> Sql<D> {
+    /// Reads all but the keys of `dsn` that `database` was made from.
+    pub(super) fn read(
+        root: &mut Block<'_>,
+        dsn: &mut Block<'_>,
+        database: D,
+        timeout: Duration,
+    ) -> Self {
+        let (mut auth, mut acl) = (root.take("auth").block(), root.take("acl").block());
+        for unused in ["publish", "subscribe", "pubsub"] {
+            acl.take(unused);
+        }
+        let users = Table {
+            name: name(&mut auth, "table", "auth"),
+            key: name(&mut auth, "user-column", "username"),
+            columns: [
+                name(&mut auth, "password-column", "password"),
+                name(&mut auth, "allow-column", "allow"),
+            ],
+            labels: ["corqtt_user", "corqtt_password", "corqtt_allow"],
+        };
+        let rules = Table {
+            name: name(&mut acl, "table", "acl"),
+            key: name(&mut acl, "user-column", "username"),
+            columns: [
+                name(&mut acl, "topic-column", "topic"),
+                name(&mut acl, "access-column", "access"),
+            ],
+            labels: ["corqtt_user", "corqtt_topic", "corqtt_access"],
+        };
+        Self {
+            pool: Arc::new(Pool::read(dsn, database, timeout)),
+            timeout,
+            users,
+            rules,
+            scheme: Scheme::read(&mut auth, Scheme::Plain),
+            matching: read_matching(root),
+        }
+    }
+
+    /// When the caller gives up a request that begins now.
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    async fn rows(&self, table: &Table, key: &str, deadline: Instant) -> Result<Vec<Row>, Failure> {
+        let Table { name, labels, .. } = table;
+        let [own, first, second] = [&table.key, &table.columns[0], &table.columns[1]];
+        let columns = labelled::<D>([own, first, second], *labels);
+        let literal = self.pool.database().literal(key);
+        let select = Select {
+            body: format!("{columns} FROM {name} WHERE {own} = {literal}"),
+            labels: *labels,
+            has_ascii_key: key.is_ascii(),
+        };
+        self.pool.fetch(select, deadline).await
+    }
+
+    /// The first row that spells the key as it was asked for counts. A key that a row holds is therefore never an alias.
+    async fn find_account(&self, key: &str, deadline: Instant) -> Result<Account, Failure> {
+        let rows = self.rows(&self.users, key, deadline).await?;
+        let exact = rows.iter().find(|row| spelling(row) == Some(key));
+        Ok(match (exact, rows.first().map(spelling)) {
+            (Some([_, password, allow]), _) => {
+                let password = password.as_deref();
+                let password = password.map_or(Stored::Unusable, |text| self.scheme.stored(text));
+                Account::new(is_true(allow.as_deref()), password)
+            }
+            (None, Some(Some(other))) => Account::Alias(other.into()),
+            (None, Some(None)) => Account::Forbidden(Forbidden::Malformed),
+            (None, None) => Account::Unknown,
+        })
+    }
+
+    /// Rows under another spelling are read again after their owners. If their user was deleted between the two queries,
+    /// the users table would give that spelling, and so its rules, to `key`.
+    async fn find_rules(&self, key: &str, deadline: Instant) -> Result<RuleRows, Failure> {
+        let mut rows = self.rows(&self.rules, key, deadline).await?;
+        loop {
+            let found = self.sort_by_owner(key, &rows, deadline).await?;
+            if rows.iter().all(|row| spelling(row) == Some(key)) {
+                return Ok(found);
+            }
+            let again = self.rows(&self.rules, key, deadline).await?;
+            if BTreeSet::from_iter(&again) == BTreeSet::from_iter(&rows) {
+                return Ok(found);
+            }
+            if Instant::now() >= deadline {
+                let text = "a user's rules changed during every lookup until the timeout";
+                return Err(Failure::new(text.to_owned()));
+            }
+            rows = again;
+        }
+    }
+
+    /// A rule under another spelling of `key` belongs to the user whom the users table finds for that spelling.
+    async fn sort_by_owner(
+        &self,
+        key: &str,
+        rows: &[Row],
+        deadline: Instant,
+    ) -> Result<RuleRows, Failure> {
+        let own: Arc<str> = key.into();
+        let mut owners = HashMap::from([(own.clone(), Some(own))]);
+        let mut found = RuleRows::default();
+        for row in rows {
+            let rule = stored_rules::of_bytes(row[1].as_deref(), row[2].as_deref());
+            let Some(spelling) = spelling(row).map(Arc::<str>::from) else {
+                found.unowned.push(rule);
+                continue;
+            };
+            if !owners.contains_key(&spelling) {
+                let owner = match self.find_account(&spelling, deadline).await? {
+                    Account::Unknown => None,
+                    Account::Alias(owner) => Some(owner),
+                    Account::Allowed(_) | Account::Forbidden(_) => Some(spelling.clone()),
+                };
+                owners.insert(spelling.clone(), owner);
+            }
+            match owners[&spelling].as_deref() {
+                Some(owner) if owner == key => found.own.push((spelling, rule)),
+                Some(_) => {}
+                None => found.unowned.push(rule),
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// The pool's tasks outlive a reload, and the new source may need the server connections that the old pool holds.
+impl<D: Database> Drop for Sql<D> {
+    fn drop(&mut self) {
+        self.pool.shut_down();
+    }
+}
+
+impl<D: Database> Source for Sql<D> {
+    fn place(&self) -> String {
+        self.pool.database().place()
+    }
+
+    fn warning(&self) -> Option<&'static str> {
+        self.pool.database().tls().warning()
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn editable(&self) -> Option<&dyn super::Editable> {
+        Some(self)
+    }
+
+    fn logins(&self) -> Logins<'_> {
+        Logins::Stored(self)
+    }
+
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
+        Box::pin(async move {
+            let RuleRows { own, unowned } = self.find_rules(key, self.deadline()).await?;
+            // a rule without an owner may have been meant for this key: it grants nothing, and what it forbids holds
+            let denies = unowned
+                .into_iter()
+                .filter(|(_, access)| Permission::from_number(*access) != Permission::ReadWrite)
+                .map(|(filter, _)| (filter, DENY));
+            let all: Vec<_> = own
+                .into_iter()
+                .map(|(_, rule)| rule)
+                .chain(denies)
+                .collect();
+            Ok(stored_rules::compile(&all, self.matching))
+        })
+    }
+}
+
+impl<D: Database> Accounts for Sql<D> {
+    fn scheme(&self) -> &Scheme {
+        &self.scheme
+    }
+
+    fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
+        Box::pin(self.find_account(key, self.deadline()))
+    }
+}
+
+fn name(block: &mut Block<'_>, key: &'static str, default: &str) -> String {
+    block.take(key).text().unwrap_or_else(|| default.to_owned())
+}
+
+/// The list of a SELECT.
+fn labelled<D: Database>(columns: [&str; 3], labels: [&str; 3]) -> String {
+    let item = |at: usize| format!("{} AS {}", D::text(columns[at]), labels[at]);
+    [0, 1, 2].map(item).join(", ")
+}
+
+/// The key as a row holds it; `None` if it is NULL or not UTF-8.
+fn spelling([key, ..]: &Row) -> Option<&str> {
+    str::from_utf8(key.as_deref()?).ok()
+}
+
+/// An integer other than 0, a boolean of PostgreSQL, or a BIT(1) of MySQL, each as text.
+fn is_true(value: Option<&[u8]>) -> bool {
+    let text = str::from_utf8(value.unwrap_or_default());
+    let text = text.unwrap_or_default().trim();
+    matches!(text, "true" | "\x01") || text.parse::<i128>().is_ok_and(|number| number != 0)
+}

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lists and changes the users and rules in SQL. A change is one transaction, and touches only rows that a lookup of
+//! exactly its key would use.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::{Database, Row, RuleRows, Select, Sql, Table, is_true, labelled};
+use crate::edit::Edit;
+use crate::source::{Account, Editable, Failure, Lookup};
+
+/// The statements of a change; `None` if it updates something that does not exist.
+type Plan = Option<Vec<String>>;
+
+impl<D: Database> Editable for Sql<D> {
+    fn users(&self) -> Lookup<'_, Vec<(String, bool)>> {
+        Box::pin(async move {
+            let Table { name, key, .. } = &self.users;
+            let labels = self.users.labels;
+            let columns = labelled::<D>([key, "NULL", &self.users.columns[1]], labels);
+            let select = Select {
+                body: format!("{columns} FROM {name}"),
+                labels,
+                has_ascii_key: true,
+            };
+            let user = |[name, _, allow]: Row| {
+                let name = String::from_utf8_lossy(&name?).into_owned();
+                Some((name, is_true(allow.as_deref())))
+            };
+            let rows = self.pool.scan(select, self.deadline()).await?;
+            Ok(rows.into_iter().filter_map(user).collect())
+        })
+    }
+
+    fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>> {
+        Box::pin(async move {
+            let found = self.find_rules(key, self.deadline()).await?;
+            Ok(found.own.into_iter().map(|(_, rule)| rule).collect())
+        })
+    }
+
+    fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            let Some(statements) = self.plan(key, edit, deadline).await? else {
+                return Ok(false);
+            };
+            if !statements.is_empty() {
+                self.pool.change(statements, deadline).await?;
+            }
+            Ok(true)
+        })
+    }
+}
+
+impl<D: Database> Sql<D> {
+    async fn plan(&self, key: &str, edit: &Edit, deadline: Instant) -> Result<Plan, Failure> {
+        let (users, rules) = (&self.users, &self.rules);
+        let account = async || self.find_account(key, deadline).await;
+        let rule_rows = async || self.find_rules(key, deadline).await;
+        Ok(match edit {
+            Edit::PutUser { password, allow } => Some(match account().await? {
+                Account::Unknown => vec![self.insert(users, key, password, (*allow).into())],
+                Account::Alias(other) => return Err(taken_for(&other)),
+                _ => self.update_user(key, Some(password), Some(*allow)),
+            }),
+            Edit::UpdateUser { password, allow } => exists(&account().await?)
+                .then(|| self.update_user(key, password.as_deref(), *allow)),
+            Edit::DeleteUser => {
+                let of_rules = self.rule_conditions(&rule_rows().await?, None);
+                let mut statements: Vec<_> = of_rules.iter().map(|of| delete(rules, of)).collect();
+                if exists(&account().await?) {
+                    statements.push(delete(users, &self.key_condition(users, key)));
+                }
+                Some(statements)
+            }
+            Edit::PutRule { filter, access } | Edit::UpdateRule { filter, access } => {
+                let found = rule_rows().await?;
+                let conditions = self.rule_conditions(&found, Some(filter));
+                let set = format!("{} = {}", rules.columns[1], D::number(*access));
+                match edit {
+                    _ if !conditions.is_empty() => Some(
+                        conditions
+                            .iter()
+                            .map(|of| update(rules, &set, of))
+                            .collect(),
+                    ),
+                    Edit::PutRule { .. } => match account().await? {
+                        Account::Alias(other) => return Err(taken_for(&other)),
+                        Account::Unknown if !found.unowned.is_empty() => {
+                            let text =
+                                "the rules table holds this name in another spelling; use that one";
+                            return Err(Failure::new(text.to_owned()));
+                        }
+                        _ => Some(vec![self.insert(rules, key, filter, *access)]),
+                    },
+                    _ => None,
+                }
+            }
+            Edit::DeleteRule { filter } => {
+                let conditions = self.rule_conditions(&rule_rows().await?, Some(filter));
+                Some(conditions.iter().map(|of| delete(rules, of)).collect())
+            }
+        })
+    }
+
+    fn insert(&self, table: &Table, key: &str, text: &str, number: i64) -> String {
+        let database = self.pool.database();
+        let columns = [table.key.as_str(), &table.columns[0], &table.columns[1]].join(", ");
+        let values = [
+            database.literal(key),
+            database.literal(text),
+            D::number(number),
+        ];
+        let values = values.join(", ");
+        format!("INSERT INTO {} ({columns}) VALUES ({values})", table.name)
+    }
+
+    fn update_user(&self, key: &str, password: Option<&str>, allow: Option<bool>) -> Vec<String> {
+        let values = [
+            password.map(|password| self.pool.database().literal(password)),
+            allow.map(|allow| D::number(allow.into())),
+        ];
+        let set =
+            |(column, value): (&String, Option<String>)| Some(format!("{column} = {}", value?));
+        let columns = self.users.columns.iter();
+        let sets: Vec<_> = columns.zip(values).filter_map(set).collect();
+        if sets.is_empty() {
+            return Vec::new();
+        }
+        let condition = self.key_condition(&self.users, key);
+        vec![update(&self.users, &sets.join(", "), &condition)]
+    }
+
+    /// The first comparison uses the index, and the second leaves out other spellings.
+    fn key_condition(&self, table: &Table, key: &str) -> String {
+        let (database, column) = (self.pool.database(), &table.key);
+        let (literal, exact) = (database.literal(key), database.is_exactly(column, key));
+        format!("{column} = {literal} AND {exact}")
+    }
+
+    /// A condition for each spelling under which the key has a rule with `filter`, or any rule.
+    fn rule_conditions(&self, found: &RuleRows, filter: Option<&str>) -> Vec<String> {
+        let rows = found.own.iter();
+        let rows = rows.filter(|(_, (own, _))| filter.is_none_or(|filter| filter == own));
+        let spellings: BTreeSet<&str> = rows.map(|(spelling, _)| &**spelling).collect();
+        let condition = |spelling| {
+            let of_key = self.key_condition(&self.rules, spelling);
+            let Some(filter) = filter else {
+                return of_key;
+            };
+            let of_filter = self
+                .pool
+                .database()
+                .is_exactly(&self.rules.columns[0], filter);
+            format!("{of_key} AND {of_filter}")
+        };
+        spellings.into_iter().map(condition).collect()
+    }
+}
+
+const fn exists(account: &Account) -> bool {
+    matches!(account, Account::Allowed(_) | Account::Forbidden(_))
+}
+
+fn update(table: &Table, set: &str, condition: &str) -> String {
+    format!("UPDATE {} SET {set} WHERE {condition}", table.name)
+}
+
+fn delete(table: &Table, condition: &str) -> String {
+    format!("DELETE FROM {} WHERE {condition}", table.name)
+}
+
+fn taken_for(user: &str) -> Failure {
+    Failure::new(format!(
+        "the database takes this name for the user {user:?}; use that spelling, or another name"
+    ))
+}

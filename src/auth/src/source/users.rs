@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Users and rules in files: the `users` block of the source's file, or the two files of mosquitto that it names.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use corqtt_settings::side_file::Block;
+use corqtt_topics::acl::{Matching, Rule, Rules};
+
+use super::contents::Contents;
+use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
+use crate::file_rules::read_rules;
+use crate::interner::Interner;
+use crate::passwd::edit::Entries;
+use crate::password::{Scheme, Stored};
+
+pub(crate) struct Users {
+    place: String,
+    scheme: Scheme,
+    accounts: HashMap<Box<str>, Account>,
+    /// Each with the common rules joined in.
+    rules: HashMap<Box<str>, Arc<Rules>>,
+    /// For a key without rules of its own.
+    common: Arc<Rules>,
+    /// The rules of the empty key, without the top-level `acl`.
+    anonymous: Arc<Rules>,
+}
+
+impl Users {
+    /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
+    pub(crate) fn read(
+        root: &mut Block<'_>,
+        path: &Path,
+        overrides: &Entries,
+        warnings: &mut Vec<String>,
+        located: &mut Vec<String>,
+    ) -> Self {
+        let scheme = Scheme::read(root, Scheme::Auto);
+        let mut matching = read_matching(root);
+        let [users, passwords, acl] =
+            ["users", "mosquitto-passwords", "mosquitto-acl"].map(|key| root.take(key));
+        if users.is_present() && (passwords.is_present() || acl.is_present()) {
+            users.refuse("cannot be combined with mosquitto-passwords or mosquitto-acl");
+        }
+        // `corqtt passwd` and the cluster read it
+        let _ = root.take("restore-users").bool();
+        let mut contents = Contents::default();
+        contents.common = read_rules(root.take("acl"), path, &mut contents.warnings);
+        for (name, user) in users.entries() {
+            contents.read_user(&name, user, &scheme, path);
+        }
+        for (name, user) in overrides {
+            contents.override_user(name, user.as_ref(), &scheme);
+        }
+        mosquitto::read_passwords(&passwords, &scheme, &mut contents);
+        mosquitto::read_acl(&acl, &mut contents);
+        if acl.is_present() {
+            matching = Matching::Mosquitto;
+        } else if passwords.is_present() && contents.common.is_empty() {
+            warnings.push(
+                "there is no mosquitto-acl, so every user may use every topic, as in mosquitto"
+                    .to_owned(),
+            );
+            contents.patterns = Rules::allow_all().rules().to_vec();
+        }
+        if let Some(first) = contents.unusable.first() {
+            let count = contents.unusable.len();
+            warnings.push(format!(
+                "the stored password of {count} user(s), first {first:?}, does not fit password-hash, so no password admits them"
+            ));
+        }
+        if contents.accounts.is_empty() {
+            warnings.push(format!(
+                "there are no users; add one with `corqtt passwd {} USER --acl '#=3'`, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
+                path.display()
+            ));
+        }
+        located.extend(std::mem::take(&mut contents.warnings).into_lines());
+        Self::compile(contents, scheme, matching, path)
+    }
+
+    pub(crate) fn anonymous_rules(&self) -> Arc<Rules> {
+        self.anonymous.clone()
+    }
+
+    fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
+        let mut interner = Interner::<Rules>::default();
+        let mut join = |own: Vec<Rule>| {
+            interner.intern(Rules::new(
+                own.into_iter()
+                    .chain(contents.common.clone())
+                    .chain(contents.patterns.clone()),
+                matching,
+            ))
+        };
+        let nameless = contents.rules.get("").into_iter().flatten();
+        let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
+        Self {
+            anonymous: Arc::new(anonymous),
+            place: format!("{} users of {}", contents.accounts.len(), path.display()),
+            common: join(Vec::new()),
+            rules: contents
+                .rules
+                .into_iter()
+                .map(|(name, own)| (name, join(own)))
+                .collect(),
+            accounts: contents.accounts,
+            scheme,
+        }
+    }
+}
+
+impl Source for Users {
+    fn place(&self) -> String {
+        self.place.clone()
+    }
+
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    fn logins(&self) -> Logins<'_> {
+        Logins::Stored(self)
+    }
+
+    fn common_rules(&self) -> Option<&Rules> {
+        Some(&self.common)
+    }
+
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
+        Box::pin(async { Ok(self.rules.get(key).unwrap_or(&self.common).clone()) })
+    }
+}
+
+impl Accounts for Users {
+    fn scheme(&self) -> &Scheme {
+        &self.scheme
+    }
+
+    fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
+        Box::pin(async { Ok(self.accounts.get(key).cloned().unwrap_or(Account::Unknown)) })
+    }
+
+    fn decoy(&self) -> Stored {
+        let any = self
+            .accounts
+            .values()
+            .find_map(|account| account.password().ok());
+        any.cloned().unwrap_or_else(|| self.scheme.decoy())
+    }
+}

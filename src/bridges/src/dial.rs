@@ -1,0 +1,345 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Connects to a remote broker, and says what to do if that fails.
+
+use std::io;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use corqtt_codec::{PropertiesBuf, QoS, ReasonCode};
+use corqtt_platform::blocking::blocking;
+use corqtt_settings::bridges::{Endpoint, MqttBridgeSettings};
+use corqtt_settings::{Host, side_file};
+use corqtt_shards::VIA_PROPERTY;
+use corqtt_tls as tls;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_tungstenite::client_async_with_config;
+use tokio_tungstenite::tungstenite::ClientRequestBuilder;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+
+use super::handshake::{self, Accepted, Failure};
+use super::limits::Limits;
+use super::link::{Link, Socket, Stream};
+use super::placement::Placement;
+
+/// For each IP address of a name.
+const TCP_TIMEOUT: Duration = Duration::from_secs(5);
+/// For the TLS and WebSocket handshakes together, and again for CONNACK.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+const INFLIGHT_DEFAULT: usize = 2048;
+/// mosquitto's default `max_inflight_messages`. MQTT 3 cannot announce such a limit, nor refuse what exceeds it.
+const MQTT3_QOS2_INFLIGHT: usize = 20;
+const WEBSOCKET_MESSAGE_BYTES_MIN: usize = 64 << 20;
+
+/// A connection that the remote has accepted.
+pub(super) struct Dialed {
+    pub(super) link: Link,
+    pub(super) accepted: Accepted,
+    /// The index in the bridge's addresses.
+    pub(super) endpoint: usize,
+    /// The remote has refused bit 0x80, so it returns the bridge's own messages.
+    pub(super) echoes: bool,
+}
+
+/// One pass over the addresses.
+pub(super) struct Round {
+    pub(super) dialed: Option<Dialed>,
+    pub(super) errors: Vec<String>,
+    /// A CONNECT got no answer, and may have begun an empty session.
+    pub(super) is_in_doubt: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) settings: Arc<MqttBridgeSettings>,
+    /// The limits of this broker.
+    pub(super) local: Limits,
+    pub(super) broker_id: String,
+    pub(super) placement: Placement,
+}
+
+impl Dialer {
+    pub(super) async fn round(self) -> Round {
+        let mut round = Round {
+            dialed: None,
+            errors: Vec::new(),
+            is_in_doubt: false,
+        };
+        for (index, endpoint) in self.settings.endpoints.iter().enumerate() {
+            match self.dial(index, &mut round.is_in_doubt).await {
+                Ok(dialed) => {
+                    round.dialed = Some(dialed);
+                    break;
+                }
+                Err(error) => round.errors.push(format!("{endpoint}: {error:#}")),
+            }
+        }
+        round
+    }
+
+    /// Sends no CONNECT, which would take the session from a fallback in the same cluster.
+    pub(super) async fn reaches_first_address(self) -> bool {
+        self.open(&self.settings.endpoints[0]).await.is_ok()
+    }
+
+    async fn dial(&self, endpoint: usize, is_in_doubt: &mut bool) -> anyhow::Result<Dialed> {
+        let settings = self.settings.clone();
+        let password = blocking(move || password(&settings)).await?;
+        let settings = &*self.settings;
+        let mut via = PropertiesBuf::new();
+        via.user_property(VIA_PROPERTY, &self.broker_id)?;
+        let mut connect = handshake::connect(
+            settings.version,
+            &settings.client_id,
+            settings.state_topic.as_deref(),
+        );
+        connect.bridge = settings.try_private && !settings.version.is_v5();
+        connect.clean_start = settings.clean_session;
+        connect
+            .session_expiry_secs
+            .take_if(|_| settings.clean_session);
+        connect.keep_alive_secs = settings.keep_alive_secs;
+        connect.username = settings.username.as_deref();
+        connect.password = password.as_deref().map(str::as_bytes);
+        connect.receive_maximum =
+            NonZeroU16::new(self.local.inflight_max as u16).unwrap_or(NonZeroU16::MAX);
+        connect.user_properties = via.user_properties();
+        if let Some(will) = &mut connect.will {
+            (will.qos, will.retain) = (will.qos.min(settings.qos_max), settings.retain);
+        }
+        loop {
+            let stream = self.open(&settings.endpoints[endpoint]).await?;
+            // a node that was paused must not take the remote session from its successor
+            ensure!(
+                self.placement.is_here(),
+                "this node is cut off from its cluster; see /readyz"
+            );
+            let mut link = Link::new(stream, settings.version, self.local.packet_bytes_max);
+            let answer = timeout(
+                HANDSHAKE_TIMEOUT,
+                handshake::perform(&mut link, connect.clone()),
+            )
+            .await;
+            let (reason, text) = match answer
+                .unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into())))
+            {
+                Ok(mut accepted) => {
+                    narrow(&mut accepted.limits, settings);
+                    return Ok(Dialed {
+                        link,
+                        accepted,
+                        endpoint,
+                        echoes: !connect.bridge && !settings.version.is_v5(),
+                    });
+                }
+                Err(Failure::Refused(reason, text)) => (reason, text),
+                Err(Failure::NoMqtt) => bail!(
+                    "the answer is no CONNACK; check the scheme and port in address, and protocol"
+                ),
+                Err(Failure::Io(error)) => {
+                    *is_in_doubt = true;
+                    return Err(no_connack(&error, &settings.endpoints[endpoint]));
+                }
+            };
+            match (reason, &mut connect.will) {
+                (ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, _) if connect.bridge => {
+                    connect.bridge = false
+                }
+                (ReasonCode::RETAIN_NOT_SUPPORTED, Some(will)) if will.retain => {
+                    will.retain = false
+                }
+                (ReasonCode::QOS_NOT_SUPPORTED, Some(will)) if will.qos > QoS::AtMostOnce => {
+                    will.qos = QoS::AtMostOnce
+                }
+                _ => bail!("refused with {text}; {}", advice(reason)),
+            }
+        }
+    }
+
+    async fn open(&self, endpoint: &Endpoint) -> anyhow::Result<Stream> {
+        let settings = self.settings.clone();
+        let tls = if endpoint.is_tls {
+            Some(blocking(move || tls_config(&settings)).await?)
+        } else {
+            None
+        };
+        let mut socket: Box<dyn Socket> = Box::new(tcp(endpoint).await?);
+        let layers = async {
+            if let Some(config) = tls {
+                let name = match &endpoint.address.host {
+                    Host::Ip(ip) => ServerName::from(*ip),
+                    Host::Name(name) => ServerName::try_from(name.clone())?,
+                    Host::All => bail!("the address has no host"),
+                };
+                socket = Box::new(
+                    TlsConnector::from(config)
+                        .connect(name, socket)
+                        .await
+                        .map_err(|error| tls_failure(&error))?,
+                );
+            }
+            let Some(url) = &endpoint.websocket else {
+                return Ok(Stream::Plain(socket));
+            };
+            let request =
+                ClientRequestBuilder::new(url.expose().parse()?).with_sub_protocol("mqtt");
+            let bytes_max =
+                Some(WEBSOCKET_MESSAGE_BYTES_MIN.max(2 * self.local.packet_bytes_max as usize));
+            let config = WebSocketConfig::default()
+                .max_message_size(bytes_max)
+                .max_frame_size(bytes_max);
+            match client_async_with_config(request, socket, Some(config)).await {
+                Ok((socket, _)) => Ok(Stream::WebSocket(Box::new(socket))),
+                Err(error) => {
+                    bail!("no WebSocket ({error}); check the scheme, port and path in address")
+                }
+            }
+        };
+        timeout(HANDSHAKE_TIMEOUT, layers)
+            .await
+            .map_err(|_| anyhow!("the handshake timed out; check the scheme and port in address"))?
+    }
+}
+
+async fn tcp(endpoint: &Endpoint) -> anyhow::Result<TcpStream> {
+    let address = endpoint.address.clone();
+    let resolved = blocking(move || address.resolve()).await;
+    let mut failure = io::Error::from(io::ErrorKind::TimedOut);
+    for address in resolved
+        .map_err(|error| anyhow!("cannot resolve the name ({error}); check address and DNS"))?
+    {
+        match timeout(TCP_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(socket)) => {
+                socket.set_nodelay(true)?;
+                return Ok(socket);
+            }
+            Ok(Err(error)) => failure = error,
+            Err(_) => {}
+        }
+    }
+    bail!("cannot connect ({failure}); check address, the firewall, and that the remote is running")
+}
+
+/// Lowers the limits of the remote's CONNACK to those of the settings.
+fn narrow(limits: &mut Limits, settings: &MqttBridgeSettings) {
+    limits.inflight_max = limits
+        .inflight_max
+        .min(settings.inflight_max.unwrap_or(INFLIGHT_DEFAULT));
+    if settings.inflight_max.is_none() && !limits.version.is_v5() {
+        limits.qos2_inflight_max = MQTT3_QOS2_INFLIGHT;
+    }
+    limits.qos_max = limits.qos_max.min(settings.qos_max);
+    limits.retain &= settings.retain;
+    limits.packet_bytes_max = limits
+        .packet_bytes_max
+        .min(settings.packet_bytes_max.unwrap_or(u32::MAX));
+}
+
+/// Reads the files that a connection needs.
+pub(super) fn check_files(settings: &MqttBridgeSettings) -> anyhow::Result<()> {
+    if settings.endpoints.iter().any(|endpoint| endpoint.is_tls) {
+        tls_config(settings)?;
+    }
+    password(settings).map(drop)
+}
+
+fn password(settings: &MqttBridgeSettings) -> anyhow::Result<Option<String>> {
+    let password = match (&settings.password_file, &settings.password) {
+        (Some(path), _) => {
+            let text = side_file::read_text(path).with_context(|| {
+                format!("check password-file: {} cannot be read", path.display())
+            })?;
+            let line = text
+                .lines()
+                .map(|line| line.trim_matches('\r'))
+                .find(|line| !line.is_empty());
+            line.with_context(|| {
+                format!(
+                    "password-file {} is empty; write the password into it",
+                    path.display()
+                )
+            })?
+            .to_owned()
+        }
+        (None, Some(password)) => password.expose().to_owned(),
+        (None, None) => return Ok(None),
+    };
+    ensure!(
+        password.len() <= usize::from(u16::MAX),
+        "the password is longer than 65,535 bytes; check password-file"
+    );
+    Ok(Some(password))
+}
+
+fn tls_config(settings: &MqttBridgeSettings) -> anyhow::Result<Arc<rustls::ClientConfig>> {
+    let identity = settings
+        .identity
+        .as_ref()
+        .map(|(chain, key)| (&**chain, &**key));
+    let mut config =
+        tls::client(settings.ca_cert.as_deref(), identity).context("check the files in tls")?;
+    Arc::make_mut(&mut config).alpn_protocols = settings
+        .alpn
+        .iter()
+        .map(|name| name.clone().into_bytes())
+        .collect();
+    Ok(config)
+}
+
+fn tls_failure(error: &io::Error) -> anyhow::Error {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        // the library's text has the current time, so each attempt would look like a new error
+        Some(rustls::Error::InvalidCertificate(
+            ExpiredContext { .. } | NotValidYetContext { .. },
+        )) => anyhow!(
+            "the remote's certificate has expired or is not valid yet; renew it, or check this machine's clock"
+        ),
+        Some(rustls::Error::InvalidCertificate(why)) => anyhow!(
+            "the remote's certificate is not trusted ({why}); check tls.ca-cert and the host name in address"
+        ),
+        Some(rustls::Error::AlertReceived(alert)) => anyhow!(
+            "the remote refuses TLS ({alert:?}); check the certificate in tls.client-cert, and tls.alpn"
+        ),
+        _ => anyhow!("the TLS handshake failed; check that the port in address speaks TLS"),
+    }
+}
+
+fn no_connack(error: &io::Error, endpoint: &Endpoint) -> anyhow::Error {
+    let suspect = if endpoint.is_tls {
+        "the certificate in tls.client-cert"
+    } else {
+        "the scheme and port in address"
+    };
+    match error.kind() {
+        // in TLS 1.3 the verdict on a client certificate follows the handshake
+        io::ErrorKind::InvalidData => tls_failure(error),
+        io::ErrorKind::TimedOut => {
+            anyhow!("CONNECT got no answer; check the network, and the port in address")
+        }
+        _ => anyhow!(
+            "closed without CONNACK; check {suspect}; cloud services may need try-private: false and notifications: false"
+        ),
+    }
+}
+
+/// The next step after a CONNACK or DISCONNECT with this code.
+pub(super) const fn advice(reason: ReasonCode) -> &'static str {
+    match reason {
+        ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED => {
+            "check username, the password, and that user's permissions at the remote"
+        }
+        ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => "choose another protocol",
+        ReasonCode::CLIENT_IDENTIFIER_NOT_VALID | ReasonCode::SESSION_TAKEN_OVER => {
+            "choose a client-id that no other client of the remote has"
+        }
+        ReasonCode::TOPIC_NAME_INVALID => "check the prefixes, or set notifications: false",
+        ReasonCode::MESSAGE_RATE_TOO_HIGH => "lower rate",
+        ReasonCode::PACKET_TOO_LARGE => "set max-packet-size",
+        _ => "if this lasts, see the remote's log",
+    }
+}

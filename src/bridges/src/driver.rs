@@ -1,0 +1,249 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Drives a relay: sockets, timers, reconnects, and the return from a fallback address.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::kernel;
+use corqtt_settings::bridges::MqttBridgeSettings;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::dial::{Dialer, Round};
+use super::pacing::Backoff;
+use super::relay::{LeftOpen, Lost, Relay};
+
+const TICK: Duration = Duration::from_millis(100);
+/// How long each step of closing waits for a broker.
+const CLOSE_STEP: Duration = Duration::from_secs(1);
+/// How often a bridge on a fallback looks for its first address. The time doubles after each return that fails.
+const RETURN_MIN: Duration = Duration::from_secs(5);
+const RETURN_MAX: Duration = Duration::from_secs(300);
+
+/// What the main thread wants of a bridge.
+#[derive(Clone, Debug)]
+pub(super) enum Order {
+    /// With unchanged settings: try again now.
+    Run(Arc<MqttBridgeSettings>),
+    /// End the bridge and its sessions.
+    Remove,
+    /// The broker shuts down.
+    Stop,
+}
+
+enum Dialing {
+    Ended(Box<Round>),
+    FirstAddressIsBack,
+}
+
+pub(super) struct Driver<'a> {
+    relay: Relay<'a>,
+    dialer: Dialer,
+    dialing: BoxFuture<'static, Dialing>,
+    /// The end of the pause before the next round.
+    dials_at: Instant,
+    backoff: Backoff,
+    return_interval: Duration,
+}
+
+impl<'a> Driver<'a> {
+    pub(super) fn new(relay: Relay<'a>, dialer: Dialer) -> Self {
+        Self {
+            relay,
+            dialer,
+            dialing: pending().boxed(),
+            dials_at: Instant::now(),
+            backoff: Backoff::default(),
+            return_interval: RETURN_MIN,
+        }
+    }
+
+    /// Runs until an order ends these settings, and returns that order. The error says why the local connection was lost.
+    pub(super) async fn run(
+        &mut self,
+        orders: &mut watch::Receiver<Order>,
+    ) -> Result<Order, String> {
+        self.dial_after(Duration::ZERO);
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut paced, mut is_settled) = (pin!(sleep(Duration::ZERO)), false);
+        loop {
+            let turn_ms = now_ms();
+            if let Err(lost) = self.relay.turn(turn_ms) {
+                self.handle_lost(lost)?;
+                continue;
+            }
+            if !is_settled && self.relay.is_subscribed() {
+                is_settled = true;
+                self.relay.status.settle();
+            }
+            let next_ms = self.relay.poll_timeout(turn_ms);
+            if let Some(at_ms) = next_ms {
+                paced
+                    .as_mut()
+                    .reset(Instant::now() + Duration::from_millis(at_ms - turn_ms));
+            }
+            let outcome = tokio::select! {
+                biased;
+                Ok(()) = orders.changed() => match orders.borrow_and_update().clone() {
+                    Order::Run(settings) if settings == self.dialer.settings => {
+                        is_settled = false;
+                        self.retry_now();
+                        Ok(())
+                    }
+                    order => return Ok(order),
+                },
+                _ = ticks.tick() => self.relay.handle_tick(now_ms()),
+                dialing = &mut self.dialing => self.handle_dialing(dialing).await,
+                exchanged = poll_fn(|cx| self.relay.poll_exchange(cx)) => exchanged,
+                () = &mut paced, if next_ms.is_some() => Ok(()),
+            };
+            outcome.or_else(|lost| self.handle_lost(lost))?;
+        }
+    }
+
+    /// Follows an error of [`Self::run`].
+    pub(super) fn abandon(self) -> LeftOpen {
+        self.relay.abandon(now_ms())
+    }
+
+    /// Carries out the order that [`Self::run`] has returned.
+    pub(super) async fn close(mut self, order: &Order) {
+        self.dialing = pending().boxed();
+        let is_removed = matches!(order, Order::Remove);
+        if is_removed {
+            self.relay.unsubscribe(now_ms());
+        }
+        // each broker repeats what a lost connection has left open
+        let _ = self.close_remote(is_removed).await;
+        if is_removed
+            || matches!(order, Order::Run(next) if next.state_topic != self.dialer.settings.state_topic)
+        {
+            self.relay.publish_local_state("");
+        }
+        let _ = self.finish_flights().await;
+        self.relay.status.stopped(match order {
+            Order::Run(_) => "its settings have changed",
+            Order::Remove => "it was removed",
+            Order::Stop => "the broker stops",
+        });
+        if matches!(order, Order::Stop) {
+            self.relay.status.settle();
+            // a stopping node hands over only the sessions of connected clients
+            while poll_fn(|cx| self.relay.poll_exchange(cx))
+                .await
+                .and_then(|()| self.relay.turn(now_ms()))
+                .is_ok()
+            {}
+        } else {
+            let _ = timeout(CLOSE_STEP, self.relay.disconnect_local(is_removed).linger()).await;
+        }
+    }
+
+    async fn close_remote(&mut self, ends_session: bool) -> Result<(), Lost> {
+        self.relay.drain();
+        let finished = self.finish_flights().await;
+        if let Some(mut link) = self.relay.disconnect_remote(ends_session, now_ms()) {
+            let _ = timeout(CLOSE_STEP, link.linger()).await;
+        }
+        finished
+    }
+
+    /// Waits a moment for the acknowledgements on their way, so that a planned close repeats no message.
+    async fn finish_flights(&mut self) -> Result<(), Lost> {
+        let finished = async {
+            loop {
+                self.relay.turn(now_ms())?;
+                if self.relay.is_idle() {
+                    return Ok(());
+                }
+                poll_fn(|cx| self.relay.poll_exchange(cx)).await?;
+            }
+        };
+        timeout(CLOSE_STEP, finished).await.unwrap_or(Ok(()))
+    }
+
+    async fn handle_dialing(&mut self, dialing: Dialing) -> Result<(), Lost> {
+        let Dialing::Ended(round) = dialing else {
+            self.return_interval = RETURN_MAX.min(2 * self.return_interval);
+            self.dial_after(Duration::ZERO);
+            self.relay.status.connecting();
+            return self.close_remote(false).await;
+        };
+        if round.is_in_doubt {
+            self.relay.doubt_session();
+        }
+        let Some(dialed) = round.dialed else {
+            self.fail(round.errors.join(". "));
+            return Ok(());
+        };
+        if dialed.endpoint == 0 {
+            (self.dialing, self.return_interval) = (pending().boxed(), RETURN_MIN);
+        } else {
+            self.relay.status.warn(round.errors.join(". "));
+            let (dialer, pause) = (self.dialer.clone(), self.return_interval);
+            self.dialing = Box::pin(async move {
+                loop {
+                    sleep(pause).await;
+                    if dialer.clone().reaches_first_address().await {
+                        return Dialing::FirstAddressIsBack;
+                    }
+                }
+            });
+        }
+        self.relay.attach(dialed, now_ms());
+        Ok(())
+    }
+
+    fn handle_lost(&mut self, lost: Lost) -> Result<(), String> {
+        let (why, may_blame) = match lost {
+            Lost::Local(why) => return Err(why),
+            Lost::Remote { why, may_blame } => (why, may_blame),
+        };
+        if let Some(remote) = self.relay.detach(may_blame, now_ms()) {
+            let why = self.relay.blame().filter(|_| may_blame).unwrap_or(why);
+            if remote.is_established {
+                self.backoff = Backoff::default();
+            }
+            self.fail(format!(
+                "{}: {why}",
+                self.dialer.settings.endpoints[remote.endpoint]
+            ));
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, error: String) {
+        self.relay.status.failed(error);
+        let pause_ms = self
+            .backoff
+            .jittered_ms(kernel::random().unwrap_or_default());
+        self.dial_after(Duration::from_millis(pause_ms));
+    }
+
+    fn retry_now(&mut self) {
+        self.backoff = Backoff::default();
+        if self.dials_at > Instant::now() {
+            self.dial_after(Duration::ZERO);
+        } else if self.relay.is_established() {
+            self.relay.subscribe(false, now_ms());
+        }
+    }
+
+    fn dial_after(&mut self, pause: Duration) {
+        let dialer = self.dialer.clone();
+        self.dials_at = Instant::now() + pause;
+        self.dialing = Box::pin(async move {
+            sleep(pause).await;
+            Dialing::Ended(Box::new(dialer.round().await))
+        });
+    }
+}
+
+fn now_ms() -> u64 {
+    kernel::boottime_ns() / 1_000_000
+}

@@ -1,0 +1,253 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Bridges to other MQTT brokers, on a thread of their own. docs/internals/mqtt-bridges.md has the design.
+//!
+//! ```text
+//!  shard: persistent session ◄── socket pair ──► relay ◄── TCP, TLS or WebSocket ──► remote: persistent session
+//! ```
+
+mod ack_order;
+mod dial;
+mod driver;
+mod flow;
+mod handshake;
+mod limits;
+mod link;
+mod local;
+mod mapping;
+mod pacing;
+mod placement;
+mod relay;
+mod releases;
+mod remote;
+mod repeats;
+mod status;
+mod subscriptions;
+mod task;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use corqtt_shards::{BridgeRequest, Probe};
+use futures_channel::oneshot;
+use ring::digest::{SHA256, digest};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use self::driver::Order;
+use self::status::Status;
+pub use self::status::{BridgeReport, BridgeState, BridgeTraffic};
+pub use self::task::Host;
+use self::task::Task;
+use corqtt_settings::ExtendedSettings;
+use corqtt_settings::bridges::MqttBridgeSettings;
+use corqtt_settings::reload::Outcome;
+
+/// How long a start, a reload or a shutdown waits for the bridges.
+const SETTLE_MAX: Duration = Duration::from_secs(4);
+/// How long a report waits for a shard.
+const SHARD_MAX: Duration = Duration::from_secs(1);
+
+/// The handle to one bridge's task.
+#[derive(Clone)]
+struct Bridge {
+    orders: watch::Sender<Order>,
+    report: watch::Sender<BridgeReport>,
+}
+
+impl Bridge {
+    fn order(&self, order: Order) {
+        self.report.send_modify(|report| report.is_settled = false);
+        self.orders.send_replace(order);
+    }
+}
+
+/// The bridges of this node.
+pub struct MqttBridges {
+    host: Arc<Host>,
+    /// Starts with the first bridge. The thread ends when the sender is dropped.
+    thread: OnceLock<(Handle, oneshot::Sender<()>)>,
+    by_name: Mutex<BTreeMap<String, Bridge>>,
+}
+
+impl MqttBridges {
+    /// The bridges stand by until the broker has an id.
+    pub fn start(host: Host, settings: &[MqttBridgeSettings]) -> anyhow::Result<Self> {
+        let bridges = Self {
+            host: Arc::new(host),
+            thread: OnceLock::new(),
+            by_name: Mutex::default(),
+        };
+        bridges.apply(settings)?;
+        Ok(bridges)
+    }
+
+    /// Names the broker after its cluster, which the node has joined.
+    pub fn name_cluster(&self) {
+        let cluster = self
+            .host
+            .cluster
+            .as_ref()
+            .and_then(|cluster| cluster.status().cluster);
+        self.host
+            .admission
+            .broker_id()
+            .get_or_init(|| short_hash(&cluster.map_or(0, u64::from).to_string()));
+    }
+
+    /// Waits until the bridges collect messages, so that the first ones after the start are forwarded too.
+    pub fn await_subscriptions(&self) {
+        let all = self.all();
+        let client_ids: Arc<[_]> = all
+            .iter()
+            .map(|bridge| bridge.report.borrow().session.as_str().into())
+            .collect();
+        for shard in &self.host.probes {
+            shard.push(Probe::Bridge(BridgeRequest::Configured(client_ids.clone())));
+        }
+        self.settle(&all);
+    }
+
+    /// Adds, changes and removes bridges. `None`: there neither were nor are any.
+    pub fn reload(&self, settings: &[MqttBridgeSettings]) -> Option<Outcome> {
+        match self.apply(settings) {
+            Ok(ordered) => {
+                self.settle(&ordered);
+                (!ordered.is_empty()).then(|| Outcome::taken_over("bridges", "broker"))
+            }
+            Err(error) => Some(Outcome::kept("bridges", "broker", format!("{error:#}"))),
+        }
+    }
+
+    /// Closes the connections to the remotes. The local ones end with those of all other clients.
+    pub fn stop(&self) {
+        let all = self.all();
+        for bridge in &all {
+            bridge.order(Order::Stop);
+        }
+        self.settle(&all);
+    }
+
+    /// Each bridge, with its queue if this node has that.
+    pub async fn reports(&self) -> Vec<BridgeReport> {
+        let reports = self.all().into_iter().map(|bridge| async move {
+            let mut report = bridge.report.borrow().clone();
+            let (reply_to, session) = oneshot::channel();
+            self.host.probes[(self.host.owner)(&report.session)]
+                .push(Probe::Client(report.session.as_str().into(), reply_to));
+            if let Ok(Ok(Some(session))) = timeout(SHARD_MAX, session).await {
+                report.queued = (session.details.queued + session.details.inflight) as u64;
+                report.queued_bytes = session.queued_bytes as u64;
+                report.queue_dropped = session.details.dropped;
+            }
+            report
+        });
+        futures_util::future::join_all(reports).await
+    }
+
+    /// Returns the bridges that have got an order.
+    fn apply(&self, wanted: &[MqttBridgeSettings]) -> anyhow::Result<Vec<Bridge>> {
+        let mut by_name = self.lock();
+        for settings in wanted {
+            let order = Order::Run(Arc::new(settings.clone()));
+            if let Some(bridge) = by_name.get(&settings.name) {
+                bridge.order(order);
+                continue;
+            }
+            let bridge = Bridge {
+                orders: watch::Sender::new(order),
+                report: watch::Sender::default(),
+            };
+            let task = Task {
+                host: self.host.clone(),
+                orders: bridge.orders.subscribe(),
+                left_open: Vec::new(),
+                status: Status::new(settings, bridge.report.clone()),
+            };
+            self.runtime()?.spawn(task.run());
+            by_name.insert(settings.name.clone(), bridge);
+        }
+        let ordered = by_name.values().cloned().collect();
+        for (_, removed) in by_name.extract_if(.., |name, _| {
+            wanted.iter().all(|settings| settings.name != *name)
+        }) {
+            removed.order(Order::Remove);
+        }
+        Ok(ordered)
+    }
+
+    fn settle(&self, bridges: &[Bridge]) {
+        let Some((runtime, _)) = self.thread.get() else {
+            return;
+        };
+        let settled = async {
+            for bridge in bridges {
+                drop(
+                    bridge
+                        .report
+                        .subscribe()
+                        .wait_for(|report| report.is_settled)
+                        .await,
+                );
+            }
+        };
+        // a late bridge goes on by itself
+        let _ = runtime.block_on(async { timeout(SETTLE_MAX, settled).await });
+    }
+
+    fn runtime(&self) -> anyhow::Result<&Handle> {
+        if let Some((runtime, _)) = self.thread.get() {
+            return Ok(runtime);
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("no runtime for the bridges")?;
+        let (handle, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
+        std::thread::Builder::new()
+            .name("mqtt-bridge".to_owned())
+            .spawn(move || runtime.block_on(dropped))
+            .context("no thread for the bridges")?;
+        Ok(&self.thread.get_or_init(|| (handle, alive)).0)
+    }
+
+    fn all(&self) -> Vec<Bridge> {
+        self.lock().values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Bridge>> {
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for MqttBridges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MqttBridges").finish_non_exhaustive()
+    }
+}
+
+/// The id of a broker outside a cluster. The store keeps the seed across restarts, and the names tell apart sites that were
+/// made from one disk image.
+pub fn single_broker_id(settings: &ExtendedSettings, hash_seed: u64) -> String {
+    let client_id = settings
+        .mqtt_bridges
+        .first()
+        .map_or("", |bridge| &bridge.client_id);
+    short_hash(&format!("{hash_seed} {} {client_id}", settings.node_name))
+}
+
+fn short_hash(text: &str) -> String {
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
+}
+
+/// The errors in the files that the bridges name.
+pub fn check(bridges: &[MqttBridgeSettings]) -> impl Iterator<Item = anyhow::Error> {
+    bridges.iter().filter_map(|bridge| {
+        dial::check_files(bridge)
+            .with_context(|| format!("bridge {}", bridge.name))
+            .err()
+    })
+}

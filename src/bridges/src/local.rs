@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A bridge's connection to its session on this broker.
+
+use std::num::NonZeroU16;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use corqtt_codec::{PACKET_BYTES_MAX, PacketId, Version};
+use corqtt_port::mailbox::Sender;
+use corqtt_settings::bridges::MqttBridgeSettings;
+use corqtt_shards::{BridgeRequest, BridgeSession, Probe};
+use futures_channel::oneshot;
+
+use super::handshake::{self, Accepted, Failure};
+use super::limits::Limits;
+use super::link::{Link, Stream};
+use super::subscriptions::Change;
+
+pub(super) struct Local {
+    pub(super) link: Link,
+    pub(super) limits: Limits,
+    pub(super) window: Window,
+    pub(super) has_session: bool,
+    /// SUBACKs and UNSUBACKs that have not come yet.
+    pub(super) changes_open: usize,
+}
+
+impl Local {
+    /// The shard's `connect-timeout` bounds the wait.
+    pub(super) async fn connect(
+        settings: &MqttBridgeSettings,
+        shard: Sender<Probe>,
+    ) -> anyhow::Result<(Self, BridgeSession)> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_nonblocking(true)?;
+        theirs.set_nonblocking(true)?;
+        shard.push(Probe::Bridge(BridgeRequest::Connect(theirs.into())));
+        let stream = Stream::Plain(Box::new(tokio::net::UnixStream::from_std(ours)?));
+        let mut link = Link::new(stream, Version::V5, PACKET_BYTES_MAX);
+        let client_id = settings.local_id();
+        let mut connect =
+            handshake::connect(Version::V5, &client_id, settings.state_topic.as_deref());
+        connect.receive_maximum = NonZeroU16::MIN;
+        let Accepted {
+            limits,
+            has_session,
+            ..
+        } = match handshake::perform(&mut link, connect).await {
+            Ok(accepted) => accepted,
+            Err(Failure::Refused(_, text)) => bail!("refused with {text}"),
+            Err(Failure::Io(_) | Failure::NoMqtt) => bail!("this node takes no clients now"),
+        };
+        let (reply_to, session) = oneshot::channel();
+        shard.push(Probe::Bridge(BridgeRequest::Attach(
+            client_id.clone(),
+            reply_to,
+        )));
+        let session = session.await.ok().context("its connection was closed")?;
+        let window = Window {
+            shard,
+            client_id,
+            messages: 0,
+            message_bytes: 0,
+        };
+        Ok((
+            Self {
+                link,
+                limits,
+                window,
+                has_session,
+                changes_open: 0,
+            },
+            session,
+        ))
+    }
+
+    pub(super) fn change(&mut self, change: &Change, retain_as_published: bool) {
+        // the shard answers in order, and does not compare these packet ids
+        change.encode(
+            PacketId(NonZeroU16::MIN),
+            retain_as_published,
+            Version::V5,
+            &mut self.link.output,
+        );
+        self.changes_open += 1;
+    }
+}
+
+/// How many unacknowledged messages the session sends to the bridge. The bridge never stops reading instead, because the
+/// acknowledgements of the other direction come on the same socket.
+pub(super) struct Window {
+    shard: Sender<Probe>,
+    client_id: Arc<str>,
+    messages: u16,
+    /// A decaying maximum of the messages' sizes.
+    message_bytes: usize,
+}
+
+impl Window {
+    pub(super) fn note(&mut self, bytes: usize) {
+        self.message_bytes = bytes.max(self.message_bytes - self.message_bytes / 4);
+    }
+
+    /// Opens the window to `messages`, or to as many as fit into `bytes`.
+    pub(super) fn set(&mut self, messages: usize, bytes: usize) {
+        // a power of two changes seldom
+        let fitting = (bytes / self.message_bytes.next_power_of_two()).max(2);
+        let messages = u16::try_from(messages.min(fitting)).unwrap_or(u16::MAX);
+        if std::mem::replace(&mut self.messages, messages) != messages {
+            self.shard.push(Probe::Bridge(BridgeRequest::Window(
+                self.client_id.clone(),
+                messages,
+            )));
+        }
+    }
+}

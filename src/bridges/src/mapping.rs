@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns a PUBLISH from one broker into the message for the other: its topic, and the brokers that it has passed.
+
+use bytes::Bytes;
+use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties, TopicName};
+use corqtt_settings::bridges::Rule;
+use corqtt_shards::VIA_PROPERTY;
+
+use super::status::Skip;
+
+/// One direction of a bridge.
+pub(super) struct Mapping {
+    rules: Vec<Rule>,
+    levels_max: Option<u16>,
+    /// The name of the broker that the messages come from, if it has one.
+    source: Option<String>,
+    /// `source` as an encoded user property.
+    via: PropertiesBuf,
+}
+
+impl Mapping {
+    pub(super) const fn new(rules: Vec<Rule>, levels_max: Option<u16>) -> Self {
+        Self {
+            rules,
+            levels_max,
+            source: None,
+            via: PropertiesBuf::new(),
+        }
+    }
+
+    pub(super) fn set_source(&mut self, broker_id: Option<&str>) {
+        self.via = PropertiesBuf::new();
+        self.source = broker_id
+            .filter(|id| self.via.user_property(VIA_PROPERTY, id).is_ok())
+            .map(str::to_owned);
+    }
+
+    pub(super) fn apply(&self, publish: &Publish<'_>, now_ms: u64) -> Result<Message, Skip> {
+        let topic = publish.topic.ok_or(Skip::InvalidTopic)?;
+        let parts = Rule::map(&self.rules, topic).ok_or(Skip::NoRule)?;
+        let properties = publish.properties.forwarded();
+        if self
+            .source
+            .as_ref()
+            .is_some_and(|source| has_passed(&properties, source))
+        {
+            return Err(Skip::Loop);
+        }
+        let message = Message {
+            topic: parts.into_iter().collect(),
+            qos: publish.qos,
+            retain: publish.retain,
+            properties: [&*properties, self.via.as_bytes()].concat().into(),
+            expires_at_ms: publish
+                .properties
+                .message_expiry_secs
+                .map(|secs| now_ms + u64::from(secs) * 1000),
+            payload: Bytes::copy_from_slice(publish.payload),
+        };
+        let topic = TopicName::parse(&message.topic).map_err(|_| Skip::InvalidTopic)?;
+        if self
+            .levels_max
+            .is_some_and(|max| topic.level_count() > usize::from(max))
+        {
+            return Err(Skip::InvalidTopic);
+        }
+        Ok(message)
+    }
+
+    /// Whether a message from [`Self::apply`] had passed a broker before it came to its source.
+    pub(super) fn came_through(&self, message: &Message, broker_id: &str) -> bool {
+        let earlier = message.properties.strip_suffix(self.via.as_bytes());
+        has_passed(earlier.unwrap_or(&message.properties), broker_id)
+    }
+}
+
+fn has_passed(properties: &[u8], broker_id: &str) -> bool {
+    !properties.is_empty()
+        && PublishProperties::from_forwarded(properties)
+            .user_properties()
+            .iter()
+            .any(|pair| pair == (VIA_PROPERTY, broker_id))
+}

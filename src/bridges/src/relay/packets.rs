@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a relay does with each packet of the two brokers.
+
+use corqtt_codec::packet_type::{PUBCOMP, PUBREL};
+use corqtt_codec::{Disconnect, Packet, QoS, ReasonCode};
+
+use super::{Lost, Relay, acknowledge_inbound};
+use crate::dial::advice;
+use crate::flow::BYTES_MAX;
+use crate::handshake::describe;
+use crate::link::Incoming;
+use crate::status::Skip;
+
+impl Relay<'_> {
+    pub(super) fn handle_local_packets(&mut self, now_ms: u64) -> Result<(), Lost> {
+        let Self {
+            local,
+            remote,
+            outbound,
+            inbound,
+            ..
+        } = self;
+        while let Some(packet) = local
+            .link
+            .input
+            .next_packet()
+            .map_err(|error| Lost::Local(error.to_string()))?
+        {
+            match packet {
+                Incoming::Publish(publish) => {
+                    let mut message = match publish.packet_id {
+                        None if remote.is_none() => Err(Skip::Offline),
+                        None if outbound.flow.qos0_bytes() >= BYTES_MAX => Err(Skip::Overflow),
+                        _ => outbound.mapping.apply(&publish, now_ms),
+                    };
+                    if let Some(id) = publish.packet_id {
+                        self.message_id = id.value();
+                        local.window.note(publish.payload.len());
+                    }
+                    // the shard marks a retained QoS 0 message that it has queued
+                    if publish.properties.has_subscription_ids()
+                        && let Ok(message) = &mut message
+                    {
+                        message.qos = QoS::AtMostOnce;
+                    }
+                    outbound.flow.handle_publish(
+                        publish.qos,
+                        publish.packet_id,
+                        publish.dup,
+                        message,
+                    );
+                }
+                Incoming::TooLarge(qos, id) => {
+                    outbound
+                        .flow
+                        .handle_publish(qos, id, false, Err(Skip::TooLarge))
+                }
+                Incoming::Ack(PUBREL, id, _) => outbound.releases.handle_pubrel(id),
+                Incoming::Ack(PUBCOMP, id, _) => {
+                    if inbound.releases.handle_pubcomp()
+                        && let Some(remote) = remote
+                    {
+                        remote.acknowledge(PUBCOMP, id);
+                    }
+                }
+                Incoming::Ack(kind, id, reason) => {
+                    inbound.flow.handle_ack(kind, id, reason, now_ms);
+                    acknowledge_inbound(&mut inbound.flow, remote);
+                }
+                Incoming::Other(packet) => match *packet {
+                    Packet::SubAck(_) | Packet::UnsubAck(_) => local.changes_open -= 1,
+                    Packet::PingResp => inbound.flow.handle_pingresp(now_ms),
+                    Packet::Disconnect(end) => {
+                        return Err(Lost::Local(describe(end.reason, end.reason_string)));
+                    }
+                    _ => {}
+                },
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle_remote_packets(&mut self, now_ms: u64) -> Result<(), Lost> {
+        let Self {
+            local,
+            remote: Some(remote),
+            outbound,
+            inbound,
+            ..
+        } = self
+        else {
+            return Ok(());
+        };
+        let to_local = &mut local.link.output;
+        let malformed = |error| {
+            Lost::remote(format!(
+                "the remote has sent a malformed packet ({error}); try another protocol"
+            ))
+        };
+        while let Some(packet) = remote.link.input.next_packet().map_err(malformed)? {
+            match packet {
+                Incoming::Publish(publish) => {
+                    self.is_in_doubt = false;
+                    remote.requests.postpone(now_ms);
+                    let is_full = inbound.flow.is_refused()
+                        && inbound.flow.bytes() + inbound.flow.qos0_bytes() >= BYTES_MAX;
+                    let mut is_new = true;
+                    if let Some(id) = publish.packet_id {
+                        remote.has_gap |= is_full;
+                        if remote.has_gap || self.is_draining {
+                            continue;
+                        }
+                        is_new = inbound.releases.handle_publish(id, &publish, to_local);
+                    }
+                    let message = if !is_new {
+                        Err(Skip::Duplicate)
+                    } else if is_full {
+                        Err(Skip::Overflow)
+                    } else {
+                        inbound.mapping.apply(&publish, now_ms)
+                    };
+                    inbound.flow.handle_publish(
+                        publish.qos,
+                        publish.packet_id,
+                        publish.dup,
+                        message,
+                    );
+                }
+                Incoming::TooLarge(_, Some(_)) if remote.has_gap => {}
+                Incoming::TooLarge(qos, id) => {
+                    inbound
+                        .flow
+                        .handle_publish(qos, id, false, Err(Skip::TooLarge))
+                }
+                Incoming::Ack(PUBREL, id, _) => inbound.releases.handle_pubrel(id, to_local),
+                Incoming::Ack(_, id, _) if remote.requests.answer(id).is_some() => {}
+                Incoming::Ack(PUBCOMP, id, _) => outbound.releases.handle_pubcomp(id, to_local),
+                Incoming::Ack(kind, id, reason) => {
+                    match outbound.flow.handle_ack(kind, id, reason, now_ms) {
+                        Some(message) => outbound.releases.add(id, Some(message)),
+                        None => outbound.releases.handle_ack(id),
+                    }
+                    // keeps the next search for a packet id short
+                    outbound.flow.acknowledge(to_local);
+                }
+                Incoming::Other(packet) => match *packet {
+                    Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
+                        let Some(Some(change)) = remote.requests.answer(ack.packet_id) else {
+                            continue;
+                        };
+                        match ack.codes.first().map(|code| ReasonCode(*code)).filter(|reason| reason.is_error()) {
+                            None => self.subscriptions.record(remote.endpoint, &change),
+                            Some(reason) => self.status.warn(format!("the remote refuses the filter {:?} with {}; allow it there, then send SIGHUP", change.filter, describe(reason, ack.reason_string))),
+                        }
+                    }
+                    Packet::PingResp => outbound.flow.handle_pingresp(now_ms),
+                    Packet::Disconnect(end) => return Err(disconnected(&end)),
+                    _ => {
+                        return Err(Lost::remote(
+                            "the remote has sent an unexpected packet; check address and protocol",
+                        ));
+                    }
+                },
+            }
+        }
+        // the largest packet fits, so the rest is acknowledgements that the remote does not read
+        if remote.link.output.len()
+            > remote
+                .limits
+                .packet_bytes_max
+                .min(local.limits.packet_bytes_max) as usize
+                + 8 * BYTES_MAX
+        {
+            return Err(Lost::remote(
+                "the remote sends but does not read; see its log",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn disconnected(end: &Disconnect<'_>) -> Lost {
+    Lost::Remote {
+        why: format!(
+            "the remote has disconnected with {}; {}",
+            describe(end.reason, end.reason_string),
+            advice(end.reason)
+        ),
+        may_blame: matches!(
+            end.reason,
+            ReasonCode::UNSPECIFIED_ERROR
+                | ReasonCode::MALFORMED_PACKET
+                | ReasonCode::PROTOCOL_ERROR
+                | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+                | ReasonCode::NOT_AUTHORIZED
+                | ReasonCode::TOPIC_NAME_INVALID
+                | ReasonCode::PACKET_TOO_LARGE
+                | ReasonCode::PAYLOAD_FORMAT_INVALID
+        ),
+    }
+}

@@ -1,0 +1,226 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Translates one listener: its address, WebSocket and TLS.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use corqtt_settings::{Address, Host};
+
+use super::access::{Access, Certificate};
+use super::directive::{Directive, Section, address, words};
+use super::files::Files;
+use super::report::Report;
+use super::yaml::{Item, Map, Node};
+use super::{authorities, leftovers};
+
+/// Where mosquitto listens if its configuration has no listener.
+pub(super) const LOCAL_ONLY: &str = "localhost:1883";
+const SEARCHABLE_BY_GROUP_OR_OTHERS: u32 = 0o011;
+
+pub(super) enum Socket {
+    Tcp(Address),
+    Unix(PathBuf),
+}
+
+impl Socket {
+    pub(super) fn of_listener(line: &Directive) -> anyhow::Result<Self> {
+        match (line.number(0..=65_535)?, words(&line.value).nth(1)) {
+            (0, Some(path)) => Ok(Self::Unix(line.absolute(path)?)),
+            (0, None) => Err(line.error("port 0 needs the path of a Unix socket")),
+            (port, host) => Self::tcp(line, host.unwrap_or_default(), port),
+        }
+    }
+
+    pub(super) fn of_default(section: &mut Section) -> anyhow::Result<Self> {
+        let port = section.number("port", 1..=65_535)?.unwrap_or(1883);
+        match section.only("bind_address")? {
+            Some(line) => Self::tcp(&line, line.first_word(), port),
+            None => Ok(Self::Tcp(Address {
+                host: Host::All,
+                port: port.try_into()?,
+            })),
+        }
+    }
+
+    pub(super) fn local_only() -> Self {
+        Self::Tcp(Address::read(LOCAL_ONLY).expect("the constant is an address"))
+    }
+
+    fn tcp(line: &Directive, host: &str, port: i64) -> anyhow::Result<Self> {
+        address(host, port)
+            .map(Self::Tcp)
+            .ok_or_else(|| line.error("expected an IP address or a host name to listen on"))
+    }
+
+    /// Applies `socket_domain`. Returns why more clients could reach this socket in corqtt than in mosquitto, if they could.
+    fn narrow(&mut self, is_ipv6: Option<bool>) -> Option<&'static str> {
+        let address = match self {
+            Self::Tcp(address) => address,
+            Self::Unix(path) => {
+                let directory = path.parent().and_then(|parent| parent.metadata().ok());
+                return directory
+                    .is_none_or(|directory| directory.mode() & SEARCHABLE_BY_GROUP_OR_OTHERS != 0)
+                    .then_some(
+                        "corqtt gives a Unix socket mode 0666; restrict access to its directory",
+                    );
+            }
+        };
+        let ip: IpAddr = match (&address.host, is_ipv6) {
+            (Host::Ip(ip), _) => *ip,
+            (_, None) => return None,
+            (Host::All, Some(false)) => Ipv4Addr::UNSPECIFIED.into(),
+            (Host::All, Some(true)) => Ipv6Addr::UNSPECIFIED.into(),
+            (_, Some(false)) if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+            (_, Some(true)) if address.is_loopback() => Ipv6Addr::LOCALHOST.into(),
+            _ => {
+                return Some(
+                    "corqtt binds a host name with IPv4 and IPv6; name an IP address instead of socket_domain",
+                );
+            }
+        };
+        address.host = Host::Ip(ip);
+        (ip == Ipv6Addr::UNSPECIFIED).then_some(
+            "on [::] corqtt also accepts IPv4; name one IPv6 address, or use one listener for both",
+        )
+    }
+}
+
+pub(super) struct Listener {
+    /// The line that opens it; `None` in local-only mode.
+    pub(super) origin: Option<Directive>,
+    pub(super) socket: Socket,
+    pub(super) access: Access,
+    pub(super) item: Item,
+}
+
+impl Listener {
+    pub(super) fn read(
+        origin: Option<Directive>,
+        mut socket: Socket,
+        access: Access,
+        section: &mut Section,
+        files: &mut Files,
+        report: &mut Report,
+    ) -> anyhow::Result<Self> {
+        let mut obstacle =
+            socket.narrow(section.choice("socket_domain", &[("ipv4", false), ("ipv6", true)])?);
+        let is_websocket =
+            section.choice("protocol", &[("mqtt", false), ("websockets", true)])? == Some(true);
+        let is_tls = ["certfile", "keyfile"]
+            .into_iter()
+            .all(|name| section.has(name));
+
+        let mut block = Map::default();
+        match &socket {
+            Socket::Unix(path) => {
+                block.set("kind", "unix");
+                block.set("address", path.clone());
+                if is_tls || is_websocket {
+                    obstacle = Some(
+                        "corqtt has neither TLS nor WebSocket on a Unix socket; use a TCP port",
+                    );
+                }
+            }
+            Socket::Tcp(address) => {
+                let kind = match (is_websocket, is_tls) {
+                    (false, false) => "tcp",
+                    (false, true) => "tls",
+                    (true, false) => "ws",
+                    (true, true) => "wss",
+                };
+                block.set("kind", kind);
+                block.set("address", address.to_string());
+                if is_websocket && address.is_loopback() {
+                    // mosquitto checks no Origin, and corqtt's default would refuse the pages behind a reverse proxy
+                    block.set("allowed-origins", Node::texts(&["*"]));
+                }
+            }
+        }
+        let connections = section.number("max_connections", -1..=i64::MAX)?;
+        block.set_some("max-connections", connections.filter(|&max| max > 0));
+
+        let mut listener = Self {
+            origin,
+            socket,
+            access,
+            item: block.into(),
+        };
+        if let Some(obstacle) = obstacle {
+            listener.comment_out(obstacle, report);
+        }
+        if is_tls {
+            listener.read_tls(section, files, report)?;
+        }
+        listener.item.is_commented_out |= leftovers::list(section, report);
+        Ok(listener)
+    }
+
+    fn read_tls(
+        &mut self,
+        section: &mut Section,
+        files: &mut Files,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let block = &mut self.item.block;
+        block.set_some("tls.server-cert", section.path("certfile")?);
+        block.set_some("tls.server-key", section.path("keyfile")?);
+        if let Some(line) = section.last("tls_version") {
+            match line.choice(&[
+                ("tlsv1.3", Some("1.3")),
+                ("tlsv1.2", Some("1.2")),
+                ("tlsv1.1", None),
+                ("tlsv1", None),
+            ])? {
+                Some(version) => block.set("tls.min-version", version),
+                None => report.note(&line, "clients need TLS 1.2 or 1.3"),
+            }
+        }
+        let uses_identity = section.enabled("use_identity_as_username")?.is_some();
+        if section.enabled("require_certificate")?.is_none() {
+            // `ca-cert` would require a certificate of every client
+            for line in ["cafile", "capath"]
+                .into_iter()
+                .flat_map(|name| section.all(name))
+            {
+                report.note(&line, "unused without require_certificate; put intermediate certificates into the certfile");
+            }
+            if uses_identity {
+                self.comment_out(
+                    "use_identity_as_username admits nobody here; add require_certificate true",
+                    report,
+                );
+            }
+            return Ok(());
+        }
+        block.set_some("tls.crl", section.path("crlfile")?);
+        match authorities::ca_cert(
+            section.path("cafile")?,
+            section.only("capath")?,
+            files,
+            report,
+        )? {
+            Some(path) => block.set("tls.ca-cert", path),
+            None => self.comment_out(
+                "require_certificate admits nobody here; add a cafile",
+                report,
+            ),
+        }
+        self.access.certificate = Some(if uses_identity {
+            // mosquitto prefers the common name to the subject
+            section.all("use_subject_as_username");
+            Certificate::ReplacesLogin
+        } else {
+            Certificate::BesideLogin
+        });
+        Ok(())
+    }
+
+    pub(super) fn comment_out(&mut self, why: &str, report: &mut Report) {
+        self.item.is_commented_out = true;
+        let origin = self.origin.as_ref().expect(
+            "in local-only mode there is one listener, without TLS or an address of its own",
+        );
+        report.problem(origin, format!("the listener is commented out: {why}"));
+    }
+}

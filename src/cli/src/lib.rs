@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands that run instead of the broker.
+
+mod api_client;
+pub mod backup;
+pub mod check;
+pub mod health;
+pub mod import;
+pub mod outcome;
+mod progress;
+pub mod recover;
+pub mod restore;

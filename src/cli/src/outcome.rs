@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a command prints, and its exit code. Write errors, such as a closed pipe, are ignored.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+/// The file name that stands for standard input or output.
+pub(super) const STANDARD: &str = "-";
+
+pub(super) fn report(outcome: anyhow::Result<String>) -> ExitCode {
+    let _ = match &outcome {
+        Ok(text) if text.is_empty() => Ok(()),
+        Ok(text) => writeln!(io::stdout(), "{text}"),
+        Err(error) => writeln!(io::stderr(), "corqtt: {error:#}"),
+    };
+    ExitCode::from(u8::from(outcome.is_err()))
+}
+
+pub(super) fn wrong_usage(command: &str, problem: impl Display) -> ExitCode {
+    let _ = writeln!(
+        io::stderr(),
+        "corqtt: {problem}\n`corqtt {command} --help` shows the usage"
+    );
+    ExitCode::from(2)
+}
+
+/// Prints the warnings that a store logs while it opens.
+pub fn print_warnings() {
+    let warnings = env_logger::Builder::new()
+        .filter_level(log::LevelFilter::Warn)
+        .format(|out, record| {
+            let prefix = record.key_values().get("path".into());
+            let prefix = prefix.map_or_else(String::new, |path| format!("{path}: "));
+            writeln!(out, "corqtt: {prefix}{}", record.args())
+        })
+        .try_init();
+    debug_assert!(warnings.is_ok(), "nobody logs yet");
+}
+
+/// For example "1 node" or "3 nodes".
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt restore`: fills the empty directories of a broker, or of a new cluster's first node, from a backup.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use corqtt_admin::http::Login;
+use corqtt_cluster::{DEFAULT_REPLICAS, Timeouts, found_offline};
+use corqtt_settings::args;
+use corqtt_settings::{ExtendedSettings, Settings, StorageWay};
+use corqtt_store::backup::{Manifest, Reader};
+use corqtt_store::import::{Destination, Import, Imported};
+
+use super::backup;
+use super::outcome::{self, STANDARD, counted};
+use super::progress::Progress;
+
+const HELP: &str = "\
+corqtt restore, for a new broker or the first node of a new cluster
+
+usage: corqtt restore FILE [--check] [--flag=value]...
+
+Reads what corqtt backup wrote; - is standard input. The storage-path and the raft directory must be empty. Afterwards
+start the broker with the same flags. With the flags of a cluster node, it is a new cluster that empty nodes can join.
+
+  --check
+        only verify that FILE is whole
+
+Run it in the broker's directory and with its flags. corqtt --help describes them.
+
+example: corqtt restore monday.backup --conf=/etc/corqtt/corqtt.yml";
+
+/// Runs the command. `words` are the arguments after `restore`.
+pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    let (check, words): (Vec<_>, Vec<_>) = words.partition(|word| word == "--check");
+    let mut words = words.into_iter().peekable();
+    let file = words.next_if(|word| word == STANDARD || !word.as_encoded_bytes().starts_with(b"-"));
+    let (file, args) = match (file, args::parse(words.chain(check))) {
+        (_, Ok(args)) if args.help => return outcome::report(Ok(HELP.to_owned())),
+        (Some(_), Err(error)) => return outcome::wrong_usage("restore", error),
+        (Some(file), Ok(args))
+            if !args.version && args.store.is_none() && args.cluster.is_none() =>
+        {
+            (PathBuf::from(file), args)
+        }
+        _ => {
+            return outcome::wrong_usage(
+                "restore",
+                "corqtt restore takes FILE, and then the broker's flags",
+            );
+        }
+    };
+    corqtt_platform::memory::set_up_allocator();
+    outcome::print_warnings();
+    outcome::report(run(&file, &args))
+}
+
+/// Returns what to print.
+fn run(file: &Path, args: &args::Args) -> anyhow::Result<String> {
+    let shown = file.display();
+    let from: Box<dyn Read> = match file == Path::new(STANDARD) {
+        true => Box::new(io::stdin().lock()),
+        false => Box::new(File::open(file).with_context(|| format!("{shown} cannot be read"))?),
+    };
+    if args.check {
+        let summary = backup::verify(from, "checking").with_context(|| shown.to_string())?;
+        return Ok(format!("{shown} is whole: {summary}"));
+    }
+    let settings = ExtendedSettings::load(args, std::env::vars_os())?;
+    let (reader, manifest) = Reader::open(from).with_context(|| shown.to_string())?;
+    ensure_empty(&settings)?;
+    let (imported, users) = restore(reader, &manifest, &settings)
+        .with_context(|| format!("{shown} is not restored"))?;
+    let summary = summary(&imported, users, &settings);
+    ensure!(
+        imported.damaged == 0,
+        "left out {}, damaged before the backup\n{summary}",
+        counted(imported.damaged, "queued message")
+    );
+    Ok(summary)
+}
+
+/// Also returns the number of users.
+fn restore(
+    reader: Reader<impl Read>,
+    manifest: &Manifest,
+    settings: &ExtendedSettings,
+) -> anyhow::Result<(Imported, usize)> {
+    let destination = Destination::lock((&settings.base).into())?;
+    let (import, imported) =
+        import(reader, manifest, &destination).inspect_err(|_| destination.clean_up())?;
+    let users = Login::restore_users(&settings.login, &manifest.users)?;
+    if let Some(cluster) = &settings.cluster {
+        let timeouts = Timeouts {
+            dead_node: cluster.dead_node_timeout,
+            lease: cluster.lease,
+        };
+        let replicas = match settings.storage.way {
+            StorageWay::Redis => 1,
+            _ => settings.replicas.unwrap_or(DEFAULT_REPLICAS),
+        };
+        found_offline(
+            &settings.raft_dir,
+            &settings.node_name,
+            timeouts,
+            replicas,
+            &imported.bans,
+        )?;
+    }
+    import.finish()?;
+    Ok((imported, users))
+}
+
+fn import<'a>(
+    mut reader: Reader<impl Read>,
+    manifest: &'a Manifest,
+    destination: &'a Destination<'a>,
+) -> anyhow::Result<(Import<'a>, Imported)> {
+    let mut import = Import::begin(destination, manifest)?;
+    let mut progress = Progress::new("reading", manifest.bytes());
+    while let Some((store, page)) = reader.page()? {
+        import.add(store, &page)?;
+        progress.add(page.len());
+    }
+    let mut progress = Progress::new("writing", progress.finish());
+    let imported = import.merge(&mut |bytes| progress.add(bytes))?;
+    Ok((import, imported))
+}
+
+/// The `storage-path` and the Raft directory may each be a mount point, also inside the other.
+fn ensure_empty(settings: &Settings) -> anyhow::Result<()> {
+    let directories = [
+        std::path::absolute(&settings.storage.path)?,
+        std::path::absolute(&settings.raft_dir)?,
+    ];
+    for (directory, flag) in directories.iter().zip(["--storage-path", "--raft-dir"]) {
+        let shown = directory.display();
+        let entries = match fs::read_dir(directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            read => read.with_context(|| format!("{flag} {shown} cannot be read"))?,
+        };
+        for entry in entries {
+            let path = entry?.path();
+            ensure!(
+                path.ends_with("lost+found") || directories.contains(&path),
+                "{shown} is not empty: stop its broker and move the whole directory away, or name another {flag}"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn summary(imported: &Imported, users: usize, settings: &Settings) -> String {
+    let counts = [
+        counted(imported.sessions, "session"),
+        counted(imported.messages, "queued message"),
+        counted(imported.retained, "retained message"),
+        counted(imported.bans.len() as u64, "ban"),
+        counted(users as u64, "dashboard user"),
+    ];
+    let key = match settings.login.secret_file {
+        Some(_) => {
+            "dashboard.secret-file takes the place of the new signing key: give that file new contents\n"
+        }
+        None => "",
+    };
+    let next = match settings.cluster {
+        Some(_) => {
+            "this node is a new cluster: start it with the same flags, and then the other nodes with empty directories"
+        }
+        None => "start the broker with the same flags",
+    };
+    format!("restored {}\n{key}{next}", counts.join(", "))
+}

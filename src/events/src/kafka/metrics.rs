@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The bridge's counters and gauges.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use corqtt_port::bridge::Backlog;
+
+use crate::buffer;
+
+/// Why an attempt to deliver records failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Cause {
+    /// No connection, or no answer in time.
+    Connection,
+    Authentication,
+    Authorization,
+    MissingTopic,
+    /// Kafka answered with an error that may pass.
+    Kafka,
+    /// Kafka held the next request back.
+    Quota,
+}
+
+/// The labels of [`Cause`], in its order.
+const CAUSES: [&str; 6] = [
+    "connection",
+    "authentication",
+    "authorization",
+    "missing_topic",
+    "kafka",
+    "quota",
+];
+
+/// Written by the bridge's threads, read for `/metrics`.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    pub(super) buffer: Arc<buffer::Metrics>,
+    /// The brokers and the default topic.
+    place: String,
+    errors: [AtomicU64; CAUSES.len()],
+}
+
+impl Metrics {
+    pub(super) fn new(backlog: Arc<Backlog>, place: String) -> Self {
+        Self {
+            buffer: Arc::new(buffer::Metrics {
+                backlog,
+                ..Default::default()
+            }),
+            place,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn count_error(&self, cause: Cause) {
+        self.errors[cause as usize].fetch_add(1, Relaxed);
+    }
+
+    pub fn place(&self) -> &str {
+        &self.place
+    }
+
+    pub fn waiting_bytes(&self) -> u64 {
+        self.buffer.backlog.total_bytes()
+    }
+
+    /// Records since start, by outcome.
+    pub fn records(&self) -> [(&'static str, u64); 5] {
+        self.buffer.outcomes()
+    }
+
+    /// Failed attempts since start, by cause.
+    pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counts = self.errors.iter().map(|count| count.load(Relaxed));
+        CAUSES
+            .into_iter()
+            .zip(counts)
+            .chain([("disk", self.buffer.disk_errors.load(Relaxed))])
+    }
+
+    /// Name, help text and value of each gauge.
+    #[rustfmt::skip]
+    pub fn gauges(&self) -> [(&'static str, &'static str, u64); 4] {
+        [
+            ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.buffer.is_up.load(Relaxed).into()),
+            ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.waiting_bytes()),
+            ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.buffer.disk_bytes.load(Relaxed)),
+            ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", self.buffer.age_secs()),
+        ]
+    }
+
+    /// Whether Kafka takes records for all topics of the bridge.
+    pub fn is_up(&self) -> bool {
+        self.buffer.is_up.load(Relaxed)
+    }
+}

@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The record of the connections that a consumer may believe to be open, kept where it outlives this process.
+//!
+//! A cluster has the ledger in its replicated tables, and a single broker in a file.
+
+mod file;
+
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use corqtt_cluster::{LedgerRow, OrphanCursor, Proposer};
+use corqtt_platform::blocking::blocking;
+use futures_util::future::Either;
+
+use super::checkpoints::RowId;
+use super::status::Status;
+use crate::buffer::Progress;
+use file::{Contents, LedgerFile};
+
+#[derive(Debug)]
+pub(super) struct Ledger(Place);
+
+#[derive(Debug)]
+enum Place {
+    Cluster(Proposer, OrphanCursor),
+    File {
+        file: Arc<Mutex<LedgerFile>>,
+        at_start: Contents,
+        node: Box<str>,
+        status: Arc<Status>,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Update {
+    pub(super) added: Vec<(Box<str>, LedgerRow)>,
+    pub(super) removed: Vec<RowId>,
+    /// Whether this node can report orphans.
+    pub(super) has_sinks: bool,
+}
+
+impl Ledger {
+    pub(super) fn of_cluster(proposer: Proposer) -> Self {
+        Self(Place::Cluster(proposer, OrphanCursor::default()))
+    }
+
+    pub(super) fn open(directory: &Path, node: &str, status: Arc<Status>) -> anyhow::Result<Self> {
+        let (file, at_start) = LedgerFile::open(directory)?;
+        Ok(Self(Place::File {
+            file: Arc::new(file.into()),
+            at_start,
+            node: node.into(),
+            status,
+        }))
+    }
+
+    /// The highest sequence that other nodes or earlier processes have used.
+    pub(super) fn highest_sequence(&self) -> u64 {
+        match &self.0 {
+            Place::Cluster(proposer, _) => proposer.highest_sequence(),
+            Place::File { at_start, .. } => at_start.highest_sequence,
+        }
+    }
+
+    /// When a disconnect needs its row no more. A node's buffers may be lost for good while its cluster lives on.
+    pub(super) const fn safe_at(&self) -> Progress {
+        match self.0 {
+            Place::Cluster(..) => Progress::Delivered,
+            Place::File { .. } => Progress::Durable,
+        }
+    }
+
+    /// The next rows of ended processes that this one is to report, as (node, client id, row).
+    pub(super) fn next_orphans(
+        &mut self,
+        count_max: usize,
+    ) -> Vec<(Box<str>, Box<str>, LedgerRow)> {
+        match &mut self.0 {
+            Place::Cluster(proposer, cursor) => proposer.ledger_orphans(cursor, count_max),
+            Place::File { at_start, node, .. } => {
+                let rows = std::iter::from_fn(|| at_start.orphans.pop_first()).take(count_max);
+                rows.map(|((_, client_id), row)| (node.clone(), client_id, row))
+                    .collect()
+            }
+        }
+    }
+
+    pub(super) fn is_changed_by(&self, update: &Update) -> bool {
+        !update.added.is_empty()
+            || !update.removed.is_empty()
+            || matches!(&self.0, Place::Cluster(proposer, _) if proposer.ledger_has_sinks() == Some(!update.has_sinks))
+    }
+
+    /// Makes the update durable, and yields the final sequence of each added row.
+    pub(super) fn update(
+        &self,
+        Update {
+            added,
+            removed,
+            has_sinks,
+        }: Update,
+    ) -> impl Future<Output = Vec<RowId>> + use<> {
+        match &self.0 {
+            Place::Cluster(proposer, _) => {
+                let proposer = proposer.clone();
+                Either::Left(async move {
+                    let clients: Vec<_> = added
+                        .iter()
+                        .map(|(client_id, _)| client_id.clone())
+                        .collect();
+                    let sequences = proposer.update_ledger(added, removed, has_sinks).await;
+                    clients.into_iter().zip(sequences).collect()
+                })
+            }
+            Place::File { file, status, .. } => {
+                let (file, status) = (file.clone(), status.clone());
+                Either::Right(blocking(move || {
+                    // a failing disk must not stop the events
+                    if !file
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .update(&added, &removed)
+                    {
+                        status.unrecorded.fetch_add(added.len() as u64, Relaxed);
+                    }
+                    added
+                        .into_iter()
+                        .map(|(client_id, row)| (client_id, row.sequence))
+                        .collect()
+                }))
+            }
+        }
+    }
+}

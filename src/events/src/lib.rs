@@ -1,0 +1,220 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reports what clients do: as presence topics, to webhooks, and to [Kafka](kafka).
+//!
+//! ```text
+//!                                        ┌─► buffer ─► webhook ─► HTTP
+//! shards ─► events thread: sequencer ────┼─► buffer ─► topics ──► shards
+//!                            │ ▲         └─► buffer ─► Kafka bridge
+//!                            ▼ │
+//!                          ledger: Raft, or a file
+//! ```
+//!
+//! Nothing runs, and the shards are not told, until the settings ask for events.
+
+pub mod buffer;
+mod checkpoints;
+mod config;
+mod confirmations;
+mod dispatcher;
+mod intake;
+mod json;
+pub mod kafka;
+mod ledger;
+mod outlets;
+mod sequencer;
+mod status;
+mod topics;
+mod webhook;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use corqtt_cluster::Proposer;
+use corqtt_port::mailbox::Sender;
+use corqtt_settings::ExtendedSettings;
+use corqtt_shards::Probe;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::buffer::{Buffer, Writer};
+pub use config::Config;
+use intake::{Input, Intake, ShardEnd};
+use ledger::Ledger;
+use outlets::{Outlet, Outlets};
+pub use status::Status;
+pub use webhook::{Endpoint, Health, Webhook};
+
+/// How long a stopping broker waits for the ledger.
+const SETTLE_MAX: Duration = Duration::from_secs(1);
+/// How long a stopping broker sends to a webhook whose backlog can stay on disk.
+const LAST_REQUESTS_MAX: Duration = Duration::from_secs(4);
+
+/// The main thread's handle to the events. Dropping it waits for the webhooks' buffers.
+#[derive(Debug)]
+pub struct Events {
+    node: Arc<str>,
+    probes: Vec<Sender<Probe>>,
+    intake: Arc<Intake>,
+    /// Until the events thread runs.
+    inputs: Option<UnboundedReceiver<Input>>,
+    /// The directory of a single broker's ledger, until that is open.
+    ledger_directory: Option<PathBuf>,
+    /// Stays set, since the ledger must hear of the end of each connection that it has.
+    tracks_presence: bool,
+    bridge: Option<Outlet>,
+    topics: Option<Buffer>,
+    webhooks: BTreeMap<String, (Arc<Webhook>, Buffer)>,
+}
+
+impl Events {
+    /// `bridge` is the Kafka bridge's buffer, and whether its records have a `sequence`.
+    pub fn new(
+        settings: &ExtendedSettings,
+        probes: Vec<Sender<Probe>>,
+        bridge: Option<(Writer, bool)>,
+    ) -> Self {
+        let (intake, inputs) = Intake::new();
+        Self {
+            node: settings.node_name.as_str().into(),
+            probes,
+            intake: Arc::new(intake),
+            inputs: Some(inputs),
+            ledger_directory: settings
+                .cluster
+                .is_none()
+                .then(|| settings.events.directory.clone()),
+            tracks_presence: false,
+            bridge: bridge.map(|(writer, has_sequence)| Outlet::bridge(writer, has_sequence)),
+            topics: None,
+            webhooks: BTreeMap::new(),
+        }
+    }
+
+    pub fn status(&self) -> Arc<Status> {
+        self.intake.status().clone()
+    }
+
+    pub const fn is_running(&self) -> bool {
+        self.inputs.is_none()
+    }
+
+    /// Puts the settings in force, before the shards start or at SIGHUP.
+    ///
+    /// # Errors
+    /// A buffer or the ledger cannot be opened, or a change needs a restart. The earlier settings then stay.
+    pub fn apply(&mut self, config: Config) -> anyhow::Result<()> {
+        let has_presence =
+            config.has_presence() || self.bridge.as_ref().is_some_and(Outlet::has_presence);
+        if !has_presence && config.endpoints.is_empty() && !self.is_running() {
+            return Ok(());
+        }
+        let mut added = BTreeMap::new();
+        for endpoint in &config.endpoints {
+            let name = &endpoint.settings().name;
+            match self.webhooks.get(name) {
+                Some((webhook, _)) => webhook.check_change(endpoint)?,
+                None => drop(added.insert(
+                    name.clone(),
+                    Webhook::start(self.node.clone(), endpoint.clone())?,
+                )),
+            }
+        }
+        self.start_shared_parts(has_presence, config.has_topics)?;
+
+        // the buffers that stay in `former` end with it
+        let mut former = std::mem::take(&mut self.webhooks);
+        former.append(&mut added);
+        let topics = self.topics.as_ref().filter(|_| config.has_topics);
+        let mut outlets = Vec::from_iter(self.bridge.clone());
+        outlets.extend(topics.map(|buffer| Outlet::topics(buffer.writer().clone())));
+        for endpoint in config.endpoints {
+            let (name, (webhook, buffer)) = former
+                .remove_entry(&endpoint.settings().name)
+                .expect("each name is running, and is listed once");
+            buffer.set_limits(endpoint.limits());
+            outlets.push(Outlet::webhook(buffer.writer().clone(), &endpoint));
+            webhook.set_endpoint(endpoint);
+            self.webhooks.insert(name, (webhook, buffer));
+        }
+        self.tracks_presence |= has_presence;
+        self.announce(outlets.into());
+        Ok(())
+    }
+
+    /// Returns what to call once clients may connect. An event that was published earlier could miss a subscriber.
+    pub fn opener(&self, cluster: Option<Proposer>) -> impl FnOnce() + Send + use<> {
+        let intake = self.intake.clone();
+        move || {
+            if let Some(proposer) = cluster {
+                intake.send(Input::Ledger(Ledger::of_cluster(proposer)));
+            }
+            intake.send(Input::Open);
+        }
+    }
+
+    /// After the last client has gone, and while the cluster still runs: lets the ledger catch up.
+    pub fn settle(&self) {
+        self.ask(Input::Settle);
+    }
+
+    /// Ends the events thread. The webhooks send on, at most until `deadline`.
+    pub fn stop(&mut self, deadline: Instant) {
+        self.ask(Input::Stop);
+        let soon = deadline.min(Instant::now() + LAST_REQUESTS_MAX);
+        for (webhook, buffer) in self.webhooks.values_mut() {
+            let has_disk = webhook.endpoint().settings().disk_bytes > 0;
+            buffer.stop(if has_disk { soon } else { deadline });
+        }
+    }
+
+    fn start_shared_parts(&mut self, has_presence: bool, has_topics: bool) -> anyhow::Result<()> {
+        if let Some(directory) = self.ledger_directory.as_ref().filter(|_| has_presence) {
+            let ledger = Ledger::open(directory, &self.node, self.status())?;
+            self.intake.pass_sequence(ledger.highest_sequence());
+            self.intake.send(Input::Ledger(ledger));
+            self.ledger_directory = None;
+        }
+        if has_topics && self.topics.is_none() {
+            self.topics = Some(topics::start(
+                self.node.clone(),
+                self.probes.clone(),
+                self.status().topics.clone(),
+            )?);
+        }
+        if let Some(inputs) = self.inputs.take() {
+            dispatcher::start(self.intake.clone(), inputs).context("no thread for the events")?;
+        }
+        Ok(())
+    }
+
+    /// Tells the events thread, the shards and the API of the sinks.
+    fn announce(&self, outlets: Arc<[Outlet]>) {
+        self.intake
+            .send(Input::Outlets(Outlets::new(outlets.clone())));
+        let end = Arc::new(ShardEnd::new(
+            self.intake.clone(),
+            outlets,
+            self.tracks_presence,
+        ));
+        for shard in &self.probes {
+            shard.push(Probe::Dispatch(end.clone()));
+        }
+        self.status().set_webhooks(
+            self.webhooks
+                .values()
+                .map(|(webhook, _)| webhook.clone())
+                .collect(),
+        );
+    }
+
+    /// Waits until the events thread has dropped the sender, or for [`SETTLE_MAX`].
+    fn ask(&self, input: fn(mpsc::Sender<()>) -> Input) {
+        if self.is_running() {
+            let (pending, done) = mpsc::channel();
+            self.intake.send(input(pending));
+            let _ = done.recv_timeout(SETTLE_MAX);
+        }
+    }
+}

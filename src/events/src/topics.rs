@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The sink that publishes connects and disconnects at `$SYS/brokers/NODE/clients/ID/...`.
+//!
+//! Its buffer needs no disk. The connections end with the process, and the ledger has those that a subscriber knows of.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use corqtt_codec::{Message, QoS};
+use corqtt_port::bridge::{Event, Kind};
+use corqtt_port::inspect::{Refusal, Response};
+use corqtt_port::mailbox::Sender;
+use corqtt_settings::BufferFull;
+use corqtt_shards::Probe;
+use futures_channel::oneshot;
+use futures_util::future::join_all;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::json::{self, Medium};
+use crate::buffer::{Buffer, Limits, Loan, Metrics, Options, Reader, Sink, Writes};
+
+const LIMITS: Limits = Limits {
+    memory_bytes: 64 << 20,
+    disk_bytes: 0,
+    full: BufferFull::DropOldest,
+};
+const LOAN_BYTES: usize = 256 << 10;
+/// A shard publishes this many events in one turn.
+const MESSAGES_PER_PROBE: usize = 256;
+/// The pause while a shard is busy or has no lease.
+const RETRY: Duration = Duration::from_millis(50);
+
+pub(super) fn start(
+    node: Arc<str>,
+    shards: Vec<Sender<Probe>>,
+    metrics: Arc<Metrics>,
+) -> anyhow::Result<Buffer> {
+    let options = Options {
+        owner: "events.topics".to_owned(),
+        receiver: "the store and the cluster",
+        threads: ["topics-buffer", "topics-publish"],
+        file: PathBuf::new(),
+        needs_format_2: true,
+        limits: LIMITS,
+        writes: Writes::Never,
+        queues: None,
+        shards: Vec::new(),
+    };
+    Buffer::start(options, metrics, async move |readers: Vec<Reader>| {
+        let reader = &readers[0];
+        reader
+            .feed(Topics {
+                node,
+                shards,
+                reader,
+            })
+            .await;
+    })
+}
+
+struct Topics<'a> {
+    node: Arc<str>,
+    shards: Vec<Sender<Probe>>,
+    reader: &'a Reader,
+}
+
+impl Sink for Topics<'_> {
+    fn loan_bytes(&self) -> usize {
+        LOAN_BYTES
+    }
+
+    async fn deliver(&mut self, loan: &Loan) {
+        // one shard publishes all events of a client, which keeps their order
+        let mut by_shard = vec![Vec::new(); self.shards.len()];
+        for event in self.reader.decode(loan, |_, event, _| event) {
+            by_shard[xxh3_64(event.client_id.as_bytes()) as usize % self.shards.len()].push(event);
+        }
+        join_all(
+            self.shards
+                .iter()
+                .zip(&by_shard)
+                .map(|(shard, events)| self.publish(shard, events)),
+        )
+        .await;
+    }
+}
+
+impl Topics<'_> {
+    async fn publish(&self, shard: &Sender<Probe>, events: &[Event<'_>]) {
+        let metrics = self.reader.metrics();
+        for events in events.chunks(MESSAGES_PER_PROBE) {
+            let messages: Arc<[_]> = events
+                .iter()
+                .filter_map(|event| self.message(event))
+                .collect();
+            let sent = loop {
+                let (reply_to, answer) = oneshot::channel();
+                shard.push(Probe::Publish(messages.clone(), reply_to));
+                match answer.await {
+                    Ok(Response::Done) => break messages.len(),
+                    // one subscriber's full queue must not hold up the other subscribers
+                    Ok(Response::Refused(Refusal::Quota)) => break 0,
+                    _ => metrics.retried.fetch_add(messages.len() as u64, Relaxed),
+                };
+                tokio::time::sleep(RETRY).await;
+            };
+            metrics.sent.fetch_add(sent as u64, Relaxed);
+            metrics
+                .rejected
+                .fetch_add((events.len() - sent) as u64, Relaxed);
+        }
+    }
+
+    /// `None` if the client id makes the topic longer than MQTT allows.
+    fn message(&self, event: &Event<'_>) -> Option<Message> {
+        let last = match event.kind {
+            Kind::Connected { .. } => "connected",
+            _ => "disconnected",
+        };
+        let topic = format!(
+            "$SYS/brokers/{}/clients/{}/{last}",
+            json::node_of(event, &self.node),
+            level(event.client_id)
+        );
+        u16::try_from(topic.len()).ok()?;
+        let mut payload = Vec::with_capacity(384);
+        json::write(event, &self.node, Medium::Topic, &mut payload);
+        Some(Message {
+            topic: topic.into(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            properties: Box::default(),
+            expires_at_ms: None,
+            payload: payload.into(),
+        })
+    }
+}
+
+/// A client id as one topic level. Control characters and noncharacters are encoded too, since a subscriber may close its
+/// connection at them (section 1.5.4).
+fn level(client_id: &str) -> String {
+    let mut level = String::with_capacity(client_id.len());
+    for char in client_id.chars() {
+        let is_noncharacter =
+            matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe;
+        if matches!(char, '/' | '+' | '#' | '%') || char.is_control() || is_noncharacter {
+            for byte in char.encode_utf8(&mut [0; 4]).bytes() {
+                let _ = write!(level, "%{byte:02X}");
+            }
+        } else {
+            level.push(char);
+        }
+    }
+    level
+}

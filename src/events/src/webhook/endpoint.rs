@@ -1,0 +1,208 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One request to a webhook's receiver. Nothing but its body holds a client's text.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use corqtt_port::kernel::wall_ms;
+use corqtt_settings::WebhookSettings;
+use corqtt_tls as tls;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use reqwest::{Client, Response, StatusCode, Url, redirect};
+
+use super::signature::Secrets;
+use crate::buffer::Limits;
+
+/// The body of an answer is read only to keep the connection, within these bounds.
+const BODY_BYTES_MAX: usize = 64 << 10;
+const BODY_TIME_MAX: Duration = Duration::from_secs(1);
+/// Below the keep-alive time of common servers, so that few requests meet a connection that is being closed.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// An operator waits for the answer to a test.
+const TEST_MAX: Duration = Duration::from_secs(10);
+
+/// A webhook's settings, with the files that they name.
+pub struct Endpoint {
+    settings: WebhookSettings,
+    url: Url,
+    secrets: Option<Secrets>,
+    client: Client,
+    /// Tests run on another thread, whose connections the sink must not depend on.
+    test_client: Client,
+}
+
+impl Endpoint {
+    pub(crate) fn read(settings: &WebhookSettings) -> anyhow::Result<Self> {
+        let url = Url::parse(settings.url.expose())?;
+        let identity = settings
+            .identity
+            .as_ref()
+            .map(|(chain, key)| (&**chain, &**key));
+        let tls = match url.scheme() {
+            "https" => Arc::unwrap_or_clone(tls::client(settings.ca_cert.as_deref(), identity)?),
+            _ => tls::unused_client()?,
+        };
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        for (name, value) in &settings.headers {
+            headers.insert(HeaderName::try_from(name)?, value.expose().try_into()?);
+        }
+        let client = |timeout, idle_max| {
+            Client::builder()
+                .tls_backend_preconfigured(tls.clone())
+                .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
+                .default_headers(headers.clone())
+                .redirect(redirect::Policy::none())
+                .no_proxy()
+                .timeout(timeout)
+                .pool_idle_timeout(IDLE_MAX)
+                .pool_max_idle_per_host(idle_max)
+                .build()
+        };
+        Ok(Self {
+            settings: settings.clone(),
+            url,
+            secrets: settings
+                .secret_file
+                .as_deref()
+                .map(Secrets::read)
+                .transpose()?,
+            client: client(settings.timeout, settings.concurrency)?,
+            test_client: client(settings.timeout.min(TEST_MAX), 0)?,
+        })
+    }
+
+    pub const fn settings(&self) -> &WebhookSettings {
+        &self.settings
+    }
+
+    pub(crate) const fn limits(&self) -> Limits {
+        let WebhookSettings {
+            memory_bytes,
+            disk_bytes,
+            full,
+            ..
+        } = self.settings;
+        Limits {
+            memory_bytes,
+            disk_bytes,
+            full,
+        }
+    }
+
+    /// Returns the status of a success.
+    pub(super) async fn post(&self, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
+        self.post_with(&self.client, id, body).await
+    }
+
+    pub(super) async fn post_test(&self, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
+        self.post_with(&self.test_client, id, body).await
+    }
+
+    async fn post_with(&self, client: &Client, id: u128, body: Vec<u8>) -> Result<u16, Failure> {
+        let (id, now_secs) = (format!("msg_{id:032x}"), wall_ms() / 1000);
+        let mut request = client.post(self.url.clone());
+        if let Some(secrets) = &self.secrets {
+            request = request.header("webhook-signature", secrets.sign(&id, now_secs, &body));
+        }
+        let response = request
+            .header("webhook-id", id)
+            .header("webhook-timestamp", now_secs)
+            .body(body)
+            .send()
+            .await?;
+        let status = response.status();
+        let retry_after = response.headers().get(RETRY_AFTER).and_then(delay);
+        let _ = tokio::time::timeout(BODY_TIME_MAX, discard(response)).await;
+        match status.is_success() {
+            true => Ok(status.as_u16()),
+            false => Err(Failure::Status {
+                status,
+                retry_after,
+            }),
+        }
+    }
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+async fn discard(mut response: Response) {
+    let mut bytes = 0;
+    while bytes < BODY_BYTES_MAX
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        bytes += chunk.len();
+    }
+}
+
+/// Reads `Retry-After`: seconds, or a date.
+fn delay(value: &HeaderValue) -> Option<Duration> {
+    let text = value.to_str().ok()?;
+    let delay = match text.parse() {
+        Ok(secs) => Duration::from_secs(secs),
+        Err(_) => httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(SystemTime::now())
+            .ok()?,
+    };
+    Some(delay.min(RETRY_AFTER_MAX))
+}
+
+/// Why a request has failed. It holds neither the URL nor the receiver's answer.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Connection(String),
+    Timeout,
+    Status {
+        status: StatusCode,
+        retry_after: Option<Duration>,
+    },
+}
+
+impl Failure {
+    /// Whether the receiver will never take this body.
+    pub(super) const fn is_rejection(&self) -> bool {
+        matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        if error.is_timeout() {
+            return Self::Timeout;
+        }
+        let error: &dyn Error = &error.without_url();
+        let cause = std::iter::successors(Some(error), |&error| error.source()).last();
+        Self::Connection(cause.unwrap_or(error).to_string())
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Connection(cause) if cause.contains("certificate") => {
+                write!(f, "{cause}; check url and tls.ca-cert")
+            }
+            Self::Connection(cause) => write!(f, "{cause}; check url and the receiver"),
+            Self::Timeout => f.write_str("no answer in time; check the receiver, or raise timeout"),
+            Self::Status { status, .. } => {
+                let advice = match status.as_u16() {
+                    300..=399 => "redirects are not followed, so put the final address into url",
+                    401 | 403 => "check headers and secret-file",
+                    404 | 405 | 410 => "check url",
+                    413 => "raise the receiver's limit of size",
+                    429 => "lower concurrency, or raise batch",
+                    _ => "check the receiver's log",
+                };
+                write!(f, "status {status}; {advice}")
+            }
+        }
+    }
+}

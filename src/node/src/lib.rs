@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the settings into a node: the shards' configuration, their listeners, and the cluster thread.
+
+pub mod cluster;
+mod config;
+mod listeners;
+mod placement;
+pub mod quic_listener;
+
+pub use config::{config, nothing, owner};
+pub use listeners::{distinct, networks};
+pub use placement::{missing_here, spare_cpu};

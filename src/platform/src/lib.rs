@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What every part of the broker takes from the process: the log, memory, signals, systemd, and ways to wait.
+
+pub mod blocking;
+pub mod logging;
+pub mod memory;
+pub mod notify;
+pub mod page_cache;
+pub mod polled;
+pub mod random;
+pub mod restart;
+pub mod signals;

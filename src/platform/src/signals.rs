@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Receives the process's signals on a thread of their own, and passes them to the main thread.
+
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{SigSet, Signal};
+
+use crate::logging;
+
+/// A SIGINT at least this long after the signal that began the drain (a second Ctrl-C) ends the process as a crash would.
+const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
+
+/// Receives the process's signals. The start may take long with a large store, so SIGTERM and SIGINT end the process at once
+/// until `wait_for_broker` is called. That is safe: the store is unchanged, or in the same state as after a crash.
+#[derive(Debug)]
+pub struct Signals {
+    received: mpsc::Receiver<Signal>,
+    has_started: Arc<Mutex<bool>>,
+}
+
+impl Signals {
+    /// From now on, SIGTERM and SIGINT start a drain instead of exiting. Never returns if a signal is already ending the
+    /// process.
+    #[doc(hidden)]
+    pub fn wait_for_broker(&self) {
+        *self
+            .has_started
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = true;
+    }
+
+    /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the signal thread
+    /// has ended.
+    #[doc(hidden)]
+    pub fn next(&self, interval: Duration, mut tick: impl FnMut()) -> Option<Signal> {
+        loop {
+            match self.received.recv_timeout(interval) {
+                Err(mpsc::RecvTimeoutError::Timeout) => tick(),
+                received => return received.ok(),
+            }
+        }
+    }
+
+    /// Starts the thread that receives the signals in `all`. Every thread must have blocked them.
+    #[doc(hidden)]
+    pub fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
+        let (to, received) = mpsc::channel();
+        let has_started = Arc::new(Mutex::new(false));
+        let (is_started, log) = (has_started.clone(), log.clone());
+        let take = move || {
+            let mut draining: Option<Instant> = None;
+            loop {
+                let signal = match all.wait() {
+                    Ok(signal) => signal,
+                    Err(nix::errno::Errno::EINTR) => continue,
+                    Err(error) => {
+                        log::error!("waiting for signals failed: {error}");
+                        Signal::SIGTERM
+                    }
+                };
+                if let Some(since) = draining {
+                    // a drain ignores other signals: two may arrive together, and a service manager may repeat SIGTERM
+                    if signal == Signal::SIGINT && since.elapsed() >= FORCE_EXIT_AFTER {
+                        log::warn!(signal = signal.as_str(); "server stopped before it had drained");
+                        log.shutdown();
+                        std::process::exit(1);
+                    }
+                    continue;
+                }
+                // the lock is held through the exit, so that the broker cannot start to accept clients meanwhile
+                let is_started = is_started.lock().unwrap_or_else(PoisonError::into_inner);
+                if signal != Signal::SIGHUP && !*is_started {
+                    log::info!(signal = signal.as_str(); "server stopped before it had started");
+                    log.shutdown();
+                    std::process::exit(0);
+                }
+                drop(is_started);
+                if to.send(signal).is_err() {
+                    return;
+                }
+                draining = (signal != Signal::SIGHUP).then(Instant::now);
+            }
+        };
+        std::thread::Builder::new()
+            .name("signals".to_owned())
+            .spawn(take)?;
+        Ok(Self {
+            received,
+            has_started,
+        })
+    }
+}
+
+/// The signals that the broker handles.
+pub fn handled() -> SigSet {
+    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
+        .into_iter()
+        .collect()
+}

@@ -1,0 +1,199 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Asynchronous commands that share one pipelined connection for each server.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Cmd, FromRedisValue};
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use super::{Cause, Connector, Error, REDIRECTIONS_MAX, Server};
+
+#[derive(Default)]
+struct Link {
+    /// One attempt to connect, whose outcome all commands share.
+    connection: OnceCell<Result<MultiplexedConnection, Error>>,
+    /// Counts the commands that have ended. It tells a long queue from a dead connection.
+    replies: AtomicU64,
+}
+
+/// A node of a cluster; `None`: the configured address, or Sentinel's master.
+type Target = Option<Server>;
+
+/// Connects on demand. The caller has the timeout.
+pub struct Multiplexed {
+    connector: Connector,
+    links: RefCell<HashMap<Target, Arc<Link>>>,
+    /// How long an open connection may be silent before a command tries a new one.
+    patience: Duration,
+    /// Where a command goes first: the node that the last redirection named.
+    preferred: RefCell<Target>,
+    /// Index of the Sentinel to ask first: the last one that answered.
+    sentinel: Cell<usize>,
+}
+
+impl Multiplexed {
+    pub fn new(connector: Connector, patience: Duration) -> Self {
+        Self {
+            connector,
+            links: RefCell::default(),
+            patience,
+            preferred: RefCell::default(),
+            sentinel: Cell::new(0),
+        }
+    }
+
+    /// Where Redis is, without secrets.
+    pub fn place(&self) -> String {
+        self.connector.place()
+    }
+
+    /// Runs a command whose keys share one slot. It may be sent twice if the connection was stale.
+    pub async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, Error> {
+        let mut target = self.preferred.borrow().clone();
+        let mut is_asking = false;
+        let mut was_silent = false;
+        let mut tries_left = REDIRECTIONS_MAX;
+        loop {
+            let mut attempt = Attempt {
+                of: self,
+                link: self.link(&target),
+                target,
+                is_answered: false,
+            };
+            let was_open = attempt.link.connection.initialized();
+            let patience = (was_open && !was_silent).then_some(self.patience);
+            let sending = self.send(&attempt, command, is_asking);
+            let answer = attempt.link.unless_silent(patience, sending).await;
+            // a firewall or a failover can drop a connection without a reset
+            was_silent |= answer.is_none();
+            let answer = answer.unwrap_or_else(|| Err(Error::new(Cause::Network, "no reply")));
+            let is_stale = answer.as_ref().is_err_and(|error| {
+                !matches!(error.cause, Cause::Moved(_) | Cause::Ask(_) | Cause::Data)
+            });
+            attempt.is_answered = !is_stale;
+            let from = attempt.target.clone();
+            drop(attempt);
+            let error = match answer {
+                Err(error) if tries_left > 0 => error,
+                answer => return answer,
+            };
+            tries_left -= 1;
+            is_asking = matches!(error.cause, Cause::Ask(_));
+            target = match &error.cause {
+                Cause::Moved(to) | Cause::Ask(to) => {
+                    Some(self.connector.redirected(from.as_ref(), to.clone()))
+                }
+                // Redis may have closed an idle connection, or become a replica
+                Cause::Network | Cause::Replica if was_open => self.preferred.borrow().clone(),
+                _ => return Err(error),
+            };
+            if !is_asking {
+                self.preferred.replace(target.clone());
+            }
+        }
+    }
+
+    fn link(&self, target: &Target) -> Arc<Link> {
+        let mut links = self.links.borrow_mut();
+        links.entry(target.clone()).or_default().clone()
+    }
+
+    async fn send<T: FromRedisValue>(
+        &self,
+        attempt: &Attempt<'_>,
+        command: &Cmd,
+        is_asking: bool,
+    ) -> Result<T, Error> {
+        // the handshake is large and rare, so it is not part of every command's future
+        let connect = || Box::pin(self.connect(attempt.target.as_ref()));
+        let mut connection = attempt.link.connection.get_or_init(connect).await.clone()?;
+        if !is_asking {
+            return Ok(command.query_async(&mut connection).await?);
+        }
+        let mut both = redis::pipe();
+        both.cmd("ASKING").ignore().add_command(command.clone());
+        let (value,): (T,) = both.query_async(&mut connection).await?;
+        Ok(value)
+    }
+
+    async fn connect(&self, target: Option<&Server>) -> Result<MultiplexedConnection, Error> {
+        let master = self.master().await?;
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(None)
+            .set_response_timeout(None)
+            .set_pipeline_buffer_size(1024);
+        let client = self.connector.client(target.or(master.as_ref()))?;
+        let connecting = client.get_multiplexed_async_connection_with_config(&config);
+        Ok(connecting.await?)
+    }
+
+    /// `None` without Sentinel.
+    async fn master(&self) -> Result<Option<Server>, Error> {
+        let sentinels = self.connector.sentinels();
+        let mut outcome = Ok(None);
+        for _ in 0..sentinels.len() {
+            let at = self.sentinel.get();
+            // advanced first, because the caller's timeout may drop this future
+            self.sentinel.set((at + 1) % sentinels.len());
+            outcome = sentinels[at].master_async().await.map(Some);
+            if outcome.is_ok() {
+                self.sentinel.set(at);
+                break;
+            }
+        }
+        outcome
+    }
+}
+
+impl Link {
+    /// `None`: no command on this connection got a reply for as long as `patience`.
+    async fn unless_silent<T>(
+        &self,
+        patience: Option<Duration>,
+        command: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut command = pin!(command);
+        let outcome = loop {
+            let Some(patience) = patience else {
+                break command.await;
+            };
+            let replies = self.replies.load(Relaxed);
+            match timeout(patience, &mut command).await {
+                Ok(outcome) => break outcome,
+                Err(_) if self.replies.load(Relaxed) == replies => return None,
+                Err(_) => {}
+            }
+        };
+        self.replies.fetch_add(1, Relaxed);
+        Some(outcome)
+    }
+}
+
+/// A command on a connection. If it fails or is dropped at its timeout, the next command connects anew.
+struct Attempt<'a> {
+    of: &'a Multiplexed,
+    target: Target,
+    link: Arc<Link>,
+    is_answered: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let mut links = self.of.links.borrow_mut();
+        let current = links.get(&self.target);
+        if !self.is_answered && current.is_some_and(|link| Arc::ptr_eq(link, &self.link)) {
+            links.remove(&self.target);
+            // any other node of a cluster knows who has taken this one's place
+            let other = links.keys().next().cloned();
+            self.of.preferred.replace(other.flatten());
+        }
+    }
+}

@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The settings of bridges to other brokers.
+
+pub(super) mod loops;
+mod rule;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corqtt_codec::{QoS, Version};
+use corqtt_shards::BRIDGE_ID_PREFIX;
+use url::Url;
+
+pub use self::rule::Rule;
+use super::value::{Address, Secret};
+
+/// One block of `mqtt.bridges`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MqttBridgeSettings {
+    pub name: String,
+    /// At least one; the first is preferred.
+    pub endpoints: Vec<Endpoint>,
+    pub version: Version,
+    pub client_id: String,
+    pub username: Option<String>,
+    pub password: Option<Secret>,
+    pub password_file: Option<PathBuf>,
+    pub keep_alive_secs: u16,
+    pub clean_session: bool,
+    pub try_private: bool,
+    pub qos_max: QoS,
+    pub inflight_max: Option<usize>,
+    pub packet_bytes_max: Option<u32>,
+    pub messages_per_sec: Option<u64>,
+    pub retain: bool,
+    /// `None` with `notifications: false`.
+    pub state_topic: Option<String>,
+    pub ca_cert: Option<PathBuf>,
+    /// The files of the client certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    pub alpn: Vec<String>,
+    pub outbound: Vec<Rule>,
+    pub inbound: Vec<Rule>,
+}
+
+impl MqttBridgeSettings {
+    /// The client id of the bridge's session on this broker.
+    pub fn local_id(&self) -> Arc<str> {
+        format!("{BRIDGE_ID_PREFIX}{}", self.name).into()
+    }
+}
+
+/// One URL of a remote broker. It is displayed without its query.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Endpoint {
+    pub address: Address,
+    pub is_tls: bool,
+    /// The whole URL, for `ws://` and `wss://`.
+    pub websocket: Option<Secret>,
+    shown: String,
+}
+
+impl Endpoint {
+    /// The error does not quote `text`, which may hold a secret.
+    pub(super) fn read(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "expected a URL like mqtt://HOST:1883, mqtts://HOST:8883, ws://HOST/mqtt or wss://HOST/mqtt";
+        let url = Url::parse(text).map_err(|_| EXPECTED)?;
+        let (port, is_tls, is_websocket) = match url.scheme() {
+            "mqtt" => (1883, false, false),
+            "mqtts" => (8883, true, false),
+            "ws" => (80, false, true),
+            "wss" => (443, true, true),
+            _ => return Err(EXPECTED),
+        };
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err("an address takes no credentials; use username and password-file");
+        }
+        if !is_websocket && (url.path().len() > 1 || url.query().is_some()) {
+            return Err("only ws:// and wss:// take a path");
+        }
+        let (host, port) = (url.host_str().ok_or(EXPECTED)?, url.port().unwrap_or(port));
+        let address = Address::read(&format!("{host}:{port}"))
+            .filter(|_| port > 0)
+            .ok_or(EXPECTED)?;
+        Ok(Self {
+            shown: format!("{}://{address}{}", url.scheme(), url.path()),
+            address,
+            is_tls,
+            websocket: is_websocket.then(|| Secret::new(url.into())),
+        })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}

@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds access settings that are set but have no effect, and so may admit clients that the operator meant to keep out.
+
+use super::Builder;
+use crate::choices::{AuthSource, AuthWay};
+use crate::layers::Origin;
+use crate::value::Value;
+use crate::{AuthSettings, ListenerSettings};
+
+/// Settings that have an effect only if some listener checks logins.
+const OF_LOGINS: [&str; 4] = [
+    "auth.datasource",
+    "auth.conf-path",
+    "auth.blacklist-path",
+    "auth.certificate-user",
+];
+
+impl Builder<'_> {
+    /// Warns of access settings without an effect. Returns the texts of those warnings that say that clients get more access
+    /// than the operator intended.
+    pub(super) fn access_warnings(
+        &mut self,
+        auth: &AuthSettings,
+        listeners: &[ListenerSettings],
+    ) -> Vec<String> {
+        let checks =
+            |listener: &&ListenerSettings| listener.auth.unwrap_or(auth.way) != AuthWay::Anonymous;
+        let checking: Vec<_> = listeners.iter().filter(checks).collect();
+        let of_logins = if checking.is_empty() {
+            [self.authentication_off(auth), None]
+        } else {
+            [
+                self.listeners_left_open(listeners),
+                self.idle_certificate_user(&checking),
+            ]
+        };
+        let found = of_logins.into_iter().chain([self.idle_ca(listeners)]);
+        let found: Vec<_> = found.flatten().collect();
+        for text in &found {
+            self.warn(text.clone());
+        }
+        if let Some(origin) = self.switched_on("auth.users-optional")
+            && auth.source != AuthSource::File
+        {
+            self.warn(format!("{origin} does nothing without datasource file"));
+        }
+        found
+    }
+
+    /// Where the operator set `name`. `None` if it is not set, or is set to false or to its first choice, which means
+    /// "none".
+    fn switched_on(&self, name: &str) -> Option<&Origin> {
+        let named = self.values.named(name)?;
+        (!matches!(named.value, Value::Choice(0) | Value::Bool(false))).then_some(&named.origin)
+    }
+
+    fn authentication_off(&self, auth: &AuthSettings) -> Option<String> {
+        let idle = OF_LOGINS.iter().filter_map(|name| self.switched_on(name));
+        let idle: Vec<_> = idle.map(ToString::to_string).collect();
+        let (cause, step) = match self.values.named("auth.way") {
+            None => (
+                "--auth-way (auth.way) is not set".to_owned(),
+                "add --auth-way=1",
+            ),
+            Some(named) if auth.way == AuthWay::Anonymous => {
+                (format!("{} is anonymous", named.origin), "set it to 1")
+            }
+            Some(_) => (
+                "every listener has auth: 0".to_owned(),
+                "remove that from a listener",
+            ),
+        };
+        (!idle.is_empty()).then(|| {
+            format!(
+                "AUTHENTICATION IS OFF: clients need no password and may use every topic, because {cause}; \
+                 {step} to check logins; ignored: {}",
+                idle.join(", ")
+            )
+        })
+    }
+
+    /// The warning for listeners without an `auth` of their own, if `auth.way` is not set. Called when other listeners
+    /// check logins.
+    fn listeners_left_open(&self, listeners: &[ListenerSettings]) -> Option<String> {
+        let open = listeners.iter().filter(|listener| listener.auth.is_none());
+        let open: Vec<_> = open.map(|listener| listener.id.as_str()).collect();
+        (self.values.named("auth.way").is_none() && !open.is_empty()).then(|| {
+            format!(
+                "AUTHENTICATION IS OFF on listener {}, because --auth-way (auth.way) is not set; \
+                 add --auth-way=1 to check logins there too, or --auth-way=0 if that is meant",
+                open.join(", ")
+            )
+        })
+    }
+
+    fn idle_certificate_user(&self, checking: &[&ListenerSettings]) -> Option<String> {
+        let origin = self.switched_on("auth.certificate-user")?;
+        let mut tls = checking.iter().filter_map(|listener| listener.socket.tls());
+        let is_idle = tls.all(|tls| tls.ca_cert.is_none());
+        is_idle.then(|| {
+            format!(
+                "{origin} is ignored, because no listener that checks logins asks for a client certificate; \
+                 name mqtt.tls.ca-cert for a tls, wss or quic listener"
+            )
+        })
+    }
+
+    fn idle_ca(&self, listeners: &[ListenerSettings]) -> Option<String> {
+        let origin = self.switched_on("mqtt.tls.ca-cert")?;
+        let mut sockets = listeners.iter().map(|listener| &listener.socket);
+        sockets.all(|socket| socket.tls().is_none()).then(|| {
+            format!(
+                "{origin} is ignored, and no client is asked for a certificate, because there is no tls, wss or quic \
+                 listener; name one with --tls=:8883"
+            )
+        })
+    }
+}

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the bridges to other brokers.
+
+use corqtt_codec::{QoS, TopicName, Version};
+use corqtt_topics::is_node_local;
+
+use super::{Builder, is_node_name, seconds, to};
+use crate::ListenerSettings;
+use crate::bridges::{Endpoint, MqttBridgeSettings, Rule, loops};
+use crate::choices::{Direction, Protocol};
+use crate::error::Problem;
+use crate::layers::Values;
+use crate::value::{Address, Host, Secret};
+
+/// Each rule needs a packet id for its SUBSCRIBE, and each message is compared with all rules.
+const RULES_MAX: usize = 4096;
+
+impl Builder<'_> {
+    pub(super) fn mqtt_bridges(
+        &mut self,
+        listeners: &[ListenerSettings],
+    ) -> Vec<MqttBridgeSettings> {
+        let mut found = Vec::new();
+        for (origin, values) in self.values.items("mqtt.bridges") {
+            let (mut outbound, mut inbound) = (Vec::new(), Vec::new());
+            for (origin, values) in values.items("mqtt.bridges[].topics") {
+                self.problems.extend(
+                    add_rule(values, &mut outbound, &mut inbound)
+                        .err()
+                        .map(|text| origin.problem(text)),
+                );
+            }
+            match bridge(values, outbound, inbound, &found) {
+                Ok(bridge) => found.push(bridge),
+                Err(text) => self.problems.push(origin.problem(text)),
+            }
+        }
+        let is_own = |address: &Address| {
+            let local = match &address.host {
+                Host::Name(_) if address.is_loopback() => &Address::loopback(address.port),
+                _ => address,
+            };
+            let is_here = address.is_loopback()
+                || matches!(&address.host, Host::Name(name) if name == self.host_name);
+            let mut own = listeners
+                .iter()
+                .filter_map(|listener| listener.socket.tcp_address());
+            own.any(|own| own == address || is_here && own.overlaps(local))
+        };
+        if let Some((name, filter)) = loops::find(&found, is_own) {
+            self.problems.push(Problem::new(format!("mqtt.bridges: the messages of {filter:?} would loop back into bridge {name}; check its address, put both directions into one bridge, or separate the topics with a prefix"), false));
+        }
+        found
+    }
+}
+
+fn bridge(
+    values: &Values,
+    outbound: Vec<Rule>,
+    inbound: Vec<Rule>,
+    earlier: &[MqttBridgeSettings],
+) -> Result<MqttBridgeSettings, String> {
+    let key = |name: &str| format!("mqtt.bridges[].{name}");
+    let name = values.text(&key("name")).filter(|name| is_node_name(name));
+    let name = name.ok_or(
+        "a bridge needs a name of up to 128 ASCII letters, digits, dots, dashes and underscores",
+    )?;
+    let urls = values.texts(&key("address"));
+    let endpoints = urls
+        .iter()
+        .map(|url| Endpoint::read(url))
+        .collect::<Result<_, _>>();
+    let client_id = values
+        .text(&key("client-id"))
+        .unwrap_or_else(|| format!("corqtt-{name}"));
+    let (certificate, private_key) = (
+        values.path(&key("tls.client-cert")),
+        values.path(&key("tls.client-key")),
+    );
+    if certificate.is_some() != private_key.is_some() {
+        return Err(format!(
+            "bridge {name}: name both tls.client-cert and tls.client-key"
+        ));
+    }
+    if !(1..=RULES_MAX).contains(&values.items(&key("topics")).len()) {
+        return Err(format!(
+            "bridge {name}: topics needs 1 to {RULES_MAX} rules"
+        ));
+    }
+    let bridge = MqttBridgeSettings {
+        endpoints: endpoints.map_err(|why| format!("bridge {name}: address: {why}"))?,
+        version: match Protocol::nth(values.choice(&key("protocol")).unwrap_or_default()) {
+            Protocol::V31 => Version::V31,
+            Protocol::V311 => Version::V311,
+            Protocol::V5 => Version::V5,
+        },
+        username: values.text(&key("username")),
+        password: values.text(&key("password")).map(Secret::new),
+        password_file: values.path(&key("password-file")),
+        keep_alive_secs: to(seconds(values, &key("keepalive")).as_secs()),
+        clean_session: values.bool(&key("clean-session")),
+        try_private: values.bool(&key("try-private")),
+        qos_max: qos(values, &key("max-qos")),
+        inflight_max: values.above_zero(&key("max-inflight")).map(to),
+        packet_bytes_max: values.above_zero(&key("max-packet-size")).map(to),
+        messages_per_sec: values.above_zero(&key("rate")),
+        retain: values.bool(&key("retain")),
+        state_topic: values
+            .bool(&key("notifications"))
+            .then(|| format!("$SYS/broker/connection/{client_id}/state")),
+        ca_cert: values.path(&key("tls.ca-cert")),
+        identity: certificate.zip(private_key),
+        alpn: values.texts(&key("tls.alpn")),
+        name,
+        client_id,
+        outbound,
+        inbound,
+    };
+    match fault(&bridge, earlier) {
+        Some(why) => Err(format!("bridge {}: {why}", bridge.name)),
+        None => Ok(bridge),
+    }
+}
+
+/// Checks the keys of a bridge against each other, and against the `earlier` bridges.
+fn fault(bridge: &MqttBridgeSettings, earlier: &[MqttBridgeSettings]) -> Option<&'static str> {
+    let is_no_string = |text: &String| text.len() > usize::from(u16::MAX) || text.contains('\0');
+    let has_password = bridge.password.is_some() || bridge.password_file.is_some();
+    let has_tls = bridge.ca_cert.is_some() || bridge.identity.is_some() || !bridge.alpn.is_empty();
+    let takes_over = |other: &MqttBridgeSettings| {
+        other.client_id == bridge.client_id
+            && other
+                .endpoints
+                .iter()
+                .any(|of| bridge.endpoints.contains(of))
+    };
+    let faults = [
+        (
+            bridge.endpoints.is_empty(),
+            "it needs an address like mqtts://HOST:8883",
+        ),
+        (
+            earlier.iter().any(|other| other.name == bridge.name),
+            "another bridge has this name; rename one",
+        ),
+        (
+            earlier.iter().any(takes_over),
+            "another bridge has its client-id at the same address; change one",
+        ),
+        (
+            is_no_string(&bridge.client_id) || bridge.username.iter().any(is_no_string),
+            "client-id and username may have 65,535 bytes, and no NUL",
+        ),
+        (
+            bridge
+                .state_topic
+                .iter()
+                .any(|topic| TopicName::parse(topic).is_err()),
+            "its client-id does not fit into a topic; remove + and #, or set notifications: false",
+        ),
+        (
+            has_password && bridge.username.is_none() && !bridge.version.is_v5(),
+            "a password needs a username before MQTT 5",
+        ),
+        (
+            has_tls && bridge.endpoints.iter().all(|of| !of.is_tls),
+            "tls is for mqtts:// and wss://; this address would not be encrypted",
+        ),
+        (
+            bridge
+                .alpn
+                .iter()
+                .any(|name| name.len() > usize::from(u8::MAX)),
+            "a name in tls.alpn may have 255 bytes",
+        ),
+    ];
+    faults
+        .into_iter()
+        .find_map(|(is_wrong, why)| is_wrong.then_some(why))
+}
+
+fn add_rule(
+    values: &Values,
+    outbound: &mut Vec<Rule>,
+    inbound: &mut Vec<Rule>,
+) -> Result<(), String> {
+    let key = |name: &str| format!("mqtt.bridges[].topics[].{name}");
+    let [filter, local, remote] = ["filter", "local-prefix", "remote-prefix"]
+        .map(|name| values.text(&key(name)).unwrap_or_default());
+    let direction = Direction::nth(values.choice(&key("direction")).unwrap_or_default());
+    let qos = qos(values, &key("qos"));
+    if direction != Direction::In {
+        outbound.push(Rule::new(&filter, &local, &remote, qos)?);
+    }
+    if direction != Direction::Out {
+        let rule = Rule::new(&filter, &remote, &local, qos)?;
+        if is_node_local(rule.target().filter()) {
+            return Err("a bridge cannot write below $SYS; add a local-prefix".to_owned());
+        }
+        inbound.push(rule);
+    }
+    Ok(())
+}
+
+fn qos(values: &Values, name: &str) -> QoS {
+    values
+        .number(name)
+        .and_then(|bits| QoS::from_bits(to(bits)))
+        .unwrap_or_default()
+}

@@ -1,0 +1,190 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of cluster mode: addresses, seeds, timeouts and link certificates.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
+
+use super::{Builder, seconds, to};
+use crate::choices::{MinorityPublish, OutboxFull, RaftBootstrap};
+use crate::error::Problem;
+use crate::value::Value;
+use crate::{ClusterSettings, LinkTlsSettings};
+
+/// The default link port is this much above the gossip port.
+const PEER_PORT_ABOVE_GOSSIP: u16 = 10_000;
+
+impl Builder<'_> {
+    /// `None` outside cluster mode. Seeds in `members`, a `raft-bootstrap` other than false, or a `cluster` block in
+    /// the file switch that mode on.
+    pub(super) fn cluster(&mut self) -> Option<ClusterSettings> {
+        let values = self.values;
+        let mut members = values.addresses("cluster.members");
+        let raft_bootstrap =
+            RaftBootstrap::nth(values.choice("cluster.raft-bootstrap").unwrap_or_default());
+        let is_on =
+            !members.is_empty() || raft_bootstrap != RaftBootstrap::No || self.has_cluster_block;
+        if !is_on {
+            let idle: Vec<String> = values
+                .all_named()
+                .filter(|(row, _)| row.is_for_clusters() && row.unused.is_none())
+                .filter(|(_, named)| named.value != Value::Choice(RaftBootstrap::No as usize))
+                .map(|(_, named)| format!("{} does nothing outside cluster mode", named.origin))
+                .collect();
+            for text in idle {
+                self.warn(text);
+            }
+            return None;
+        }
+        let port = |name: &str| values.number(name).map(to::<u16>);
+        let bind_ip = values
+            .ip("cluster.bind-addr")
+            .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let gossip_port = port("cluster.bind-port").unwrap_or_default();
+        for seed in members.iter_mut().filter(|seed| seed.port == 0) {
+            seed.port = gossip_port;
+        }
+        let peer_port = self.peer_port(gossip_port);
+        let lease = seconds(values, "cluster.lease");
+        let dead_node_timeout = seconds(values, "cluster.dead-node-timeout");
+        let secret_file = values.path("cluster.secret-file");
+        let mut refuse = |name: &str, text: String| {
+            let problem = match values.named(name) {
+                Some(named) => named.origin.problem(text),
+                None => Problem::new(format!("{name}: {text}"), false),
+            };
+            self.problems.push(problem);
+        };
+        if dead_node_timeout < 3 * lease {
+            refuse(
+                "cluster.dead-node-timeout",
+                format!("{dead_node_timeout:?} is below three leases of {lease:?}"),
+            );
+        }
+        let node_forget_timeout = values.duration("cluster.node-forget-timeout");
+        if node_forget_timeout.is_some_and(|timeout| timeout < dead_node_timeout) {
+            refuse(
+                "cluster.node-forget-timeout",
+                format!(
+                    "it is below cluster.dead-node-timeout, {dead_node_timeout:?}: a node that restarts would be removed; never removes none"
+                ),
+            );
+        }
+        if !bind_ip.is_loopback() && secret_file.is_none() {
+            refuse(
+                "cluster.bind-addr",
+                "nodes link on loopback only without a shared secret; name one with --cluster-secret-file".to_owned(),
+            );
+        }
+        let bootstrap_majority = values.bool("cluster.bootstrap-majority");
+        if bootstrap_majority && raft_bootstrap == RaftBootstrap::Yes && members.is_empty() {
+            refuse(
+                "cluster.bootstrap-majority",
+                "there are no seeds to ask; list every node with --members, this one too"
+                    .to_owned(),
+            );
+        }
+        let advertise_ip = values.ip("cluster.advertise-addr").unwrap_or(bind_ip);
+        if advertise_ip.is_unspecified() {
+            refuse(
+                "cluster.advertise-addr",
+                format!(
+                    "{advertise_ip} is no address that other nodes can dial; name one of this machine with --advertise-ip"
+                ),
+            );
+        }
+        let of_tls = ["ca-cert", "node-cert", "node-key"];
+        let of_tls = of_tls.map(|name| values.path(&format!("cluster.tls.{name}")));
+        let tls = match of_tls {
+            [Some(ca_cert), Some(node_cert), Some(node_key)] => Some(LinkTlsSettings {
+                ca_cert,
+                node_cert,
+                node_key,
+                name: values.text("cluster.tls.name").unwrap_or_default(),
+            }),
+            [None, None, None] => None,
+            _ => {
+                refuse(
+                    "cluster.tls.ca-cert",
+                    "links need all of ca-cert, node-cert and node-key, or none of them".to_owned(),
+                );
+                None
+            }
+        };
+        let tags = values.map("cluster.tags");
+        let tags_bytes = tags_bytes(&tags);
+        if tags_bytes > TAGS_BYTES_MAX {
+            refuse(
+                "cluster.tags",
+                format!(
+                    "{tags_bytes} bytes are more than the {TAGS_BYTES_MAX} that gossip has room for"
+                ),
+            );
+        }
+        Some(ClusterSettings {
+            bind_ip,
+            advertise_ip,
+            gossip_port,
+            advertise_port: port("cluster.advertise-port").unwrap_or(gossip_port),
+            peer_port,
+            members,
+            raft_bootstrap,
+            bootstrap_majority,
+            replace_dead: values.bool("cluster.replace-dead"),
+            secret_file,
+            tls,
+            server_reference: values.address("cluster.server-reference"),
+            dead_node_timeout,
+            node_forget_timeout,
+            lease,
+            raft_timeout: seconds(values, "cluster.raft-timeout"),
+            fence_timeout: seconds(values, "cluster.fence-timeout"),
+            link_stall: seconds(values, "cluster.link-stall"),
+            holder_timeout: seconds(values, "cluster.holder-timeout"),
+            outbox_bytes: values.number("cluster.outbox-bytes").unwrap_or_default(),
+            outbox_full: OutboxFull::nth(values.choice("cluster.outbox-full").unwrap_or_default()),
+            minority_publish: MinorityPublish::nth(
+                values
+                    .choice("cluster.minority-publish")
+                    .unwrap_or_default(),
+            ),
+            minority_start: values.bool("cluster.minority-start"),
+            will_row_bytes_max: values.number("cluster.will-row-max").unwrap_or_default(),
+            queue_depth: values.number("cluster.queue-depth").unwrap_or_default(),
+            tags,
+        })
+    }
+
+    /// The port for links: `peer-port`, else comqtt's `grpc-port`, else 10000 above the gossip port.
+    fn peer_port(&mut self, gossip_port: u16) -> u16 {
+        let values = self.values;
+        let named = values.number("cluster.peer-port").map(to::<u16>);
+        let by_grpc = values.number("cluster.grpc-port").map(to::<u16>);
+        if let (Some(grpc_port), Some(grpc)) = (by_grpc, values.named("cluster.grpc-port")) {
+            match named {
+                Some(peer_port) if peer_port != grpc_port => {
+                    self.problems.push(grpc.origin.problem(format_args!(
+                        "{grpc_port} is another port than the peer-port {peer_port}; leave it out"
+                    )))
+                }
+                _ => {
+                    let text = format!(
+                        "{} is read as the port of QUIC links, --peer-port",
+                        grpc.origin
+                    );
+                    self.warn(text);
+                }
+            }
+        }
+        let above_gossip = || {
+            gossip_port.checked_add(PEER_PORT_ABOVE_GOSSIP).unwrap_or_else(|| {
+                self.problems.push(Problem::new(
+                    format!("there is no port 10000 above the gossip port {gossip_port} for links; name --peer-port"),
+                    false,
+                ));
+                0
+            })
+        };
+        named.or(by_grpc).unwrap_or_else(above_gossip)
+    }
+}

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The `events` block.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use http::header::{HeaderName, HeaderValue};
+
+use super::{Builder, is_node_name, seconds, to};
+use crate::choices::{BufferFull, Choice, EventName};
+use crate::events::{EventSettings, Selection, WebhookSettings};
+use crate::layers::{Origin, Values};
+use crate::value::Secret;
+
+/// Each webhook has two threads and a file.
+const WEBHOOKS_MAX: usize = 32;
+/// The broker sets these itself.
+const OWN_HEADERS: [&str; 6] = [
+    "connection",
+    "content-length",
+    "transfer-encoding",
+    "webhook-id",
+    "webhook-signature",
+    "webhook-timestamp",
+];
+
+type Item = (Origin, Values);
+
+impl Builder<'_> {
+    pub(super) fn events(&mut self, data_folder: &Path) -> EventSettings {
+        let values = self.values;
+        let directory = values
+            .path("events.path")
+            .unwrap_or_else(|| data_folder.join("events"));
+        let mut webhooks: Vec<WebhookSettings> = Vec::new();
+        for item in values.items("events.webhooks") {
+            let webhook = self.webhook(item, &directory);
+            if webhooks.iter().any(|other| other.name == webhook.name) {
+                self.refuse_webhook(item, "name", "each webhook needs a name of its own");
+            } else if webhooks
+                .iter()
+                .any(|other| other.directory == webhook.directory)
+            {
+                self.refuse_webhook(
+                    item,
+                    "buffer.path",
+                    "each webhook needs a directory of its own",
+                );
+            } else if webhooks.len() == WEBHOOKS_MAX {
+                self.refuse_webhook(
+                    item,
+                    "name",
+                    format_args!("at most {WEBHOOKS_MAX} webhooks are possible"),
+                );
+            }
+            webhooks.push(webhook);
+        }
+        EventSettings {
+            has_topics: values.bool("events.topics"),
+            directory,
+            webhooks,
+        }
+    }
+
+    fn webhook(&mut self, item: &Item, directory: &Path) -> WebhookSettings {
+        let values = &item.1;
+        let path = |name| values.path(&key(name));
+        let number = |name| values.number(&key(name)).unwrap_or_default();
+        let [name, url] = ["name", "url"].map(|name| values.text(&key(name)).unwrap_or_default());
+        if !is_node_name(&name) {
+            self.refuse_webhook(item, "name", "a webhook needs a name of up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first");
+        }
+        if url.is_empty() {
+            self.refuse_webhook(item, "url", "a webhook needs a valid url");
+        }
+        let (certificate, own_key) = (path("tls.client-cert"), path("tls.client-key"));
+        if certificate.is_some() != own_key.is_some() {
+            self.refuse_webhook(
+                item,
+                "tls.client-cert",
+                "client-cert and client-key must be named together",
+            );
+        }
+        let (memory_bytes, disk_bytes) =
+            (number("buffer.memory-bytes"), number("buffer.disk-bytes"));
+        if memory_bytes + disk_bytes == 0 {
+            self.refuse_webhook(
+                item,
+                "buffer.disk-bytes",
+                "must not be 0 while memory-bytes is 0",
+            );
+        }
+        WebhookSettings {
+            url: Secret::new(url),
+            selection: self.selection(item),
+            secret_file: path("secret-file"),
+            headers: self.headers(item),
+            batch: to(number("batch")),
+            concurrency: to(number("concurrency")),
+            timeout: seconds(values, &key("timeout")),
+            ca_cert: path("tls.ca-cert"),
+            identity: certificate.zip(own_key),
+            directory: path("buffer.path")
+                .unwrap_or_else(|| directory.join("webhooks").join(&name)),
+            memory_bytes,
+            disk_bytes,
+            full: BufferFull::nth(values.choice(&key("buffer.full")).unwrap_or_default()),
+            name,
+        }
+    }
+
+    fn selection(&mut self, item: &Item) -> Selection {
+        let [names, topics] = ["events", "topics"].map(|name| item.1.texts(&key(name)));
+        let known: Vec<_> = EventName::CHOICES.iter().map(Choice::name).collect();
+        let expected = known.join(", ");
+        let mut events = Vec::new();
+        for name in &names {
+            match known.iter().position(|known| known == name) {
+                Some(index) => events.push(EventName::nth(index)),
+                None => self.refuse_webhook(
+                    item,
+                    "events",
+                    format_args!("{name:?} is not an event; expected {expected}"),
+                ),
+            }
+        }
+        if names.is_empty() {
+            self.refuse_webhook(
+                item,
+                "events",
+                format_args!("list at least one of {expected}"),
+            );
+        } else if !topics.is_empty() && !events.contains(&EventName::Publish) {
+            self.warn(format!(
+                "{}: topics does nothing unless events lists message.publish",
+                item.0
+            ));
+        }
+        Selection { events, topics }
+    }
+
+    fn headers(&mut self, item: &Item) -> Vec<(String, Secret)> {
+        let mut headers = Vec::new();
+        for (name, value) in item.1.map(&key("headers")) {
+            let value = value.trim();
+            let problem = match HeaderName::try_from(&name) {
+                // without a space after the colon, the name holds the value, so it is not repeated here
+                Err(_) => "a header's name is not valid; write NAME: VALUE".to_owned(),
+                Ok(own) if OWN_HEADERS.contains(&own.as_str()) => {
+                    format!("the broker sets {name} itself; remove it")
+                }
+                Ok(_) if HeaderValue::try_from(value).is_err() => {
+                    format!("the value of {name} has a line break or another control character")
+                }
+                Ok(_) => {
+                    if value.contains("${") {
+                        self.warn(format!("{}: variables are expanded in paths only, so the header {name} is sent as it is written", item.0));
+                    }
+                    headers.push((name, Secret::new(value.to_owned())));
+                    continue;
+                }
+            };
+            self.refuse_webhook(item, "headers", problem);
+        }
+        headers
+    }
+
+    /// Reports a problem at the line of the key `name`, or else at the webhook's first line.
+    fn refuse_webhook(&mut self, (origin, values): &Item, name: &str, text: impl Display) {
+        let origin = values
+            .named(&key(name))
+            .map_or(origin, |named| &named.origin);
+        self.problems.push(origin.problem(text));
+    }
+}
+
+fn key(name: &str) -> String {
+    format!("events.webhooks[].{name}")
+}

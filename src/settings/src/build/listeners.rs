@@ -1,0 +1,374 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the MQTT and HTTP listeners, with their certificates.
+
+use std::collections::BTreeMap;
+
+use super::{Builder, to};
+use crate::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
+use crate::error::Problem;
+use crate::layers::{Origin, Values};
+use crate::paths;
+use crate::value::{Address, Cidr};
+use crate::{AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Notice, TlsSettings};
+
+impl Builder<'_> {
+    /// Returns all MQTT listeners, and the values of each block of `mqtt.listeners` that has yielded a listener. The
+    /// listeners of these blocks come first, in the same order.
+    pub(super) fn listeners<'b>(
+        &mut self,
+        blocks: &'b [(Origin, Values)],
+        auth: &AuthSettings,
+    ) -> (Vec<ListenerSettings>, Vec<&'b Values>) {
+        let (mut found, mut of_found) = (Vec::new(), Vec::new());
+        for (origin, values) in blocks {
+            if let Some(listener) = self.listener(origin, values, auth) {
+                found.push(listener);
+                of_found.push(values);
+            }
+        }
+        let mode = auth.effective_mode();
+        let has_list = !found.is_empty();
+        let values = self.values;
+        let plain = |socket, is_named| ListenerSettings {
+            id: String::new(),
+            socket,
+            is_named,
+            proxy_protocol_from: Vec::new(),
+            connections_max: None,
+            auth: None,
+            allowed_origins: Vec::new(),
+        };
+
+        let tcp = values
+            .address("mqtt.tcp")
+            .map(|address| (address, values.named("mqtt.tcp").is_some()));
+        if let Some((address, is_named)) = tcp
+            && (is_named || !has_list)
+        {
+            let address = self.reachable("tcp", address, is_named, mode);
+            found.push(plain(ListenerSocket::Tcp(address), is_named));
+        }
+
+        let ws = values
+            .address("mqtt.ws")
+            .map(|address| (address, values.named("mqtt.ws").is_some()));
+        if let Some((address, is_named)) = ws
+            && (is_named || !has_list)
+        {
+            let address = self.reachable("ws", address, is_named, mode);
+            found.push(plain(ListenerSocket::Ws(address), is_named));
+        }
+
+        for (name, kind) in [
+            ("--tls", ListenerKind::Tls),
+            ("--wss", ListenerKind::Wss),
+            ("mqtt.quic", ListenerKind::Quic),
+        ] {
+            if let Some((address, named)) = values.address(name).zip(values.named(name))
+                && let Some(tls) = self.tls(&named.origin, None)
+            {
+                found.push(plain(socket_with_tls(kind, address, tls), true));
+            }
+        }
+        if let Some(path) = values.path("--unix") {
+            found.push(plain(ListenerSocket::Unix(path), true));
+        }
+        if found.is_empty() {
+            self.problems.push(Problem::new(
+                "no listener for clients is on; name one with --tcp=:1883",
+                false,
+            ));
+        }
+        name_listeners(&mut found);
+        if blocks.is_empty() {
+            self.check_certificate_is_used();
+        }
+        self.warn_of_open(&found, mode);
+        (found, of_found)
+    }
+
+    /// `forwarded-from` by listener id. A block of `mqtt.listeners` does not inherit `mqtt.forwarded-from`, which is only
+    /// for the WebSocket listeners of `--ws` and `--wss`.
+    pub(super) fn forwarded_from(
+        &mut self,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+    ) -> BTreeMap<String, Vec<Cidr>> {
+        let mut found = BTreeMap::new();
+        let mut unused = self.values.named("mqtt.forwarded-from");
+        for (index, listener) in listeners.iter().enumerate() {
+            let ranges = match (blocks.get(index), &listener.socket) {
+                (Some(block), _) => block.cidrs("mqtt.listeners[].forwarded-from"),
+                (None, ListenerSocket::Ws(_) | ListenerSocket::Wss(..)) => {
+                    unused = None;
+                    self.values.cidrs("mqtt.forwarded-from")
+                }
+                (None, _) => continue,
+            };
+            if let Some(all) = ranges.iter().find(|range| range.prefix_bits == 0) {
+                self.warn(format!(
+                    "forwarded-from of listener {} has {all}, so every client can choose its own address; list only the proxies",
+                    listener.id
+                ));
+            }
+            if !ranges.is_empty() {
+                found.insert(listener.id.clone(), ranges);
+            }
+        }
+        if let Some(named) = unused {
+            self.warn(format!(
+                "{} does nothing without --ws or --wss; a listener in mqtt.listeners takes a forwarded-from of its own",
+                named.origin
+            ));
+        }
+        found
+    }
+
+    /// `max-record-bytes` by the id of each tls or wss listener with a limit: its own, else that of `mqtt.tls`. QUIC has no
+    /// TLS records.
+    pub(super) fn record_bytes_max(
+        &self,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+    ) -> BTreeMap<String, usize> {
+        let of_all = self.values.number("mqtt.tls.max-record-bytes");
+        let limit = |(index, listener): (usize, &ListenerSettings)| {
+            let (ListenerSocket::Tls(..) | ListenerSocket::Wss(..)) = listener.socket else {
+                return None;
+            };
+            let block = blocks.get(index);
+            let own = block.and_then(|own| own.number("mqtt.listeners[].tls.max-record-bytes"));
+            Some((listener.id.clone(), to(own.or(of_all)?)))
+        };
+        listeners.iter().enumerate().filter_map(limit).collect()
+    }
+
+    /// The address to bind. If the operator named no address and `mode` is anonymous, the default address is narrowed to
+    /// loopback. For HTTP, `mode` is always anonymous.
+    fn reachable(
+        &mut self,
+        flag: &str,
+        address: Address,
+        is_named: bool,
+        mode: AuthWay,
+    ) -> Address {
+        if is_named || mode != AuthWay::Anonymous {
+            return address;
+        }
+        let port = address.port;
+        let (cause, what) = match flag {
+            "http" => ("no address is set for HTTP", "it, behind its login,"),
+            _ => ("clients are anonymous", "it"),
+        };
+        self.notices.push(Notice {
+            level: log::Level::Info,
+            text: format!("{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"),
+        });
+        Address::loopback(port)
+    }
+
+    /// Refuses a certificate that no listener uses. Given a certificate, comqtt encrypts its tcp and ws listeners, so a
+    /// comqtt file must not silently yield unencrypted listeners here. Not needed with `mqtt.listeners`, where each listener
+    /// states its kind.
+    fn check_certificate_is_used(&mut self) {
+        let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
+        if let Some(named) = self.values.named("mqtt.tls.server-cert")
+            && encrypted.all(|name| self.values.address(name).is_none())
+        {
+            self.problems.push(named.origin.problem(
+                "no listener uses this certificate; name one with --tls=:8883 or --wss=:8084, and close those in the clear \
+                 with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did",
+            ));
+        }
+    }
+
+    /// Warns of listeners that other machines can reach without a login or a client certificate.
+    fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
+        let is_open = |listener: &&ListenerSettings| {
+            let (address, tls) = match &listener.socket {
+                ListenerSocket::Tcp(address) | ListenerSocket::Ws(address) => (address, None),
+                ListenerSocket::Tls(address, tls)
+                | ListenerSocket::Wss(address, tls)
+                | ListenerSocket::Quic(address, tls) => (address, Some(tls)),
+                ListenerSocket::Unix(_) => return false,
+            };
+            let asks = tls.is_some_and(|tls| tls.ca_cert.is_some());
+            !address.is_loopback() && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
+        };
+        let open = listeners.iter().filter(is_open);
+        let open = open.map(|listener| format!("{} {}", listener.id, listener.socket.address()));
+        let open: Vec<_> = open.collect();
+        if !open.is_empty() {
+            self.warn(format!(
+                "clients are anonymous: whoever reaches {} may publish and subscribe; check logins (--auth-way), \
+                 use a firewall, listen on 127.0.0.1, or ask for client certificates (tls or wss, with mqtt.tls.ca-cert)",
+                open.join(", ")
+            ));
+        }
+    }
+
+    /// Builds the listener for one block of `mqtt.listeners`. Returns `None` and records a problem if that is impossible.
+    fn listener(
+        &mut self,
+        origin: &Origin,
+        values: &Values,
+        auth: &AuthSettings,
+    ) -> Option<ListenerSettings> {
+        let name = |name: &str| format!("mqtt.listeners[].{name}");
+        let kind = ListenerKind::nth(values.choice(&name("kind")).unwrap_or_default());
+        let Some(text) = values.text(&name("address")) else {
+            self.problems.push(
+                origin.problem("a listener needs an address: HOST:PORT, :PORT, or a path for unix"),
+            );
+            return None;
+        };
+        let is_encrypted = matches!(
+            kind,
+            ListenerKind::Tls | ListenerKind::Wss | ListenerKind::Quic
+        );
+        let is_websocket = matches!(kind, ListenerKind::Ws | ListenerKind::Wss);
+        let has_path = |key: &str| values.path(&name(key)).is_some();
+        let certificates = [
+            "tls.server-cert",
+            "tls.server-key",
+            "tls.ca-cert",
+            "tls.crl",
+        ];
+        for (is_wrong, what) in [
+            (
+                !is_encrypted && certificates.into_iter().any(has_path),
+                "tls is for kind: tls, wss or quic; this one would not be encrypted",
+            ),
+            (
+                !is_websocket && !values.texts(&name("allowed-origins")).is_empty(),
+                "allowed-origins is for kind: ws or wss",
+            ),
+            (
+                !is_websocket && !values.cidrs(&name("forwarded-from")).is_empty(),
+                "forwarded-from is for kind: ws or wss; other kinds take proxy-protocol-from",
+            ),
+            (
+                !matches!(kind, ListenerKind::Tls | ListenerKind::Wss)
+                    && values.named(&name("tls.max-record-bytes")).is_some(),
+                "tls.max-record-bytes is for kind: tls or wss",
+            ),
+            (
+                kind == ListenerKind::Unix
+                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
+                "proxy-protocol-from is not for kind: unix, whose clients have no address",
+            ),
+            (
+                kind == ListenerKind::Quic
+                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
+                "proxy-protocol-from is not for kind: quic, which has no PROXY header",
+            ),
+        ] {
+            if is_wrong {
+                self.problems.push(origin.problem(what));
+            }
+        }
+        let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
+        if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
+            && (auth.source == AuthSource::Free || auth.source_file.is_none())
+        {
+            self.problems.push(
+                origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),
+            );
+        }
+        let socket = if kind == ListenerKind::Unix {
+            let path =
+                paths::expand(&text).map_err(|cause| self.problems.push(origin.problem(cause)));
+            ListenerSocket::Unix(path.ok()?)
+        } else {
+            let Some(address) = Address::read(&text) else {
+                self.problems.push(origin.problem(format_args!(
+                    "{text:?} is not an address; expected HOST:PORT or :PORT for all interfaces"
+                )));
+                return None;
+            };
+            match kind {
+                ListenerKind::Ws => ListenerSocket::Ws(address),
+                ListenerKind::Tls | ListenerKind::Wss | ListenerKind::Quic => {
+                    socket_with_tls(kind, address, self.tls(origin, Some(values))?)
+                }
+                ListenerKind::Tcp | ListenerKind::Unix => ListenerSocket::Tcp(address),
+            }
+        };
+        Some(ListenerSettings {
+            id: String::new(),
+            socket,
+            is_named: true,
+            proxy_protocol_from: values.cidrs(&name("proxy-protocol-from")),
+            connections_max: values.above_zero(&name("max-connections")),
+            auth: listener_auth,
+            allowed_origins: values.texts(&name("allowed-origins")),
+        })
+    }
+
+    /// A listener's TLS settings. Certificate, key and CA are its own, else those of `mqtt.tls`. Returns `None` and records
+    /// a problem if they are incomplete.
+    fn tls(&mut self, origin: &Origin, own: Option<&Values>) -> Option<TlsSettings> {
+        let path = |name: &str| {
+            own.and_then(|own| own.path(&format!("mqtt.listeners[].tls.{name}")))
+                .or_else(|| self.values.path(&format!("mqtt.tls.{name}")))
+        };
+        let (server_cert, server_key) = (path("server-cert"), path("server-key"));
+        let ca_cert = path("ca-cert");
+        let Some((server_cert, server_key)) = server_cert.zip(server_key) else {
+            self.problems.push(
+                origin.problem(
+                    "needs a certificate; name mqtt.tls.server-cert and mqtt.tls.server-key",
+                ),
+            );
+            return None;
+        };
+        let min_version = own.and_then(|own| own.choice("mqtt.listeners[].tls.min-version"));
+        let crl = own.and_then(|own| own.path("mqtt.listeners[].tls.crl"));
+        if crl.is_some() && ca_cert.is_none() {
+            self.problems.push(origin.problem(
+                "crl needs ca-cert: without it clients show no certificate that could be revoked",
+            ));
+            return None;
+        }
+        Some(TlsSettings {
+            ca_cert,
+            server_cert,
+            server_key,
+            min_version: TlsVersion::nth(min_version.unwrap_or_default()),
+            crl,
+            zero_rtt: self.values.bool("mqtt.tls.zero-rtt"),
+        })
+    }
+
+    pub(super) fn http(&mut self) -> Option<HttpSettings> {
+        let address = self.values.address("mqtt.http")?;
+        let is_named = self.values.named("mqtt.http").is_some();
+        Some(HttpSettings {
+            address: self.reachable("http", address, is_named, AuthWay::Anonymous),
+            is_named,
+        })
+    }
+}
+
+fn socket_with_tls(kind: ListenerKind, address: Address, tls: TlsSettings) -> ListenerSocket {
+    match kind {
+        ListenerKind::Wss => ListenerSocket::Wss(address, tls),
+        ListenerKind::Quic => ListenerSocket::Quic(address, tls),
+        _ => ListenerSocket::Tls(address, tls),
+    }
+}
+
+/// Gives each listener its id: `tcp`, `tcp-2` and so on.
+fn name_listeners(listeners: &mut [ListenerSettings]) {
+    let mut names: Vec<&'static str> = Vec::new();
+    for listener in listeners {
+        let protocol = listener.socket.protocol();
+        names.push(protocol);
+        let count = names.iter().filter(|&&name| name == protocol).count();
+        listener.id = if count == 1 {
+            protocol.to_owned()
+        } else {
+            format!("{protocol}-{count}")
+        };
+    }
+}

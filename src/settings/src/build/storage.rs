@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the store: which engine, where, and how Redis is reached.
+
+use std::path::PathBuf;
+
+use super::{Builder, to};
+use crate::choices::StorageWay;
+use crate::layers::Values;
+use crate::value::Secret;
+use crate::{
+    Notice, Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings,
+    StorageSync,
+};
+
+/// The port of a Sentinel that is named without one.
+const SENTINEL_PORT: u16 = 26379;
+
+/// The file of a redb store below `storage-path`.
+const REDB_FILE: &str = "corqtt.redb";
+
+impl Builder<'_> {
+    pub(super) fn replicas(&mut self, way: StorageWay) -> Option<u8> {
+        let origin = &self.values.named("cluster.replicas")?.origin;
+        let replicas = self.values.number("cluster.replicas").map(to::<u8>)?;
+        if replicas == 2 {
+            self.problems
+                .push(origin.problem("two copies have no majority once one is lost; use 1 or 3"));
+        } else if replicas > 1 && matches!(way, StorageWay::Memory | StorageWay::Redis) {
+            self.warn(format!("{origin} does nothing with storage-way {way}"));
+        }
+        Some(replicas)
+    }
+
+    pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
+        let values = self.values;
+        let has_sentinels = !values.addresses("redis.sentinel.addrs").is_empty();
+        let sentinels = || {
+            values
+                .named("redis.sentinel.addrs")
+                .filter(|_| has_sentinels)
+        };
+        if has_sentinels != values.text("redis.sentinel.master-name").is_some() {
+            let text = "redis.sentinel.master-name and redis.sentinel.addrs must be named together";
+            self.problems.push(Problem::new(text.to_owned(), false));
+        }
+        let path = values
+            .path("storage-path")
+            .unwrap_or_else(|| PathBuf::from("data").join(node_name));
+        let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
+        if values.named("storage-way").is_none()
+            && let Some(named) = values.named("redis.options.addr").or_else(sentinels)
+        {
+            way = StorageWay::Redis;
+            let origin = &named.origin;
+            self.notices.push(Notice {
+                level: log::Level::Info,
+                text: format!("{origin} selects the redis store, since storage-way is not named"),
+            });
+        } else if values.named("storage-way").is_none() && path.join(REDB_FILE).exists() {
+            // redb was the default of earlier releases, and their stores must still open
+            way = StorageWay::Redb;
+        }
+        self.warn_of_other_stores(way);
+        let sync = if values.is_always("storage-sync") {
+            StorageSync::Always
+        } else {
+            values
+                .duration("storage-sync")
+                .map_or(StorageSync::Never, StorageSync::Every)
+        };
+        StorageSettings { way, path, sync }
+    }
+
+    /// Warns of the flags of a store that is not in use, and of their variables. Keys in the file are exempt: comqtt's files
+    /// list all stores.
+    fn warn_of_other_stores(&mut self, way: StorageWay) {
+        let embedded = ["storage-path", "storage-sync"];
+        let redis = [
+            "redis.options.addr",
+            "redis.options.username",
+            "redis.options.password",
+            "redis.options.db",
+        ];
+        let idle = match way {
+            StorageWay::Memory => [&embedded[..], &redis].concat(),
+            StorageWay::Redb | StorageWay::Fjall => redis.to_vec(),
+            StorageWay::Redis => embedded.to_vec(),
+        };
+        for name in idle {
+            if let Some(named) = self
+                .values
+                .named(name)
+                .filter(|_| self.values.overrides_file(name))
+            {
+                self.warn(format!(
+                    "{} does nothing with the {way} store",
+                    named.origin
+                ));
+            }
+        }
+    }
+}
+
+pub(super) fn redis(values: &Values) -> RedisSettings {
+    let master_name = values.text("redis.sentinel.master-name");
+    let tls = RedisTlsSettings {
+        ca_cert: values.path("redis.tls.ca-cert"),
+        client_cert: values.path("redis.tls.client-cert"),
+        client_key: values.path("redis.tls.client-key"),
+    };
+    let mut addresses = values.addresses("redis.sentinel.addrs");
+    for address in addresses.iter_mut().filter(|address| address.port == 0) {
+        address.port = SENTINEL_PORT;
+    }
+    RedisSettings {
+        sentinel: master_name.map(|master_name| SentinelSettings {
+            master_name,
+            addresses,
+            username: values.text("redis.sentinel.username"),
+            password: values.text("redis.sentinel.password").map(Secret::new),
+        }),
+        tls: tls.if_used(values.bool("redis.tls.enable")),
+        address: Secret::new(values.text("redis.options.addr").unwrap_or_default()),
+        username: values.text("redis.options.username"),
+        password: values.text("redis.options.password").map(Secret::new),
+        database: values
+            .number("redis.options.db")
+            .map(to)
+            .unwrap_or_default(),
+        prefix: values.text("redis.prefix").unwrap_or_default(),
+        replicas: values.number("redis.replicas").map(to).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The `events` block: presence topics and webhooks.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use url::Url;
+
+use super::choices::{BufferFull, EventName};
+use super::value::Secret;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventSettings {
+    pub has_topics: bool,
+    pub directory: PathBuf,
+    pub webhooks: Vec<WebhookSettings>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WebhookSettings {
+    pub name: String,
+    pub url: Secret,
+    pub selection: Selection,
+    pub secret_file: Option<PathBuf>,
+    pub headers: Vec<(String, Secret)>,
+    pub batch: usize,
+    pub concurrency: usize,
+    pub timeout: Duration,
+    pub ca_cert: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    pub directory: PathBuf,
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    pub full: BufferFull,
+}
+
+/// The events that a sink takes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub events: Vec<EventName>,
+    /// Valid filters for `message.publish`; none selects every topic.
+    pub topics: Vec<String>,
+}
+
+impl Selection {
+    pub fn has_presence(&self) -> bool {
+        self.events
+            .iter()
+            .any(|name| matches!(name, EventName::Connected | EventName::Disconnected))
+    }
+}
+
+/// A URL's scheme, host and port. Many services have a token in the path or the query.
+pub fn without_secrets(url: &str) -> String {
+    match Url::parse(url).ok().filter(|url| url.origin().is_tuple()) {
+        Some(url) if url.path() == "/" && url.query().is_none() => {
+            url.origin().ascii_serialization()
+        }
+        Some(url) => url.origin().ascii_serialization() + "/***",
+        None => "***".to_owned(),
+    }
+}

@@ -1,0 +1,169 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The effective settings in the shape of the YAML file, with secrets masked. Apart from the secrets, the result can be
+//! saved as a settings file.
+
+use serde_json::{Map, Value as Json, json};
+
+use super::layers::Values;
+use super::table::{ROWS, Row};
+use super::value::{Kind, Value};
+use super::{ListenerSettings, Settings};
+
+/// The settings whose changes take effect at SIGHUP, as JSON pointers into the document.
+const RELOADED: [&str; 3] = ["/mqtt/bridges", "/events/topics", "/events/webhooks"];
+
+const FORWARDED_FROM: &str = "mqtt.forwarded-from";
+
+/// The flags that open a listener and have no key in the file, each with the listener's kind.
+const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--unix", "unix")];
+
+/// Builds the document. A key is null if it has neither a value nor a default that is known here.
+pub(super) fn document(settings: &Settings, values: &Values) -> Json {
+    let mut document = Json::Object(block(settings, values, ""));
+    let by_flag = LISTENERS.into_iter().filter_map(|(flag, kind)| {
+        let named = values
+            .named(flag)
+            .filter(|named| named.value != Value::Off)?;
+        let mut listener = json!({"kind": kind, "address": named.shown});
+        if let Some(proxies) = values.named(FORWARDED_FROM).filter(|_| kind == "wss") {
+            listener["forwarded-from"] = json!(proxies.shown);
+        }
+        Some(listener)
+    });
+    if let Json::Array(listeners) = &mut document["mqtt"]["listeners"] {
+        listeners.extend(by_flag);
+    }
+    document
+}
+
+/// Whether SIGHUP applies the setting with this key.
+pub fn is_reloaded(key: &str) -> bool {
+    RELOADED
+        .iter()
+        .any(|pointer| pointer[1..].split('/').eq(key.split('.')))
+}
+
+/// Replaces the parts of `document` that SIGHUP applies with those of `newer`.
+pub fn take_reloaded(document: &mut Json, newer: &Json) {
+    for pointer in RELOADED {
+        if let Some((old, new)) = document.pointer_mut(pointer).zip(newer.pointer(pointer)) {
+            old.clone_from(new);
+        }
+    }
+}
+
+/// The keys that begin with `prefix`, which is empty or the path of a list with `[].` behind it.
+fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json> {
+    let mut found = Map::new();
+    let mut last_list = "";
+    for row in ROWS.iter().filter(|row| !is_left_out(settings, row)) {
+        let Some((path, key)) = row
+            .key
+            .and_then(|path| Some((path, path.strip_prefix(prefix)?)))
+        else {
+            continue;
+        };
+        let Some((list, _)) = key.split_once("[].") else {
+            let derived = values
+                .named(path)
+                .is_none()
+                .then(|| derived(settings, path))
+                .flatten();
+            put(
+                &mut found,
+                key,
+                derived.unwrap_or_else(|| of_row(values, row)),
+            );
+            continue;
+        };
+        if std::mem::replace(&mut last_list, list) != list {
+            let items = values.items(&format!("{prefix}{list}")).iter();
+            let items = items.map(|(_, item)| block(settings, item, &format!("{prefix}{list}[].")));
+            put(&mut found, list, items.collect());
+        }
+    }
+    found
+}
+
+/// Whether to omit a row, because listing it would switch cluster mode on or cause a warning.
+fn is_left_out(settings: &Settings, row: &Row) -> bool {
+    let of_cluster = row.key.is_some_and(|key| key.starts_with("cluster."));
+    row.unused.is_some() || of_cluster && settings.cluster.is_none()
+}
+
+/// Inserts a value at a dotted key, and creates the enclosing blocks as needed.
+fn put(block: &mut Map<String, Json>, key: &str, value: Json) {
+    match key.split_once('.') {
+        None => {
+            block.insert(key.to_owned(), value);
+        }
+        Some((name, rest)) => {
+            let inner = block
+                .entry(name)
+                .or_insert_with(|| Json::Object(Map::new()));
+            if let Json::Object(inner) = inner {
+                put(inner, rest, value);
+            }
+        }
+    }
+}
+
+/// The explicit value of a row, or its default.
+fn of_row(values: &Values, row: &Row) -> Json {
+    let (value, shown) = values.effective(row);
+    match (value, row.kind) {
+        (Value::Absent, _) => Json::Null,
+        (Value::Bool(is_on), _) => json!(is_on),
+        (Value::Number(number), _) => json!(number),
+        // use the level's name, since flags and files number the levels differently
+        (Value::Level(level), _) => json!(level.filter().as_str().to_lowercase()),
+        (Value::Choice(index), Kind::Choice(choices)) => json!(choices[index].name()),
+        (Value::Map(pairs), Kind::SecretMap) => pairs
+            .into_iter()
+            .map(|(key, _)| (key, json!(shown)))
+            .collect(),
+        (Value::Map(pairs), _) => pairs
+            .into_iter()
+            .map(|(key, text)| (key, json!(text)))
+            .collect(),
+        // a query may hold a token
+        (Value::Texts(urls), _) if row.key == Some("mqtt.bridges[].address") => urls
+            .iter()
+            .map(|url| {
+                url.split_once('?')
+                    .map_or_else(|| url.clone(), |(start, _)| format!("{start}?***"))
+            })
+            .collect(),
+        (Value::Texts(texts), _) => json!(texts),
+        (Value::Cpus(cpus), _) => json!(cpus),
+        _ => json!(shown),
+    }
+}
+
+/// The effective value of an unset key, for some of the keys whose default depends on other settings.
+fn derived(settings: &Settings, key: &str) -> Option<Json> {
+    let cluster = settings.cluster.as_ref();
+    let listener = |id: &str| {
+        let is_it = |listener: &&ListenerSettings| listener.id == id && !listener.is_named;
+        let found = settings.listeners.iter().find(is_it);
+        json!(found.map_or_else(|| "off".to_owned(), |found| found.socket.address()))
+    };
+    Some(match key {
+        "mqtt.tcp" => listener("tcp"),
+        "mqtt.ws" => listener("ws"),
+        "mqtt.http" => {
+            let address = settings.http.as_ref().map(|http| http.address.to_string());
+            json!(address.unwrap_or_else(|| "off".to_owned()))
+        }
+        "log.format" => json!(settings.log.format.name()),
+        "storage-way" => json!(settings.storage.way.name()),
+        "storage-path" => json!(settings.storage.path.display().to_string()),
+        "cluster.node-name" => json!(settings.node_name),
+        "cluster.advertise-addr" => json!(cluster?.advertise_ip.to_string()),
+        "cluster.advertise-port" => json!(cluster?.advertise_port),
+        "cluster.peer-port" => json!(cluster?.peer_port),
+        "cluster.raft-dir" => json!(cluster.map(|_| settings.raft_dir.display().to_string())?),
+        "dashboard-enable" => json!(settings.dashboard.is_some()),
+        _ => return None,
+    })
+}

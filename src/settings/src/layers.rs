@@ -1,0 +1,608 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Merges the file, the environment and the flags into one value per row of the table, and records each value's origin.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt;
+use std::io::Read;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::encoding::{Comments, decode};
+use super::error::Problem;
+use super::events::without_secrets;
+use super::nearest::nearest;
+use super::table::{self, Preset, ROWS, Row};
+use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
+use super::yaml;
+use super::{NamedSetting, Notice, paths};
+use crate::command_line::Args;
+
+/// The largest settings file that is read. A larger file is almost certainly something else.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+const PREFIX: &str = "CORQTT_";
+/// The prefix of the variables with which comqtt overrides keys of its file, such as `COMQTT_AUTH_WAY`.
+const COMQTT_PREFIX: &str = "COMQTT_";
+
+/// The text of a settings file and its name for messages.
+#[derive(Debug)]
+pub(super) struct FileText {
+    pub(super) name: String,
+    pub(super) text: String,
+}
+
+/// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` is read like `""`
+/// in the file.
+pub(super) fn corqtt_variables(
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+    problems: &mut Vec<Problem>,
+) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for (name, value) in environment {
+        let Ok(name) = name.into_string() else {
+            continue;
+        };
+        if !name.starts_with(COMQTT_PREFIX) && (!name.starts_with(PREFIX) || value.is_empty()) {
+            continue;
+        }
+        match value.into_string() {
+            Ok(value) => {
+                found.insert(name, value);
+            }
+            Err(_) => problems.push(Problem::new(
+                format!("{name}: the value is not UTF-8"),
+                false,
+            )),
+        }
+    }
+    found
+}
+
+/// Reads the file that `--conf` or `CORQTT_CONF` names.
+pub(super) fn read_file(
+    args: &Args,
+    environment: &BTreeMap<String, String>,
+    problems: &mut Vec<Problem>,
+) -> Option<FileText> {
+    let flag = args.flags.iter().find(|(flag, _)| *flag == "conf");
+    let path = flag
+        .map(|(_, path)| path)
+        .or_else(|| environment.get("CORQTT_CONF"))
+        .filter(|path| !path.is_empty())?;
+    let name = path.escape_debug().to_string();
+    match read_text(path) {
+        Ok(text) => Some(FileText { name, text }),
+        Err(error) => {
+            problems.push(Problem::new(
+                format!("cannot read the settings file {name}: {error}"),
+                false,
+            ));
+            None
+        }
+    }
+}
+
+fn read_text(path: &str) -> std::io::Result<String> {
+    let path = paths::unless_existing(path)
+        .map_err(std::io::Error::other)?
+        .path;
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(std::io::Error::new(
+            std::io::ErrorKind::FileTooLarge,
+            "it is larger than 1 MiB",
+        ));
+    }
+    decode(&bytes, Comments::Yaml)
+}
+
+/// The raw flags, environment variables and file.
+#[derive(Debug)]
+pub(super) struct Sources<'a> {
+    pub(super) flags: &'a [(&'static str, String)],
+    pub(super) environment: &'a BTreeMap<String, String>,
+    pub(super) file: Option<&'a FileText>,
+}
+
+/// The merged sources, with the problems and notices from merging them.
+pub(super) struct Layered {
+    pub(super) values: Values,
+    pub(super) has_cluster_block: bool,
+    pub(super) problems: Vec<Problem>,
+    pub(super) notices: Vec<Notice>,
+}
+
+impl Sources<'_> {
+    /// Merges the sources. The environment overrides the file, and flags override both.
+    pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
+        let mut notices = Vec::new();
+        let mut values = Values::default();
+        let mut file_settings = yaml::FileSettings::default();
+        if let Some(FileText { name, text }) = self.file {
+            file_settings = yaml::read(text, name, &mut problems);
+            values.take_file(
+                std::mem::take(&mut file_settings.scope),
+                name,
+                &mut problems,
+            );
+        }
+        self.take_environment(&mut values, &mut notices, &mut problems);
+        for (flag, text) in self.flags {
+            let index =
+                table::index_of_flag(flag).expect("the parser takes flags of the table only");
+            values.take(
+                index,
+                &Raw::Scalar(text.clone()),
+                Origin::Flag(flag),
+                &mut problems,
+            );
+        }
+        values.expand_paths(&mut notices, &mut problems);
+        Layered {
+            values,
+            has_cluster_block: file_settings.has_cluster_block,
+            problems,
+            notices,
+        }
+    }
+
+    fn take_environment(
+        &self,
+        values: &mut Values,
+        notices: &mut Vec<Notice>,
+        problems: &mut Vec<Problem>,
+    ) {
+        let known: Vec<String> = ROWS.iter().filter_map(Row::variable).collect();
+        // COMQTT_ sorts before CORQTT_, which therefore overrides it
+        for (name, text) in self.environment {
+            if is_of_an_orchestrator(name, text) {
+                continue;
+            }
+            if let Some(key) = name.strip_prefix(COMQTT_PREFIX) {
+                if let Some(index) = table::index_of_variable_key(key) {
+                    let raw = Raw::Scalar(text.clone());
+                    values.take(index, &raw, Origin::Variable(name.clone()), problems);
+                }
+                continue;
+            }
+            let index = ROWS
+                .iter()
+                .position(|row| row.variable().as_deref() == Some(name));
+            match index {
+                Some(index) => values.take(
+                    index,
+                    &Raw::Scalar(text.clone()),
+                    Origin::Variable(name.clone()),
+                    problems,
+                ),
+                None => match nearest(name, known.iter().map(String::as_str)) {
+                    Some((near, distance)) if distance <= variable_typo_distance_max(name) => {
+                        problems.push(Problem::new(
+                            format!(
+                                "unknown environment variable {}; the nearest known one is {near}",
+                                name.escape_debug()
+                            ),
+                            false,
+                        ));
+                    }
+                    near => {
+                        let like = near
+                            .filter(|(_, distance)| *distance <= (name.len() - PREFIX.len()) / 3);
+                        let like = like.map_or(String::new(), |(near, _)| {
+                            format!("; the nearest known one is {near}")
+                        });
+                        notices.push(Notice {
+                            level: log::Level::Warn,
+                            text: format!(
+                                "the environment variable {} is unknown and not used{like}",
+                                name.escape_debug()
+                            ),
+                        });
+                    }
+                },
+            }
+        }
+    }
+}
+
+/// The largest edit distance at which an unknown variable counts as a typo. Short names get less, as many names are close.
+fn variable_typo_distance_max(name: &str) -> usize {
+    if name.len() <= PREFIX.len() + 4 { 1 } else { 2 }
+}
+
+/// Whether the variable looks like one that Kubernetes or Docker sets for a service whose name begins with `corqtt`.
+/// Examples are `CORQTT_SERVICE_HOST`, `CORQTT_WS_PORT_1882_TCP_ADDR`, and `CORQTT_RAFT_PORT` with a URL as its value.
+fn is_of_an_orchestrator(name: &str, text: &str) -> bool {
+    const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
+    let is_service = name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT");
+    let is_url = |protocol: &str| {
+        let scheme = text.get(..protocol.len());
+        scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(protocol))
+            && text[protocol.len()..].starts_with("://")
+    };
+    let is_part = |(_, rest): (&str, &str)| {
+        let (port, rest) = rest.split_once('_').unwrap_or((rest, ""));
+        let protocol = rest.split('_').next().unwrap_or_default();
+        port.bytes().all(|byte| byte.is_ascii_digit()) && PROTOCOLS.contains(&protocol)
+    };
+    is_service
+        || name.ends_with("_PORT") && PROTOCOLS.into_iter().any(is_url)
+        || name.rsplit_once("_PORT_").is_some_and(is_part)
+}
+
+/// Masks the user name and password in a URL.
+fn without_password(url: &str) -> String {
+    match (url.find("://"), url.rfind('@')) {
+        (Some(scheme), Some(host)) if scheme < host => {
+            format!("{}://***{}", &url[..scheme], &url[host..])
+        }
+        _ => url.to_owned(),
+    }
+}
+
+/// Where a value was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Flag(&'static str),
+    Variable(String),
+    File {
+        file: String,
+        line: usize,
+        key: &'static str,
+    },
+}
+
+impl Origin {
+    pub(super) fn problem(&self, text: impl fmt::Display) -> Problem {
+        Problem::new(format!("{self}: {text}"), matches!(self, Self::Flag(_)))
+    }
+
+    fn dialect(&self) -> Dialect {
+        match self {
+            Self::Variable(name) if name.starts_with(COMQTT_PREFIX) => Dialect::File,
+            Self::Flag(_) | Self::Variable(_) => Dialect::CommandLine,
+            Self::File { .. } => Dialect::File,
+        }
+    }
+
+    fn location(&self) -> String {
+        match self {
+            Self::Flag(flag) => format!("--{flag}"),
+            Self::Variable(name) => name.clone(),
+            Self::File { file, line, .. } => format!("{file}:{line}"),
+        }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location())?;
+        match self {
+            Self::File { key, .. } => write!(f, ": {}", key.replace("[]", "")),
+            Self::Flag(_) | Self::Variable(_) => Ok(()),
+        }
+    }
+}
+
+/// A value that was set explicitly. "Named" has this meaning throughout the settings.
+#[derive(Debug)]
+pub(super) struct Named {
+    pub(super) value: Value,
+    pub(super) origin: Origin,
+    pub(super) shown: String,
+}
+
+/// The explicitly set values, by row index. All other rows have their default.
+#[derive(Debug, Default)]
+pub(super) struct Values {
+    rows: BTreeMap<usize, Named>,
+    /// The items of each list of blocks, by the list's path.
+    lists: BTreeMap<&'static str, Vec<(Origin, Self)>>,
+}
+
+/// Keys that only the log block of comqtt's older files has.
+const OLDER_LOG_KEYS: [&str; 6] = [
+    "log.node-name",
+    "log.info-file",
+    "log.error-file",
+    "log.thirdparty-file",
+    "log.sampler.burst",
+    "log.sampler.period",
+];
+
+/// comqtt's older files number the log levels as `--level` does. If `entries` has a key that only those files have, replaces
+/// the number with the level's unambiguous name.
+fn name_older_level(entries: &mut [yaml::Entry]) {
+    let key = |entry: &yaml::Entry| ROWS[entry.index].key.unwrap_or_default();
+    if !entries
+        .iter()
+        .any(|entry| OLDER_LOG_KEYS.contains(&key(entry)))
+    {
+        return;
+    }
+    let level = entries.iter_mut().find(|entry| key(entry) == "log.level");
+    if let Some(entry) = level
+        && let Ok(Value::Level(level)) = Kind::Level.read(&entry.raw, Dialect::CommandLine)
+    {
+        entry.raw = Raw::Scalar(level.filter().as_str().to_lowercase());
+    }
+}
+
+impl Values {
+    fn take_file(
+        &mut self,
+        yaml::Scope { mut entries, items }: yaml::Scope,
+        file: &str,
+        problems: &mut Vec<Problem>,
+    ) {
+        name_older_level(&mut entries);
+        for entry in entries {
+            let origin = Origin::File {
+                file: file.to_owned(),
+                line: entry.line,
+                key: ROWS[entry.index].key.unwrap_or_default(),
+            };
+            self.take(entry.index, &entry.raw, origin, problems);
+        }
+        for yaml::Item { list, line, scope } in items {
+            let mut values = Self::default();
+            values.take_file(scope, file, problems);
+            let origin = Origin::File {
+                file: file.to_owned(),
+                line,
+                key: list,
+            };
+            self.lists.entry(list).or_default().push((origin, values));
+        }
+    }
+
+    /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
+    /// a later source overrides it.
+    fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
+        let kind = ROWS[index].kind;
+        let shown = match (kind, raw) {
+            (Kind::Url, Raw::Scalar(text)) => without_secrets(text),
+            (Kind::Secret | Kind::SecretMap | Kind::Url, _) => "***".to_owned(),
+            (Kind::RedisAddress, Raw::Scalar(text)) => without_password(text),
+            (_, Raw::Scalar(text)) => text.clone(),
+            (_, Raw::List(items)) => items.join(","),
+            (_, Raw::Map(pairs)) => pairs
+                .iter()
+                .map(|(key, text)| format!("{key}={text}"))
+                .collect::<Vec<_>>()
+                .join(","),
+        };
+        match ROWS[index].read(raw, origin.dialect()) {
+            Ok(Value::Absent) => {
+                self.rows.remove(&index);
+            }
+            Ok(value) => {
+                self.rows.insert(
+                    index,
+                    Named {
+                        value,
+                        origin,
+                        shown,
+                    },
+                );
+            }
+            Err(expected) => {
+                problems.push(
+                    origin.problem(format_args!("{shown:?} is not valid; expected {expected}")),
+                );
+            }
+        }
+    }
+
+    /// Expands `~` and variables in paths. Warns if a text value looks like a variable, since it is not expanded.
+    fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
+        for (_, item) in self.lists.values_mut().flatten() {
+            item.expand_paths(notices, problems);
+        }
+        for (&index, Named { value, origin, .. }) in &mut self.rows {
+            let warning = match value {
+                Value::Path(path) => {
+                    let written = path.to_string_lossy().into_owned();
+                    // log paths are expanded even if a file has the literal name, because the broker does not need its
+                    // old log
+                    let is_log = ROWS[index].name().starts_with("log.");
+                    let expanded = match paths::expand(&written) {
+                        Ok(path) if is_log => Ok(paths::Expanded {
+                            path,
+                            warning: None,
+                        }),
+                        _ => paths::unless_existing(&written),
+                    };
+                    match expanded {
+                        Ok(expanded) => {
+                            *path = expanded.path;
+                            expanded.warning
+                        }
+                        Err(cause) => {
+                            problems.push(origin.problem(cause));
+                            None
+                        }
+                    }
+                }
+                Value::Text(text) if text.starts_with("${") && text.ends_with('}') => Some(
+                    "variables are expanded in paths only, so this value is used as it is written"
+                        .to_owned(),
+                ),
+                _ => None,
+            };
+            notices.extend(warning.map(|warning| Notice {
+                level: log::Level::Warn,
+                text: format!("{origin}: {warning}"),
+            }));
+        }
+    }
+
+    /// The items of a list of blocks, such as `mqtt.listeners`.
+    pub(super) fn items(&self, list: &str) -> &[(Origin, Self)] {
+        self.lists.get(list).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<&Named> {
+        self.rows.get(&table::index(name))
+    }
+
+    /// Whether a flag or a variable sets `name`. Such a value can override a related key too: `--env` wins over
+    /// `log.format`.
+    pub(super) fn overrides_file(&self, name: &str) -> bool {
+        self.named(name)
+            .is_some_and(|named| !matches!(named.origin, Origin::File { .. }))
+    }
+
+    /// Every named value with its row, in the order of the table.
+    pub(super) fn all_named(&self) -> impl Iterator<Item = (&'static Row, &Named)> {
+        self.rows
+            .iter()
+            .map(|(&index, named)| (&ROWS[index], named))
+    }
+
+    pub(super) fn shown(&self) -> Vec<NamedSetting> {
+        self.all_named()
+            .map(|(row, named)| NamedSetting {
+                name: row.name(),
+                value: named.shown.clone(),
+                origin: named.origin.location(),
+            })
+            .collect()
+    }
+
+    /// The effective value of a row, and its text for display.
+    pub(super) fn effective(&self, row: &Row) -> (Value, String) {
+        let name = row.name();
+        let shown = match (self.named(&name), row.default) {
+            (Some(named), _) => named.shown.clone(),
+            (None, Preset::Is(text)) => text.to_owned(),
+            (None, Preset::Derived(_) | Preset::None) => String::new(),
+        };
+        (self.value(&name), shown)
+    }
+
+    /// The explicitly set value, else the table's default. `Absent` if the default is derived or there is none.
+    fn value(&self, name: &str) -> Value {
+        let index = table::index(name);
+        if let Some(named) = self.rows.get(&index) {
+            return named.value.clone();
+        }
+        match ROWS[index].default {
+            Preset::Is(text) => ROWS[index]
+                .kind
+                .read(&Raw::Scalar(text.to_owned()), Dialect::File)
+                .expect("a test reads every default"),
+            Preset::Derived(_) | Preset::None => Value::Absent,
+        }
+    }
+
+    pub(super) fn bool(&self, name: &str) -> bool {
+        matches!(self.value(name), Value::Bool(true))
+    }
+
+    /// The value of a number or size setting; None when there is neither value nor default.
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        match self.value(name) {
+            Value::Number(number) | Value::Bytes(number) => Some(number),
+            _ => None,
+        }
+    }
+
+    /// As `number`, but None for 0 too, which mostly means no limit.
+    pub(super) fn above_zero(&self, name: &str) -> Option<u64> {
+        self.number(name).filter(|&number| number > 0)
+    }
+
+    pub(super) fn choice(&self, name: &str) -> Option<usize> {
+        match self.value(name) {
+            Value::Choice(index) => Some(index),
+            _ => None,
+        }
+    }
+
+    /// A duration; None for a word such as `never`, and when there is neither value nor default.
+    pub(super) fn duration(&self, name: &str) -> Option<Duration> {
+        match self.value(name) {
+            Value::Duration(duration) => Some(duration),
+            _ => None,
+        }
+    }
+
+    pub(super) fn level(&self, name: &str) -> Option<Level> {
+        match self.value(name) {
+            Value::Level(level) => Some(level),
+            _ => None,
+        }
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        match self.value(name) {
+            Value::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        match self.value(name) {
+            Value::Path(path) => Some(path),
+            _ => None,
+        }
+    }
+
+    pub(super) fn ip(&self, name: &str) -> Option<IpAddr> {
+        match self.value(name) {
+            Value::Ip(ip) => Some(ip),
+            _ => None,
+        }
+    }
+
+    /// An address; None when the setting is off, or has neither value nor default.
+    pub(super) fn address(&self, name: &str) -> Option<Address> {
+        match self.value(name) {
+            Value::Address(address) => Some(address),
+            _ => None,
+        }
+    }
+
+    pub(super) fn addresses(&self, name: &str) -> Vec<Address> {
+        match self.value(name) {
+            Value::Addresses(addresses) => addresses,
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn cidrs(&self, name: &str) -> Vec<Cidr> {
+        match self.value(name) {
+            Value::Cidrs(cidrs) => cidrs,
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn texts(&self, name: &str) -> Vec<String> {
+        match self.value(name) {
+            Value::Texts(texts) => texts,
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn cpus(&self, name: &str) -> Option<Vec<usize>> {
+        match self.value(name) {
+            Value::Cpus(cpus) => Some(cpus),
+            _ => None,
+        }
+    }
+
+    pub(super) fn map(&self, name: &str) -> BTreeMap<String, String> {
+        match self.value(name) {
+            Value::Map(pairs) => pairs.into_iter().collect(),
+            _ => BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_always(&self, name: &str) -> bool {
+        self.value(name) == Value::Always
+    }
+}

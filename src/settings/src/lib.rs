@@ -1,0 +1,586 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the settings once at start into typed structs. Flags override the environment, which overrides the file.
+//!
+//! ```text
+//! argv ──────────┐
+//! CORQTT_* ──────┼─> layers ─> values (one per row of the table) ─> build ─> ExtendedSettings
+//! file (YAML) ───┘                 │                                  │
+//!                                  └──> every problem, with its origin ┴─> SettingsError
+//! ```
+//!
+//! `table` defines the keys, flags, kinds and defaults. A new key gets its field in [`ExtendedSettings`], which wraps the
+//! exhaustive [`Settings`].
+
+pub mod args;
+mod auth_mode;
+pub mod bridges;
+mod build;
+mod choices;
+pub mod command_line;
+mod compat;
+mod document;
+mod encoding;
+mod error;
+mod events;
+mod extended;
+mod in_force;
+mod layers;
+mod nearest;
+mod paths;
+mod quantity;
+pub mod reload;
+pub mod side_file;
+mod syntax;
+mod table;
+mod unusable;
+mod value;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::command_line::Args;
+
+pub use choices::{
+    AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
+    MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
+};
+pub use document::{help, manual, reference};
+pub use error::{Problem, SettingsError};
+pub use extended::{ExtendedSettings, StoredQueueLimits};
+pub use value::{Address, Cidr, Host, Level, Secret};
+
+#[expect(deprecated, reason = "the paths of release 0.2.0")]
+pub use crate::compat::{Missing, Part, Parts};
+
+pub use choices::{BufferFull, EventName};
+pub use events::{EventSettings, Selection, WebhookSettings, without_secrets};
+pub use in_force::{is_reloaded, take_reloaded};
+pub(crate) use nearest::{nearest, typo_distance_max};
+pub(crate) use value::read_bool;
+
+/// The broker's validated settings, with defaults filled in.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings {
+    /// Unique in a cluster. Defaults to the host name.
+    pub node_name: String,
+    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; at least 1 and at
+    /// most 64.
+    pub shards: Option<NonZeroUsize>,
+    /// The CPUs to pin the shards to, in the order of the shards. `None`: the process's CPU affinity decides.
+    pub cpus: Option<Vec<usize>>,
+    /// Makes some HTTP routes, such as `/api/v1/node/config`, answer as comqtt does.
+    pub comqtt_api: bool,
+    pub runtime: Runtime,
+    pub leave: Leave,
+    pub listeners: Vec<ListenerSettings>,
+    /// `None`: the HTTP listener is off.
+    pub http: Option<HttpSettings>,
+    pub shared: SharedSettings,
+    pub limits: LimitSettings,
+    pub capabilities: Capabilities,
+    pub compatibilities: Compatibilities,
+    pub sys_topic_interval: Duration,
+    /// Accepted for comqtt's files and not used, like the next field: buffers are sized as needed.
+    pub client_read_buffer_bytes: Option<u64>,
+    pub client_write_buffer_bytes: Option<u64>,
+    pub storage: StorageSettings,
+    pub auth: AuthSettings,
+    pub redis: RedisSettings,
+    /// None: no bridge.
+    pub bridge: Option<BridgeSettings>,
+    /// None: a single node.
+    pub cluster: Option<ClusterSettings>,
+    /// The directory of the node's cluster state. If it holds such state, the node refuses to start outside cluster mode.
+    pub raft_dir: PathBuf,
+    /// `None`: the dashboard is off.
+    pub dashboard: Option<DashboardSettings>,
+    pub login: LoginSettings,
+    pub log: LogSettings,
+    /// Messages about the settings, to be logged once logging has started.
+    pub notices: Vec<Notice>,
+    /// Always empty: every build has every feature.
+    #[expect(deprecated, reason = "a public field cannot be removed")]
+    pub missing: Vec<Missing>,
+    /// The settings that were set explicitly outside lists of blocks, in the order of the table, with secrets masked.
+    pub named: Vec<NamedSetting>,
+    /// The effective settings in the shape of the YAML file, with secrets masked.
+    pub in_force: serde_json::Value,
+}
+
+/// One socket that clients connect to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenerSettings {
+    /// The listener's kind, numbered from the second listener of that kind on: `tcp`, `tcp-2`.
+    pub id: String,
+    pub socket: ListenerSocket,
+    /// Whether the listener was configured explicitly. A default listener binds to loopback unless logins are checked.
+    pub is_named: bool,
+    /// The load balancers whose PROXY header is trusted.
+    pub proxy_protocol_from: Vec<Cidr>,
+    pub connections_max: Option<u64>,
+    /// What identifies a client on this listener. `None`: `auth.way` and the source's `auth-mode` apply.
+    pub auth: Option<AuthWay>,
+    pub allowed_origins: Vec<String>,
+}
+
+/// A listener's protocol and address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ListenerSocket {
+    Tcp(Address),
+    Tls(Address, TlsSettings),
+    Ws(Address),
+    Wss(Address, TlsSettings),
+    Unix(PathBuf),
+    Quic(Address, TlsSettings),
+}
+
+/// An error message for each listener whose address conflicts with that of an earlier listener.
+pub fn shared_addresses(listeners: &[(&str, Address)]) -> Vec<String> {
+    let shared = listeners.iter().enumerate().filter_map(|(at, (id, address))| {
+        // one listener may appear several times, if its host name resolves to several addresses
+        let mut before = listeners[..at].iter();
+        let (other, taken) =
+            before.find(|(other, taken)| other != id && taken.overlaps(address))?;
+        Some(format!(
+            "listener {id} ({address}) and listener {other} ({taken}) have one address; give one of them another port"
+        ))
+    });
+    shared.collect()
+}
+
+impl ListenerSocket {
+    /// The address, if the listener uses TCP.
+    #[must_use]
+    pub fn tcp_address(&self) -> Option<&Address> {
+        match self {
+            Self::Tcp(address)
+            | Self::Ws(address)
+            | Self::Tls(address, _)
+            | Self::Wss(address, _) => Some(address),
+            Self::Unix(_) | Self::Quic(..) => None,
+        }
+    }
+
+    /// The TLS settings, if the listener is encrypted.
+    #[doc(hidden)]
+    pub const fn tls(&self) -> Option<&TlsSettings> {
+        match self {
+            Self::Tls(_, tls) | Self::Wss(_, tls) | Self::Quic(_, tls) => Some(tls),
+            Self::Tcp(_) | Self::Ws(_) | Self::Unix(_) => None,
+        }
+    }
+
+    /// The protocol's name in settings and log lines.
+    #[must_use]
+    pub fn protocol(&self) -> &'static str {
+        match self {
+            Self::Tcp(_) => "tcp",
+            Self::Tls(..) => "tls",
+            Self::Ws(_) => "ws",
+            Self::Wss(..) => "wss",
+            Self::Unix(_) => "unix",
+            Self::Quic(..) => "quic",
+        }
+    }
+
+    /// The bind address or socket path, in the notation of the settings.
+    #[must_use]
+    pub fn address(&self) -> String {
+        match self {
+            Self::Tcp(address) | Self::Ws(address) => address.to_string(),
+            Self::Tls(address, _) | Self::Wss(address, _) | Self::Quic(address, _) => {
+                address.to_string()
+            }
+            Self::Unix(path) => path.display().to_string(),
+        }
+    }
+}
+
+/// Certificates of a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// If set, clients must present a certificate that this CA has signed.
+    pub ca_cert: Option<PathBuf>,
+    pub server_cert: PathBuf,
+    pub server_key: PathBuf,
+    pub min_version: TlsVersion,
+    pub crl: Option<PathBuf>,
+    /// Whether clients may send early data (0-RTT). Only QUIC listeners use it.
+    pub zero_rtt: bool,
+}
+
+/// The HTTP interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpSettings {
+    pub address: Address,
+    pub is_named: bool,
+}
+
+/// A limit whose default depends on the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The default. The comment on each `Limit` field says how it is computed.
+    Derived,
+    None,
+    Max(u64),
+}
+
+/// How shared subscription groups pick the member that gets a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedSettings {
+    /// The strategy of every group that is not in `groups`.
+    pub strategy: GroupStrategy,
+    /// The strategies of individual groups, by group name.
+    pub groups: BTreeMap<String, GroupStrategy>,
+}
+
+/// Limits of the whole node and of each client; None is no limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitSettings {
+    /// Derived: RLIMIT_NOFILE minus a reserve of at least 512; half of that with a QUIC listener.
+    pub connections: Limit,
+    pub connections_per_ip: Option<u64>,
+    pub connects_per_sec: Option<u64>,
+    pub connect_timeout: Duration,
+    pub queue_messages: Option<u64>,
+    pub queue_bytes: Option<u64>,
+    pub queue_full: QueueFull,
+    pub out_buffer_bytes: Option<u64>,
+    pub publishes_per_sec: Option<u64>,
+    pub subscriptions: Option<u64>,
+    pub topic_levels: Option<u16>,
+    pub retained_messages: Option<u64>,
+    pub retained_bytes: Option<u64>,
+    pub alias_bytes: Option<u64>,
+    /// Derived: half of the machine's or the cgroup's memory.
+    pub memory_bytes: Limit,
+    pub store_bytes: Option<u64>,
+    pub drain_timeout: Duration,
+}
+
+/// The MQTT features and maxima that clients may use. CONNACK announces to MQTT 5 clients those that it has a property
+/// for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Capabilities {
+    pub message_expiry_max_secs: Option<u32>,
+    /// Whether `message_expiry_max_secs` was set explicitly. The broker does not read this field.
+    pub shortens_retained: bool,
+    /// `u32::MAX`: sessions may last for ever.
+    pub session_expiry_max_secs: u32,
+    pub writes_pending_max: Option<u32>,
+    pub packet_bytes_max: u32,
+    pub receive_maximum: u16,
+    pub topic_alias_maximum: u16,
+    pub maximum_qos: u8,
+    pub retain_available: bool,
+    pub wildcard_sub_available: bool,
+    pub sub_id_available: bool,
+    pub shared_sub_available: bool,
+    /// Protocol level: 3, 4 or 5.
+    pub minimum_protocol_version: u8,
+    pub inflight_max: u16,
+    pub keepalive_max_secs: Option<u16>,
+}
+
+/// Deviations from the MQTT standard that some clients need.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Compatibilities {
+    pub obscure_not_authorized: bool,
+    pub passive_client_disconnect: bool,
+    pub always_return_response: bool,
+    pub restore_sys_info_restart: bool,
+    pub no_inherited_properties_on_ack: bool,
+}
+
+/// Where sessions and messages are stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StorageSettings {
+    pub way: StorageWay,
+    /// The location of an embedded store.
+    pub path: PathBuf,
+    pub sync: StorageSync,
+}
+
+/// When an embedded store is flushed to disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageSync {
+    Always,
+    Every(Duration),
+    Never,
+}
+
+/// Who may connect, and what they may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthSettings {
+    pub way: AuthWay,
+    pub source: AuthSource,
+    /// The file that configures the auth source.
+    pub source_file: Option<PathBuf>,
+    /// A users file that is missing counts as empty.
+    pub users_optional: bool,
+    pub blacklist_file: Option<PathBuf>,
+    pub certificate_user: CertificateUser,
+}
+
+/// How redis is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisSettings {
+    /// `HOST:PORT`, or a URL, which may hold a password.
+    pub address: Secret,
+    pub username: Option<String>,
+    pub password: Option<Secret>,
+    pub database: u16,
+    pub prefix: String,
+    /// How many Redis replicas must have a write before it counts as durable.
+    pub replicas: u8,
+    /// With Sentinel, host and port of `address` are not used.
+    pub sentinel: Option<SentinelSettings>,
+    /// The TLS settings. `None`: TLS is used only with a `rediss://` address.
+    pub tls: Option<RedisTlsSettings>,
+}
+
+/// The Sentinels that name the Redis master.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentinelSettings {
+    pub master_name: String,
+    pub addresses: Vec<Address>,
+    pub username: Option<String>,
+    pub password: Option<Secret>,
+}
+
+/// TLS to Redis and its Sentinels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RedisTlsSettings {
+    /// The CAs that the server's certificate is checked against. `None`: those of the system.
+    pub ca_cert: Option<PathBuf>,
+    pub client_cert: Option<PathBuf>,
+    pub client_key: Option<PathBuf>,
+}
+
+impl RedisTlsSettings {
+    /// These settings if TLS is on, else `None`. Naming a file turns TLS on, as `enable` does.
+    #[doc(hidden)]
+    pub fn if_used(self, is_enabled: bool) -> Option<Self> {
+        (is_enabled || self != Self::default()).then_some(self)
+    }
+}
+
+/// The Kafka bridge. `file` is its configuration file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BridgeSettings {
+    pub way: BridgeWay,
+    pub file: PathBuf,
+}
+
+/// This node's cluster settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterSettings {
+    pub bind_ip: IpAddr,
+    pub advertise_ip: IpAddr,
+    pub gossip_port: u16,
+    pub advertise_port: u16,
+    pub peer_port: u16,
+    pub members: Vec<Address>,
+    pub raft_bootstrap: RaftBootstrap,
+    /// With `raft-bootstrap: true`, the node founds a cluster only if more than half of `members` answer that they have
+    /// none.
+    pub bootstrap_majority: bool,
+    /// A node without cluster state may replace a dead member of the same name.
+    pub replace_dead: bool,
+    /// The file with the cluster's shared secret. `None` is allowed only if `bind_ip` is a loopback address.
+    pub secret_file: Option<PathBuf>,
+    /// `None`: links authenticate with the shared secret.
+    pub tls: Option<LinkTlsSettings>,
+    pub server_reference: Option<Address>,
+    pub dead_node_timeout: Duration,
+    /// The time after which a dead node is removed. `None`: no timeout removes it. The leader's value applies.
+    pub node_forget_timeout: Option<Duration>,
+    pub lease: Duration,
+    pub raft_timeout: Duration,
+    pub fence_timeout: Duration,
+    pub link_stall: Duration,
+    pub holder_timeout: Duration,
+    pub outbox_bytes: u64,
+    pub outbox_full: OutboxFull,
+    pub minority_publish: MinorityPublish,
+    pub minority_start: bool,
+    pub will_row_bytes_max: u64,
+    pub queue_depth: u64,
+    pub tags: BTreeMap<String, String>,
+}
+
+/// The certificates with which nodes authenticate their links.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkTlsSettings {
+    /// The CA that signs every node's certificate.
+    pub ca_cert: PathBuf,
+    pub node_cert: PathBuf,
+    pub node_key: PathBuf,
+    /// The name that every node's certificate must contain.
+    pub name: String,
+}
+
+/// The files of the dashboard's login. The broker uses the same paths in `LoginSettings` instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DashboardSettings {
+    pub secret_file: Option<PathBuf>,
+    pub users_file: Option<PathBuf>,
+}
+
+/// Who may use the HTTP interface. It applies with and without the dashboard's pages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoginSettings {
+    /// Where the broker keeps its own files about logins.
+    pub directory: PathBuf,
+    pub users_file: Option<PathBuf>,
+    pub secret_file: Option<PathBuf>,
+    pub tokens_file: Option<PathBuf>,
+    /// Without users, an admin with a random password is created.
+    pub creates_first_admin: bool,
+    /// Callers on loopback need a login too.
+    pub requires_login: bool,
+    pub has_public_metrics: bool,
+    pub allowed_origins: Vec<String>,
+    /// The certificate for HTTPS. `None`: plain HTTP.
+    pub tls: Option<TlsSettings>,
+}
+
+/// What is logged, in which form, and where to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSettings {
+    pub level: Level,
+    pub format: LogFormat,
+    pub console: bool,
+    /// The file for lines of all levels.
+    pub file: Option<PathBuf>,
+    /// The file for lines below error level.
+    pub info_file: Option<PathBuf>,
+    /// The file for errors.
+    pub error_file: Option<PathBuf>,
+    pub rotation: Rotation,
+}
+
+/// When a log file is rotated, and how rotated files are compressed and removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rotation {
+    pub size_bytes: u64,
+    pub age_max: Option<Duration>,
+    pub backups_max: Option<usize>,
+    pub compress: bool,
+}
+
+/// A line for the operator about the settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    pub level: log::Level,
+    pub text: String,
+}
+
+/// An explicitly set setting, for display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedSetting {
+    /// The setting's key in the file, or its flag if it has no key.
+    pub name: String,
+    pub value: String,
+    /// Where it was written: `--tcp`, `CORQTT_TCP` or `corqtt.yml:12`.
+    pub origin: String,
+}
+
+impl Settings {
+    #[doc(hidden)]
+    pub fn has_quic(&self) -> bool {
+        let mut sockets = self.listeners.iter().map(|listener| &listener.socket);
+        sockets.any(|socket| matches!(socket, ListenerSocket::Quic(..)))
+    }
+
+    /// Loads the settings as [`ExtendedSettings::load`] does, and returns their `base`. The other keys are checked, and
+    /// their values are dropped.
+    ///
+    /// # Errors
+    ///
+    /// All problems of the settings together.
+    pub fn load(
+        args: &Args,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
+        ExtendedSettings::load(args, environment).map(|settings| settings.base)
+    }
+
+    /// The protocol of the listener with this id; `tcp` for an unknown id.
+    #[must_use]
+    pub fn protocol_of(&self, listener: &str) -> &'static str {
+        let found = self.listeners.iter().find(|each| each.id == listener);
+        found.map_or("tcp", |listener| listener.socket.protocol())
+    }
+
+    /// The largest packet of a connection that has not logged in: 1 MiB, unless `maximum-packet-size` is set.
+    #[doc(hidden)]
+    pub fn packet_bytes_max_before_login(&self) -> u32 {
+        let key = "mqtt.options.capabilities.maximum-packet-size";
+        if self.named.iter().any(|named| named.name == key) {
+            self.capabilities.packet_bytes_max
+        } else {
+            1 << 20
+        }
+    }
+
+    /// Logs the warnings and notices about these settings. Call it once, after logging has started.
+    pub fn log_notices(&self) {
+        for reason in self.unusable_reasons() {
+            log::warn!("{reason}");
+        }
+        for notice in &self.notices {
+            log::log!(notice.level, "{}", notice.text);
+        }
+    }
+}
+
+/// The host name if it is a valid node name, otherwise `corqtt`.
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = name.trim();
+    if build::is_node_name(name) {
+        name.to_owned()
+    } else {
+        "corqtt".to_owned()
+    }
+}
+
+/// The names of all flags, including actions such as `--help`.
+pub(crate) fn flags() -> impl Iterator<Item = &'static str> {
+    let settings = table::ROWS.iter().filter_map(|row| row.flag);
+    settings.chain(table::ACTIONS.iter().map(|&(name, _)| name))
+}
+
+/// Whether this flag is an action such as `--help` or `--check`, rather than a setting.
+pub(crate) fn is_action(flag: &str) -> bool {
+    table::ACTIONS.iter().any(|&(name, _)| name == flag)
+}
+
+/// Whether this flag may stand without a value; `None` if no setting has this flag.
+pub(crate) fn flag_is_switch(flag: &str) -> Option<bool> {
+    table::index_of_flag(flag).map(|index| table::ROWS[index].is_switch())
+}
+
+/// Whether a word that follows a boolean flag is that flag's value.
+pub(crate) fn is_switch_value(word: &str) -> bool {
+    read_bool(word).is_some() || word == "force"
+}
+
+/// The flag name for a field of the parser's struct: `node-name` for `node_name`.
+pub(crate) fn flag_of_field(field: &str) -> &'static str {
+    table::ROWS
+        .iter()
+        .filter_map(|row| row.flag)
+        .find(|flag| flag.len() == field.len() && flag.replace('-', "_") == field)
+        .expect("a test compares the parser's fields with the table")
+}

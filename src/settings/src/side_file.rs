@@ -1,0 +1,450 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the YAML files that settings name: an auth source, the black and white list, the bridge.
+//!
+//! * A problem with a key names file, line and key. It never quotes a value that may be a secret.
+//! * Null and `""` count as absent, and a text keeps its spelling (`0123`).
+//! * A key that the caller neither takes nor ignores is a problem. Top-level `x-` keys are skipped.
+//! * A getter that finds a problem records it and returns `None`, so that one run reports all problems, up to a limit.
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use super::encoding::{Comments, decode};
+use super::error::{Problem, SettingsError};
+use super::syntax::{self, Content, Node};
+use super::value::{Dialect, Kind, Raw, Unit, Value};
+use super::{Secret, nearest, paths, quantity, typo_distance_max};
+
+/// The largest file that is read. It has room for a users file with 100,000 users.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The most problems reported for one file, so that the same mistake in every entry does not flood the log.
+const PROBLEMS_MAX: usize = 20;
+
+/// Reads the file at `path`; `build` takes what it knows from the top-level block.
+///
+/// # Errors
+/// The file cannot be read, is not YAML, or has a problem such as an unknown key or an invalid value.
+pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T, SettingsError> {
+    let name = path.display().to_string();
+    match read_commented(path, Comments::Yaml) {
+        Ok(text) => parse(&name, &text, build),
+        Err(error) => Err(Problem::new(format!("cannot read {name}: {error}"), false).into()),
+    }
+}
+
+/// As [`read`], for a text that is already in memory. `name` is the file's name in problems.
+///
+/// # Errors
+/// The text is not YAML, or has a problem such as an unknown key or an invalid value.
+pub fn parse<T>(
+    name: &str,
+    text: &str,
+    build: impl FnOnce(&mut Block<'_>) -> T,
+) -> Result<T, SettingsError> {
+    let root = syntax::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
+    let report = Report {
+        file: name,
+        problems: RefCell::default(),
+        paths: RefCell::default(),
+    };
+    let (line, content) = root.map_or((1, Content::Null), |root| (root.line, root.content));
+    let root = Field::new(&report, String::new(), Node { line, content });
+    let built = build(&mut root.block());
+    SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
+}
+
+/// The text of a file as editors save it: UTF-8 or UTF-16, with or without a byte order mark.
+///
+/// # Errors
+/// The file cannot be read, is larger than 64 MiB, or has another encoding.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    read_commented(path, Comments::None)
+}
+
+/// As [`read_text`], for a file whose comments may also be Latin-1. Such comments are converted to UTF-8.
+pub fn read_commented(path: &Path, comments: Comments) -> io::Result<String> {
+    decode(&read_bytes(path)?, comments)
+}
+
+/// The bytes of a file.
+///
+/// # Errors
+/// The file cannot be read, or is larger than 64 MiB.
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other("it is larger than 64 MiB"));
+    }
+    Ok(bytes)
+}
+
+/// The problems of one file, and the paths that it names.
+#[derive(Debug)]
+struct Report<'a> {
+    file: &'a str,
+    problems: RefCell<Vec<Problem>>,
+    paths: RefCell<Vec<PathBuf>>,
+}
+
+impl Report<'_> {
+    fn add(&self, line: usize, path: &str, text: impl Display) {
+        let mut problems = self.problems.borrow_mut();
+        if problems.len() < PROBLEMS_MAX {
+            let text = match path {
+                "" => text.to_string(),
+                path => format!("{}: {text}", path.escape_debug()),
+            };
+            problems.push(Problem::file(self.file, line, text));
+        }
+    }
+}
+
+/// A block whose keys the caller knows. Keys that are left when it is dropped are reported as unknown.
+#[derive(Debug)]
+pub struct Block<'a> {
+    report: &'a Report<'a>,
+    path: String,
+    line: usize,
+    pairs: Vec<(String, Node)>,
+    known: Vec<&'static str>,
+}
+
+impl<'a> Block<'a> {
+    /// Takes the value of `key`, which may be absent. Dropping the result accepts the key and leaves it unused.
+    pub fn take(&mut self, key: &'static str) -> Field<'a> {
+        self.known.push(key);
+        let node = match self.pairs.iter().position(|(name, _)| name == key) {
+            Some(at) => self.pairs.remove(at).1,
+            None => Node {
+                line: self.line,
+                content: Content::Null,
+            },
+        };
+        Field::new(self.report, join(&self.path, key), node)
+    }
+
+    /// Whether `key` has a value and has not been taken.
+    #[doc(hidden)]
+    pub fn has(&self, key: &str) -> bool {
+        let is_it = |(name, node): &(String, Node)| name == key && !node.content.is_empty();
+        self.pairs.iter().any(is_it)
+    }
+
+    /// Accepts all keys that were not taken, for a caller that needs only some.
+    pub fn ignore_rest(&mut self) {
+        self.pairs.clear();
+    }
+
+    /// Every path that [`Field::path`] has returned so far for this file, in any of its blocks.
+    #[must_use]
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.report.paths.borrow().clone()
+    }
+
+    /// Records a problem of the block as a whole, such as two keys that exclude each other.
+    pub fn refuse(&self, text: impl Display) {
+        self.report.add(self.line, &self.path, text);
+    }
+}
+
+impl Drop for Block<'_> {
+    fn drop(&mut self) {
+        for (key, node) in &self.pairs {
+            let near = nearest(key, self.known.iter().copied());
+            let text = match near {
+                Some((near, edits)) if edits <= typo_distance_max(key) => {
+                    format!("unknown key {key:?}; the nearest known key is {near}")
+                }
+                // in `{password: a,b}` and in `{password:a}` a part of the secret is read as a key
+                _ if matches!(node.content, Content::Null) => {
+                    "an unknown key without a value; check the spaces, commas and quotes".to_owned()
+                }
+                _ => format!("unknown key {key:?}; known are {}", self.known.join(", ")),
+            };
+            self.report.add(node.line, &self.path, text);
+        }
+    }
+}
+
+/// The value of a key, or an item of a list. It may be absent.
+#[derive(Debug)]
+pub struct Field<'a> {
+    report: &'a Report<'a>,
+    path: String,
+    node: Node,
+}
+
+impl<'a> Field<'a> {
+    fn new(report: &'a Report<'a>, path: String, mut node: Node) -> Self {
+        if matches!(&node.content, Content::Scalar(text) if text.is_empty()) {
+            node.content = Content::Null;
+        }
+        Self { report, path, node }
+    }
+
+    /// Whether the field has a value.
+    #[must_use]
+    pub const fn is_present(&self) -> bool {
+        !matches!(self.node.content, Content::Null)
+    }
+
+    /// The line of the field's key or list item; if the key is missing, that of its block.
+    #[must_use]
+    pub const fn line(&self) -> usize {
+        self.node.line
+    }
+
+    /// Records a problem of this value. `text` must not quote a secret.
+    pub fn refuse(&self, text: impl Display) {
+        self.report.add(self.node.line, &self.path, text);
+    }
+
+    /// Records a problem if the value is absent.
+    #[must_use]
+    pub fn required(self) -> Self {
+        if !self.is_present() {
+            self.refuse("is required");
+        }
+        self
+    }
+
+    /// Parses a single value with `read`. `None` if the value is absent, or invalid, which records the problem "expected
+    /// `expected`".
+    pub fn parse<T>(&self, expected: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let value = match &self.node.content {
+            Content::Null => return None,
+            Content::Scalar(text) => read(text),
+            Content::List(_) | Content::Map(_) => None,
+        };
+        if value.is_none() {
+            self.refuse(format_args!("expected {expected}"));
+        }
+        value
+    }
+
+    /// A text, exactly as it is written.
+    #[must_use]
+    pub fn text(&self) -> Option<String> {
+        self.parse("a text", |text| Some(text.to_owned()))
+    }
+
+    /// A text that is never shown.
+    #[must_use]
+    pub fn secret(&self) -> Option<Secret> {
+        self.text().map(Secret::new)
+    }
+
+    /// A path, with `~` and variables expanded unless a file or a non-empty directory has the literal name. A relative
+    /// path begins at the working directory, as in the settings file.
+    #[must_use]
+    pub fn path(&self) -> Option<PathBuf> {
+        let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;
+        let expanded = paths::unless_existing(&written);
+        let expanded = expanded.map_err(|cause| self.refuse(cause)).ok()?;
+        if let Some(warning) = expanded.warning {
+            log::warn!("{}:{}: {warning}", self.report.file, self.node.line);
+        }
+        self.report.paths.borrow_mut().push(expanded.path.clone());
+        Some(expanded.path)
+    }
+
+    /// `true` or `false`, in any spelling that the settings file takes.
+    #[must_use]
+    pub fn bool(&self) -> Option<bool> {
+        self.of_kind(Kind::Bool, |value| match value {
+            Value::Bool(value) => Some(value),
+            _ => None,
+        })
+    }
+
+    /// A whole number within `range`.
+    #[must_use]
+    pub fn number<T>(&self, range: RangeInclusive<T>) -> Option<T>
+    where
+        T: std::str::FromStr + PartialOrd + Display,
+    {
+        let expected = format!("a whole number from {} to {}", range.start(), range.end());
+        self.parse(&expected, |text| {
+            let number = quantity::integer(text.trim())?.to_string().parse().ok()?;
+            range.contains(&number).then_some(number)
+        })
+    }
+
+    /// A duration of at most `max_secs`; a number alone counts seconds.
+    #[must_use]
+    pub fn duration(&self, max_secs: u64) -> Option<Duration> {
+        let kind = Kind::Duration {
+            unit: Unit::Seconds,
+            min: 0,
+            max: max_secs,
+        };
+        self.of_kind(kind, |value| match value {
+            Value::Duration(duration) => Some(duration),
+            _ => None,
+        })
+    }
+
+    /// A size like `64MiB` within `range`; a number alone counts bytes.
+    #[must_use]
+    pub fn bytes(&self, range: RangeInclusive<u64>) -> Option<u64> {
+        let (min, max) = range.into_inner();
+        self.of_kind(Kind::Bytes { min, max }, |value| match value {
+            Value::Bytes(bytes) => Some(bytes),
+            _ => None,
+        })
+    }
+
+    /// A block with known keys; an empty one if it is absent.
+    #[must_use]
+    pub fn block(mut self) -> Block<'a> {
+        Block {
+            pairs: self.take_pairs(),
+            report: self.report,
+            path: self.path,
+            line: self.node.line,
+            known: Vec::new(),
+        }
+    }
+
+    /// A block whose keys the user chooses, in the order of the file.
+    #[must_use]
+    pub fn entries(mut self) -> Vec<(String, Self)> {
+        let pairs = self.take_pairs().into_iter();
+        let entry = |(key, node): (String, Node)| {
+            let field = Self::new(self.report, join(&self.path, &key), node);
+            (key, field)
+        };
+        pairs.map(entry).collect()
+    }
+
+    /// The items of a list, without those that are null or `""`.
+    #[must_use]
+    pub fn items(self) -> Vec<Self> {
+        let items = match self.node.content {
+            Content::List(items) => items,
+            ref content if content.is_empty() => Vec::new(),
+            _ => {
+                self.refuse("expected a list");
+                Vec::new()
+            }
+        };
+        let item = |node| Self::new(self.report, self.path.clone(), node);
+        let items = items.into_iter().map(item);
+        items.filter(Self::is_present).collect()
+    }
+
+    fn take_pairs(&mut self) -> Vec<(String, Node)> {
+        match std::mem::replace(&mut self.node.content, Content::Null) {
+            Content::Map(pairs) => return pairs,
+            content if content.is_empty() => {}
+            _ => self.refuse("expected a block of keys"),
+        }
+        Vec::new()
+    }
+
+    fn of_kind<T>(&self, kind: Kind, unwrap: impl FnOnce(Value) -> Option<T>) -> Option<T> {
+        let written = match &self.node.content {
+            Content::Scalar(text) => text.as_str(),
+            _ => "",
+        };
+        self.parse(&kind.expected_instead_of(written, Dialect::File), |text| {
+            let raw = Raw::Scalar(text.to_owned());
+            unwrap(kind.read(&raw, Dialect::File).ok()?)
+        })
+    }
+}
+
+fn join(path: &str, key: &str) -> String {
+    match path {
+        "" => key.to_owned(),
+        path => format!("{path}.{key}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, Default, PartialEq)]
+    struct Sample {
+        password: Option<String>,
+        port: Option<u16>,
+        timeout: Option<Duration>,
+        hosts: Vec<String>,
+    }
+
+    fn build(root: &mut Block<'_>) -> Sample {
+        let mut server = root.take("server").block();
+        let hosts = root.take("hosts").items();
+        Sample {
+            password: server.take("password").text(),
+            port: server.take("port").number(1..=u16::MAX),
+            timeout: root.take("timeout").duration(60),
+            hosts: hosts.iter().filter_map(Field::text).collect(),
+        }
+    }
+
+    fn problems(text: &str) -> String {
+        parse("s.yml", text, build).expect_err(text).to_string()
+    }
+
+    #[test]
+    fn a_text_keeps_its_spelling_and_an_empty_value_is_absent() {
+        let text = "server:\n  password: 0123\n  port:\ntimeout: ''\nhosts: [' a', '', 1e3]";
+        let expected = Sample {
+            password: Some("0123".into()),
+            hosts: vec![" a".into(), "1e3".into()],
+            ..Sample::default()
+        };
+        assert_eq!(parse("s.yml", text, build), Ok(expected));
+        assert_eq!(parse("s.yml", "", build), Ok(Sample::default()));
+    }
+
+    #[test]
+    fn every_problem_names_file_line_and_key() {
+        assert_eq!(
+            problems("server:\n  port: 0\n  pasword: x\nhosts: a\nextra: 1"),
+            "s.yml:4: hosts: expected a list\n\
+             s.yml:2: server.port: expected a whole number from 1 to 65535\n\
+             s.yml:3: server: unknown key \"pasword\"; the nearest known key is password\n\
+             s.yml:5: unknown key \"extra\"; known are server, hosts, timeout"
+        );
+    }
+
+    #[test]
+    fn no_problem_quotes_a_value() {
+        for text in [
+            "server: {password: [hunter2]}",
+            "server: {password: a,hunter2}",
+            "server: {password:hunter2}",
+            "server:\n  password:hunter2",
+            "server:\n  password: \"hunter2",
+            "server:\n  password: *hunter2",
+            "server: {port: hunter2}",
+        ] {
+            assert!(!problems(text).contains("hunter2"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_read_as_editors_save_it() {
+        let text = "\u{feff}server:\r\n  password: pä\r\ntimeout: 2\r\n";
+        let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for bytes in [text.as_bytes().to_vec(), utf16] {
+            std::fs::write(&file, bytes).expect("written");
+            let sample = read(file.path(), build).expect("a valid file");
+            assert_eq!(sample.password.as_deref(), Some("pä"));
+            assert_eq!(sample.timeout, Some(Duration::from_secs(2)));
+        }
+        std::fs::write(&file, b"a: 1\nb: p\xe4").expect("written");
+        let error = read(file.path(), build).expect_err("Latin-1").to_string();
+        assert!(error.contains("line 2 is not UTF-8"), "{error}");
+    }
+}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a backup holds beside the rows of its stores. The names of fields and variants are part of the format.
+
+use corqtt_port::handover::Fate;
+use serde::{Deserialize, Serialize};
+
+/// Not `Debug`, because it has password hashes.
+#[derive(Serialize, Deserialize)]
+pub struct Manifest {
+    /// The release that wrote the backup.
+    pub release: String,
+    /// By the wall clock of the node that served the backup.
+    pub taken_at_ms: u64,
+    pub stores: Vec<StoreInfo>,
+    /// `None` for a single broker, whose store has the bans.
+    pub cluster_bans: Option<Vec<String>>,
+    /// The dashboard's users, as in their file.
+    pub users: serde_json::Value,
+}
+
+impl Manifest {
+    /// An estimate of the backup's size.
+    pub fn bytes(&self) -> u64 {
+        let sizes = self.stores.iter().map(|store| store.bytes);
+        sizes.fold(0, u64::saturating_add)
+    }
+}
+
+/// The store of one node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StoreInfo {
+    /// The Raft id by which the other stores' outboxes name the node; `None` for a single broker.
+    pub node: Option<u64>,
+    /// The time of the snapshot by the store's own calendar.
+    pub calendar_ms: u64,
+    /// The engine's estimate of the rows' size.
+    pub bytes: u64,
+    pub stale: Vec<StaleSession>,
+}
+
+/// A session that a store may have although its node is not the holder.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StaleSession {
+    pub client_id: String,
+    pub epoch: u64,
+    #[serde(with = "FateFormat")]
+    pub fate: Fate,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Fate", rename_all = "lowercase")]
+enum FateFormat {
+    Ended,
+    Copied { shared_upto: u64 },
+    Stranded,
+}

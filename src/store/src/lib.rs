@@ -1,0 +1,653 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The store: commits the shards' state changes to disk or to Redis. With `storage-sync: always`, that happens before they
+//! are acknowledged.
+//!
+//! ```text
+//!   shards ──batches──► store thread ──► index (operations -> rows) ──► engine (redb, fjall, Redis): one commit
+//!      ▲                     │
+//!      └───── "durable" ─────┘          at start: engine ──► restore ──operations──► shards
+//! ```
+//!
+//! * One thread of one process writes to a store. An embedded store has a lock file; in Redis, the process that opened
+//!   the store last fences the others.
+//! * Commits are atomic: a restore sees all rows of a commit or none.
+
+pub mod backup;
+mod budget;
+mod calendar;
+mod check;
+mod clear;
+mod counters;
+mod dropper;
+mod engine;
+mod fjall;
+pub mod import;
+mod index;
+mod journal;
+mod key;
+mod lock;
+mod metrics;
+mod migrate;
+pub mod offline;
+mod orphan;
+mod orphan_queues;
+mod paging;
+mod peers;
+mod queues;
+mod reads;
+mod redb;
+mod redis;
+mod renamed;
+mod replicated;
+mod reserve;
+mod restore;
+mod restore_queues;
+mod row_list;
+mod rows;
+#[cfg(feature = "doubles")]
+pub mod simulated;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod threads;
+mod tombstones;
+mod writer;
+
+use std::fs::{File, Permissions};
+use std::ops::ControlFlow;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context, bail, ensure};
+use corqtt_cluster::DEFAULT_REPLICAS;
+use corqtt_port::calendar::Calendar;
+use corqtt_port::paging::PagingLimits;
+use corqtt_port::store::Op;
+
+use budget::Budget;
+use calendar::{ALIVE, BOOT_ID, ORIGIN};
+pub use clear::clear;
+pub use counters::{PERSISTENT_COUNTERS, PersistentCounters};
+use engine::{Engine, EngineError, Table};
+use index::{StoreIndex, WriteBatch};
+use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
+pub use metrics::StoreMetrics;
+use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
+use restore::{IdleStore, OpSink, RestoreCounts};
+use restore_queues::{LeftQueue, QueueRestore};
+pub use snapshot::{Pause, Snapshots, StoreSnapshot};
+pub use threads::{StoreThread, channels};
+
+use corqtt_redis::Cause;
+use corqtt_settings::{
+    Limit, RedisSettings, Settings, StorageSettings, StorageSync, StorageWay, StoredQueueLimits,
+};
+
+pub use orphan::orphaned_stores;
+
+/// The subdirectory in which an embedded store is built before it is renamed into place.
+const NEW: &str = "NEW";
+
+/// Keys in [`Table::Meta`]: the format number, the number of starts and the hash seed. Each value is a big-endian `u64`.
+const FORMAT: &[u8] = b"format";
+const STARTS: &[u8] = b"start";
+const SEED: &[u8] = b"seed";
+
+/// The format number of a store into which a dump or backup has been loaded only in part.
+const UNFINISHED: u64 = 0;
+
+/// The settings that say where a store is.
+#[derive(Clone, Copy, Debug)]
+pub struct Location<'a> {
+    storage: &'a StorageSettings,
+    /// The Redis settings and this node's name.
+    redis: Option<(&'a RedisSettings, &'a str)>,
+    /// All settings of the node; `None` only in tests.
+    node: Option<&'a Settings>,
+}
+
+impl<'a> From<&'a Settings> for Location<'a> {
+    fn from(settings: &'a Settings) -> Self {
+        Self {
+            storage: &settings.storage,
+            redis: Some((&settings.redis, &settings.node_name)),
+            node: Some(settings),
+        }
+    }
+}
+
+#[cfg(test)]
+impl<'a> From<&'a StorageSettings> for Location<'a> {
+    fn from(storage: &'a StorageSettings) -> Self {
+        Self {
+            storage,
+            redis: None,
+            node: None,
+        }
+    }
+}
+
+impl Location<'_> {
+    /// The store's directory or Redis address, for logs and errors.
+    fn place(&self) -> String {
+        match self.redis {
+            Some((redis, _)) if self.storage.way == StorageWay::Redis => redis::place(redis),
+            _ => self.storage.path.display().to_string(),
+        }
+    }
+
+    /// The `storage-path` directory; `None` for Redis.
+    fn directory(&self) -> Option<&Path> {
+        (self.storage.way != StorageWay::Redis).then_some(&*self.storage.path)
+    }
+
+    /// `memory-max` in bytes; 0 for no limit.
+    fn memory_max(&self) -> u64 {
+        let memory_max = |node: &Settings| corqtt_platform::memory::limit(node.limits.memory_bytes);
+        self.node.map_or(0, memory_max)
+    }
+
+    fn budget(&self) -> Budget {
+        Budget::of(self.memory_max())
+    }
+
+    /// Connects to Redis or opens the embedded store. If `writes`, a missing embedded store is created.
+    fn engine(&self, writes: bool, options: EngineOptions) -> anyhow::Result<Box<dyn Engine>> {
+        match (self.storage.way, self.redis) {
+            (StorageWay::Redis, Some((settings, node))) => {
+                let opened = redis::Redis::open_own(settings, node, writes, options.budget);
+                let opened = opened.map_err(|error| {
+                    let advice = match error.cause {
+                        Cause::Network | Cause::Login => "; start it, see --redis, --redis-user, --redis-pass and redis.tls, or name another --storage-way",
+                        _ => "",
+                    };
+                    anyhow::anyhow!("{} cannot be used as a store: {error}{advice}", self.place())
+                })?;
+                if options.serves {
+                    opened.allow_overdraft();
+                    if let Some(node) = self.node {
+                        renamed::warn_of_redis_stores(node, &self.place(), &opened.others_if_new());
+                    }
+                }
+                Ok(Box::new(opened))
+            }
+            (way, _) => {
+                let path = &self.storage.path;
+                if writes && !exists(way, path) {
+                    create(way, path).with_context(|| {
+                        format!(
+                            "the {way} store in {} cannot be made; look at the disk, or name another --storage-path",
+                            path.display()
+                        )
+                    })?;
+                }
+                open_engine(way, path, options)
+            }
+        }
+    }
+}
+
+/// How to open an engine.
+#[derive(Clone, Copy, Debug, Default)]
+struct EngineOptions {
+    /// The previous process synced each commit before it wrote the next one.
+    synced: bool,
+    /// Verify all pages while opening (redb only).
+    checks: bool,
+    /// The store is opened by a starting broker, not by a `corqtt store` command.
+    serves: bool,
+    budget: Budget,
+}
+
+fn open_engine(
+    way: StorageWay,
+    path: &Path,
+    options: EngineOptions,
+) -> anyhow::Result<Box<dyn Engine>> {
+    let opened: Result<Box<dyn Engine>, EngineError> = match way {
+        StorageWay::Redb => redb::Redb::open(path, options.checks, options.budget)
+            .map(|engine| Box::new(engine) as _),
+        StorageWay::Fjall => fjall::Fjall::open(path, options.synced, options.budget)
+            .map(|engine| Box::new(engine) as _),
+        StorageWay::Memory | StorageWay::Redis => {
+            bail!("storage-way {way} has no embedded store: name redb or fjall")
+        }
+    };
+    opened.with_context(|| {
+        format!(
+            "the {way} store in {} cannot be opened; look at the disk, or name another --storage-path",
+            path.display()
+        )
+    })
+}
+
+/// The name of an embedded engine's file or directory below `storage-path`.
+const fn name(way: StorageWay) -> Option<&'static str> {
+    match way {
+        StorageWay::Redb => Some(redb::FILE),
+        StorageWay::Fjall => Some(fjall::DIRECTORY),
+        StorageWay::Memory | StorageWay::Redis => None,
+    }
+}
+
+/// Whether `path` holds an embedded store of this engine.
+fn exists(way: StorageWay, path: &Path) -> bool {
+    name(way).is_some_and(|name| path.join(name).exists())
+}
+
+/// Whether there is an embedded store of any kind.
+fn is_store(path: &Path) -> bool {
+    exists(StorageWay::Redb, path) || exists(StorageWay::Fjall, path)
+}
+
+/// Creates an empty store in [`NEW`] and renames it into place, so that a crash cannot leave a half-made store.
+fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
+    let Some(name) = name(way) else { return Ok(()) };
+    let new = path.join(NEW);
+    if new.exists() {
+        std::fs::remove_dir_all(&new)?;
+    }
+    std::fs::create_dir(&new)?;
+    let mut engine = open_engine(way, &new, EngineOptions::default())?;
+    // `check_format` takes an embedded store without this row for a damaged one
+    let format = rows::FORMAT.to_be_bytes();
+    let row = (Table::Meta, FORMAT, Some(&format[..]));
+    engine.commit(&mut std::iter::once(row), true)?;
+    engine.sync()?;
+    drop(engine);
+    let (made, name) = (new.join(name), path.join(name));
+    // the store holds clients' messages, so only its owner may read it
+    let mode = if made.is_dir() { 0o700 } else { 0o600 };
+    std::fs::set_permissions(&made, Permissions::from_mode(mode))?;
+    sync_names(std::slice::from_ref(&new))?;
+    std::fs::rename(made, name)?;
+    std::fs::remove_dir(&new)?;
+    Ok(())
+}
+
+fn stored_number(engine: &dyn Engine, name: &[u8]) -> Result<Option<u64>, EngineError> {
+    match engine.get(Table::Meta, name)? {
+        Some(bytes) => Ok(Some(rows::number(&bytes)?)),
+        None => Ok(None),
+    }
+}
+
+/// Fails unless this build can use the store. Only a Redis store may lack the format row, which an embedded store has
+/// from its creation. The oldest format is accepted if it has no intent records, whose encoding has changed.
+fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<()> {
+    let place = location.place();
+    match stored_number(engine, FORMAT)? {
+        Some(rows::FORMAT | rows::PREVIOUS_FORMAT) => Ok(()),
+        None if location.directory().is_none() => Ok(()),
+        None => bail!(
+            "the store in {place} has lost its beginning: one of its files was emptied or deleted; put back a copy, or name another --storage-path"
+        ),
+        Some(rows::OLDEST_FORMAT) => {
+            let mut has_intents = false;
+            engine.scan(Table::Intents, &[], &mut |_, _| {
+                has_intents = true;
+                ControlFlow::Break(())
+            })?;
+            ensure!(
+                !has_intents,
+                "the store in {place} has the previous format and was not closed cleanly: start the previous build once more, stop it (SIGTERM), then start this build"
+            );
+            Ok(())
+        }
+        Some(UNFINISHED) => bail!(
+            "the store in {place} has only a part of the dump or backup that was loaded into it: delete it, and load the whole dump or restore again"
+        ),
+        Some(other) => bail!(
+            "the store in {place} has format {other}, and this build knows {}: use the build that wrote it, or another --storage-path or redis.prefix",
+            rows::FORMAT
+        ),
+    }
+}
+
+/// The directories to sync once a store is created in `path`: `path` and its ancestors, up to the first that exists now.
+fn directories(path: &Path) -> Vec<PathBuf> {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let mut directories: Vec<PathBuf> = Vec::new();
+    for above in path.ancestors() {
+        directories.push(above.to_owned());
+        if above.is_dir() {
+            break;
+        }
+    }
+    directories
+}
+
+/// Syncs directories. Without that, a power cut can lose a synced file together with its directory entry: see fsync(2).
+fn sync_names(directories: &[PathBuf]) -> anyhow::Result<()> {
+    for path in directories {
+        File::open(path)
+            .and_then(|directory| directory.sync_all())
+            .with_context(|| format!("the directory {} cannot be synced", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Creates the directory of an embedded store if it is missing, and locks it for this process.
+fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
+    ensure!(
+        !path.is_file(),
+        "{} is a file, and --storage-path names a directory: name another one; comqtt's database is not imported",
+        path.display()
+    );
+    // the store holds clients' messages, so only its owner may read it
+    let mut maker = std::fs::DirBuilder::new();
+    maker.recursive(true).mode(0o700);
+    maker.create(path).with_context(|| {
+        format!(
+            "{} cannot be made; name another --storage-path",
+            path.display()
+        )
+    })?;
+    let lock = Lock::take(path)?;
+    for other in [StorageWay::Redb, StorageWay::Fjall] {
+        if other != way && exists(other, path) && !exists(way, path) {
+            log::warn!(path:% = path.display(), way:% = way, other:% = other; "a new store begins beside one of another storage-way, which is not read; move the data with corqtt store dump and load");
+        }
+    }
+    Ok(lock)
+}
+
+/// An open store that has not been restored to the shards yet.
+pub struct Opened {
+    engine: Box<dyn Engine>,
+    index: StoreIndex,
+    /// The lock on the store's directory; `None` for Redis.
+    lock: Option<Lock>,
+    reserve: Option<Reserve>,
+    place: String,
+    sync: StorageSync,
+    bytes_max: u64,
+    /// The clock for expiry times, which continues across restarts.
+    pub(crate) calendar: Calendar,
+    /// Until when the previous process counts as alive, judged by its last heartbeats (calendar time in ms).
+    alive_at_ms: u64,
+    /// The node's counters as the previous process left them.
+    counters: [u64; PERSISTENT_COUNTERS.len()],
+    /// What the restore removed or replayed.
+    counts: RestoreCounts,
+    /// This node is in a cluster, so the restore loads the tombstones and leaves expired sessions for the shards to end.
+    /// Only the cluster knows whether the client began a new session elsewhere before the expiry, in which case the queued
+    /// messages are forwarded.
+    is_of_cluster: bool,
+    /// The number of earlier starts on this store. An adoption by another node counts as a start too.
+    pub(crate) start: u32,
+    /// Seeds the hash that assigns client ids to shards. It never changes, because intent records name shards.
+    pub(crate) hash_seed: u64,
+    /// `memory-max` in bytes; 0 for no limit.
+    memory_max: u64,
+    limits: PagingLimits,
+    /// The queues that the restore has left in the store.
+    left: Vec<LeftQueue>,
+    /// `None` unless this is the embedded store of a cluster node.
+    local: Option<Arc<replicated::Local>>,
+}
+
+impl std::fmt::Debug for Opened {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Opened")
+            .field("place", &self.place)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Opens the store that the settings name and counts this start. Returns `None` for `storage-way: memory`. `bytes_max`
+/// is `store-bytes`, 0 for no limit.
+///
+/// # Errors
+/// When the store cannot be created, opened, read or written: for example, its directory is locked, Redis is
+/// unreachable, or this build cannot use its format.
+pub fn open<'a>(
+    location: impl Into<Location<'a>>,
+    bytes_max: u64,
+) -> anyhow::Result<Option<Opened>> {
+    let location = location.into();
+    let is_of_cluster = location.node.is_some_and(|node| node.cluster.is_some());
+    open_as(location, bytes_max, is_of_cluster)
+}
+
+/// As [`open`]. Unless the store `may_replicate`, it is cut off from its copies for good.
+fn open_as(
+    location: Location<'_>,
+    bytes_max: u64,
+    may_replicate: bool,
+) -> anyhow::Result<Option<Opened>> {
+    let settings = location.storage;
+    if let Some(node) = location.node {
+        renamed::warn_of_directories(node, name(settings.way).map(|_| is_store as _));
+    }
+    if settings.way == StorageWay::Memory {
+        return Ok(None);
+    }
+    let names = location.directory().map_or_else(Vec::new, directories);
+    let lock = location.directory().map(|path| lock(settings.way, path));
+    let lock = lock.transpose()?;
+    let reserve = location.directory();
+    let reserve = reserve.map(|path| Reserve::new(path, RESERVE_BYTES));
+    // release the reserved disk space, because crash recovery and the restore need disk space too
+    reserve.as_ref().map(Reserve::release);
+    let place = location.place();
+    let previous = lock
+        .as_ref()
+        .map_or_else(PreviousRun::default, |lock| lock.previous);
+    let memory_max = location.memory_max();
+    let options = EngineOptions {
+        synced: previous.synced && !replicated::has_logs(&settings.path),
+        checks: false,
+        serves: true,
+        budget: Budget::of(memory_max),
+    };
+    replicated::take_back(settings.way, &settings.path, options).with_context(|| {
+        format!("the store in {place} cannot be replaced by the copy from its adopter")
+    })?;
+    let (mut engine, mut local) = (location.engine(true, options)?, None);
+    check_format(&*engine, &location)?;
+    if !engine.is_remote() {
+        (engine, local) =
+            replicated::open(engine, &location, may_replicate).with_context(|| {
+                format!("the log of the store in {place} cannot be applied; look at the disk")
+            })?;
+    }
+    // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.
+    // Later reads see that broker's final state.
+    engine
+        .take_over()
+        .with_context(|| format!("the store in {place} cannot be written"))?;
+    let mut limits = paging::limits(memory_max);
+    if engine.is_remote() {
+        // a commit that Redis loses can be sent again only if it fits into the replay buffer
+        limits.unwritten_bytes_max = options.budget.replay_bytes() / 2;
+    }
+    let opened = begin(engine, &place, previous, limits)?;
+    if let Some(lock) = &lock {
+        let synced = settings.sync == StorageSync::Always;
+        lock.begin(synced)
+            .with_context(|| format!("the store in {place} cannot be written"))?;
+    }
+    sync_names(&names)?;
+    Ok(Some(Opened {
+        lock,
+        reserve,
+        sync: settings.sync,
+        bytes_max,
+        memory_max,
+        local,
+        ..opened
+    }))
+}
+
+/// Counts a start, migrates an older format, and reads the previous process's clock, heartbeat and counters. The caller has
+/// locked or fenced the engine.
+fn begin(
+    mut engine: Box<dyn Engine>,
+    place: &str,
+    previous: PreviousRun,
+    limits: PagingLimits,
+) -> anyhow::Result<Opened> {
+    let start = stored_number(&*engine, STARTS)?.unwrap_or(0);
+    let hash_seed = match stored_number(&*engine, SEED)? {
+        Some(seed) => seed,
+        None => corqtt_platform::random::draw()?,
+    };
+    let calendar = calendar::of_store(&*engine)?;
+    let alive_at_ms = stored_number(&*engine, ALIVE)?.unwrap_or_else(|| calendar.now_ms());
+    // the process may have lived for up to one interval after its last heartbeat, and no session may expire early
+    let heartbeat_ms = HEARTBEAT_INTERVAL.as_millis() as u64;
+    let alive_at_ms = alive_at_ms.max(calendar.now_ms().min(previous.alive_at_ms + heartbeat_ms));
+    let mut counters = [0; PERSISTENT_COUNTERS.len()];
+    for (value, name) in counters.iter_mut().zip(PERSISTENT_COUNTERS) {
+        *value = stored_number(&*engine, name.as_bytes())?.unwrap_or(0);
+    }
+    let meta = [
+        (FORMAT, rows::FORMAT),
+        (STARTS, start + 1),
+        (SEED, hash_seed),
+        (BOOT_ID, calendar::boot_id()),
+        (ORIGIN, calendar.origin_ms),
+    ];
+    let mut writes = WriteBatch::default();
+    for (name, number) in meta {
+        writes.set(Table::Meta, name, number.to_be_bytes().into());
+    }
+    if stored_number(&*engine, FORMAT)?.is_some_and(|format| format < rows::FORMAT) {
+        writes.set(Table::Meta, migrate::MIGRATING, 1_u64.to_be_bytes().into());
+    }
+    let mut index = StoreIndex::open(&*engine)?;
+    index.page_bytes = limits.page_bytes_max;
+    let mut idle = IdleStore {
+        engine: &mut *engine,
+        index: &mut index,
+    };
+    idle.commit(writes)
+        .with_context(|| format!("the store in {place} cannot be written"))?;
+    idle.migrate(place).with_context(|| {
+        format!("the store in {place} cannot be migrated; make room or run corqtt store check, and the next start goes on")
+    })?;
+    Ok(Opened {
+        engine,
+        index,
+        lock: None,
+        reserve: None,
+        place: place.to_owned(),
+        sync: StorageSync::Always,
+        bytes_max: 0,
+        calendar,
+        alive_at_ms,
+        counts: RestoreCounts::default(),
+        is_of_cluster: false,
+        counters,
+        start: u32::try_from(start).context("a store has been started too often")?,
+        hash_seed,
+        memory_max: 0,
+        limits,
+        left: Vec::new(),
+        local: None,
+    })
+}
+
+impl Opened {
+    /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
+    /// node is in a cluster.
+    pub const fn serve(&mut self, config: &mut corqtt_shards::Config) {
+        config.hash_seed = self.hash_seed;
+        config.start = self.start;
+        config.calendar = self.calendar;
+        self.is_of_cluster = config.nodes > 0;
+    }
+
+    /// Sets the limits of the sessions' queues. `replicas` is `cluster.replicas`, if it is set.
+    pub fn limit_queues(&mut self, limits: StoredQueueLimits, replicas: Option<u8>) {
+        // the cluster's own value is not known yet: only a store that has run without copies is likely to stay so
+        let stores = self.local.as_ref().map_or(1, |local| {
+            let is_single = !local.was_replicated() && self.start > 0;
+            replicas.unwrap_or(if is_single { 1 } else { DEFAULT_REPLICAS })
+        });
+        // the node holds the commits of all those stores in memory, and their queues on its disk
+        self.limits.unwritten_bytes_max = self
+            .limits
+            .unwritten_bytes_max
+            .min(self.limits.memory_bytes / 2 / usize::from(stores));
+        let size = |limit: Option<u64>| limit.map_or(0, |of| usize::try_from(of).unwrap_or(0));
+        self.limits.messages_max = size(limits.messages);
+        self.limits.bytes_max = size(limits.bytes);
+        let derived = match &self.reserve {
+            Some(reserve) => reserve.free_bytes().map_or(0, |free| {
+                (free / u64::from(stores) + self.engine.bytes()) / 2
+            }),
+            None => self.memory_max,
+        };
+        self.limits.queued_bytes_max = match limits.node_bytes {
+            Limit::Max(bytes) => bytes,
+            // a default never trims what is queued already
+            Limit::Derived if derived > 0 => derived.max(self.index.queues.bytes()),
+            Limit::Derived | Limit::None => 0,
+        };
+    }
+
+    /// The time of the newest stamp that any retained message in this store has had (ns).
+    #[must_use]
+    pub const fn newest_stamp(&self) -> u64 {
+        self.index.newest_stamp
+    }
+
+    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else
+    /// but the long queues.
+    /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
+    ///
+    /// # Errors
+    /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
+    pub(crate) fn restore(
+        &mut self,
+        now_ms: u64,
+        each: OpSink<'_>,
+        retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        let mut counts = RestoreCounts::default();
+        if self.is_of_cluster {
+            self.index.keep_tombstones(&*self.engine)?;
+        }
+        let mut idle = IdleStore {
+            engine: &mut *self.engine,
+            index: &mut self.index,
+        };
+        idle.replay_intents(self.hash_seed, &mut counts)?;
+        let (mut sessions, mut retained) = (0_u64, 0_u64);
+        let mut each = |op| {
+            sessions += u64::from(matches!(op, Op::Session { .. }));
+            each(op)
+        };
+        let mut retain = |op| {
+            let is_value =
+                matches!(&op, Op::Retained { message, .. } if !message.payload.is_empty());
+            retained += u64::from(is_value);
+            retain(op)
+        };
+        let mut queues = QueueRestore::new(&self.place, &self.limits, now_ms);
+        let restore_sessions = |idle: &mut IdleStore<'_>| {
+            idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
+            idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
+            idle.stream_rest(&mut each)
+        };
+        counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
+        self.left = queues.left;
+        let messages = self.index.queues.messages;
+        if self
+            .reserve
+            .as_ref()
+            .is_some_and(|reserve| !reserve.allocate(HEADROOM_BYTES))
+        {
+            Reserve::warn_of_none(&self.place);
+        }
+        let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");
+        self.counts = counts;
+        Ok(())
+    }
+}

@@ -1,0 +1,398 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt store`: checks, dumps, loads and compacts a store that no broker uses.
+//!
+//! A dump is text. The first line names the format. Each row is one JSON object with key and value in hexadecimal. The
+//! last line has the number of rows, which reveals a truncated dump. Rows are the same in all engines, so any engine
+//! loads any dump.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use corqtt_cluster::{Recovery, is_member_directory};
+use corqtt_settings::StorageWay;
+use corqtt_settings::command_line::StoreCommand;
+use rustix::process::{Gid, Uid};
+use rustix::thread::{
+    CapabilitySet, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid,
+};
+use serde::{Deserialize, Serialize};
+
+use super::check::{about, check, read, session_of};
+use super::engine::{Engine, Table, read_all};
+use super::index::WriteBatch;
+use super::queues::{self, DiscardedRow, QueueRecord};
+use super::reserve::{RESERVE_BYTES, Reserve};
+use super::{
+    EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
+    stored_number, sync_names,
+};
+use super::{replicated, rows};
+
+/// `corqtt store load` commits after this many rows, or after [`LOADED_BYTES`].
+const LOADED_ROWS: usize = 10_000;
+const LOADED_BYTES: usize = 16 << 20;
+/// The file name that stands for standard input.
+const STANDARD: &str = "-";
+
+/// Runs `command` on the store and writes its report to `out`. Returns the exit code: 1 if a check found problems or a
+/// load left rows out.
+///
+/// # Errors
+/// When the command cannot be carried out: for example, the store is missing, in use or of another format, or the dump
+/// to load is invalid.
+pub fn run(
+    command: &StoreCommand,
+    location: Location<'_>,
+    out: &mut dyn Write,
+) -> anyhow::Result<u8> {
+    let way = location.storage.way;
+    ensure!(
+        way != StorageWay::Memory,
+        "storage-way memory keeps nothing: name redb, fjall or redis"
+    );
+    let loads = matches!(command, StoreCommand::Load(_));
+    let names = location.directory().map_or_else(Vec::new, directories);
+    if let Some(path) = location.directory()
+        && let Err(error) = std::fs::read_dir(path)
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        bail!(
+            "{} cannot be read ({error}): run this as the user of the broker",
+            path.display()
+        );
+    }
+    let mut from = match command {
+        StoreCommand::Load(file) if file == STANDARD => {
+            Some(Box::new(std::io::stdin().lock()) as Box<dyn BufRead>)
+        }
+        StoreCommand::Load(file) => {
+            let opened = File::open(file).with_context(|| format!("{file} cannot be read"))?;
+            Some(Box::new(BufReader::new(opened)) as _)
+        }
+        _ => None,
+    };
+    become_owner(way, &names, loads)?;
+    if let Some(node) = location
+        .node
+        .filter(|node| loads && is_member_directory(&node.raft_dir))
+    {
+        let is_replicated = Recovery::read(&node.raft_dir).map_or_else(
+            |_| replicated::has_logs(&location.storage.path),
+            |of| of.is_replicated(),
+        );
+        ensure!(
+            !is_replicated,
+            "{} belongs to a member whose store has copies, which would replace what is loaded: start the node to get its store back from them, or load the dump under a new --node-name",
+            node.raft_dir.display()
+        );
+    }
+    // declared before the engine, so that it is held until the engine is closed
+    let lock = match location.directory() {
+        Some(path) if loads || exists(way, path) => Some(lock(way, path)?),
+        Some(path) => bail!(
+            "there is no {way} store in {}; name it with --storage-way and --storage-path",
+            path.display()
+        ),
+        None => None,
+    };
+    if let Some(path) = location.directory() {
+        // opening an engine needs the disk space that the broker had reserved; its next start reserves the space again
+        Reserve::new(path, RESERVE_BYTES).release();
+    }
+    let options = EngineOptions {
+        synced: lock.as_ref().is_some_and(|lock| lock.previous.synced)
+            && !replicated::has_logs(&location.storage.path),
+        checks: matches!(command, StoreCommand::Check | StoreCommand::Dump),
+        serves: false,
+        budget: location.budget(),
+    };
+    let mut engine = location.engine(loads, options)?;
+    check_format(&*engine, &location)?;
+    if let Some(path) = location.directory() {
+        engine = replicated::apply_tail(engine, path).with_context(|| {
+            format!(
+                "the log of the store in {} cannot be applied",
+                path.display()
+            )
+        })?;
+    }
+    let version = engine.version()?;
+    let ensure_still = |engine: &dyn Engine| {
+        ensure!(
+            engine.version()? == version,
+            "a broker writes to {}: stop it first",
+            location.place()
+        );
+        Ok(())
+    };
+    let mut code = 0;
+    match command {
+        StoreCommand::Check => {
+            let problems = check(&*engine, out)?;
+            ensure_still(&*engine)?;
+            return Ok(u8::from(problems > 0));
+        }
+        StoreCommand::Dump => {
+            let rows = dump(&*engine, out)?;
+            // checked before the last line, without which no load accepts the dump
+            ensure_still(&*engine)?;
+            writeln!(out, "{}", serde_json::to_string(&End { rows })?)?;
+        }
+        StoreCommand::Load(file) => {
+            let from = from.as_mut().context("there is nothing to load")?;
+            let loaded = load(&mut *engine, from, out);
+            let (rows, left_out) = loaded.with_context(|| file.clone())?;
+            writeln!(out, "{rows} rows loaded")?;
+            if left_out > 0 {
+                writeln!(out, "{left_out} left out")?;
+                code = 1;
+            }
+        }
+        StoreCommand::Compact => {
+            let before = engine.bytes();
+            engine.compact()?;
+            writeln!(out, "{before} bytes before, {} after", engine.bytes())?;
+        }
+    }
+    sync_names(&names)?;
+    Ok(code)
+}
+
+/// Switches this thread from root to the store's owner, because the broker could not open files that root creates. For
+/// a new store, that is the owner of the nearest existing directory.
+pub(super) fn become_owner(
+    way: StorageWay,
+    directories: &[PathBuf],
+    loads: bool,
+) -> anyhow::Result<()> {
+    let (Some(path), Some(above)) = (directories.first(), directories.last()) else {
+        return Ok(());
+    };
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let above = std::fs::metadata(above)?;
+    let store = name(way).and_then(|name| std::fs::metadata(path.join(name)).ok());
+    let owner = store.as_ref().unwrap_or(&above);
+    if owner.uid() == 0 {
+        if store.is_none() && loads {
+            log::warn!("a new store belongs to root: give it to the user of the broker");
+        }
+        return Ok(());
+    }
+    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    set_thread_res_gid(None::<Gid>, gid, None::<Gid>)
+        .and_then(|()| set_thread_res_uid(None::<Uid>, uid, None::<Uid>))
+        .and_then(|()| {
+            // keep root's file access: with systemd's DynamicUser, only root may enter a directory above the store
+            let mut sets = capabilities(None)?;
+            let reads = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
+            sets.effective = sets.permitted & reads;
+            set_capabilities(None, sets)
+        })
+        .with_context(|| format!("run this as the store's owner, user {}", owner.uid()))
+}
+
+/// The first line of a dump.
+#[derive(Debug, Serialize, Deserialize)]
+struct Head {
+    #[serde(rename = "corqtt-store-format")]
+    format: u64,
+}
+
+/// The last line of a dump.
+#[derive(Debug, Serialize, Deserialize)]
+struct End {
+    #[serde(rename = "corqtt-store-rows")]
+    rows: u64,
+}
+
+/// One row of a dump.
+#[derive(Debug, Serialize, Deserialize)]
+struct Line {
+    table: String,
+    /// The key in readable form; a load ignores it.
+    #[serde(default)]
+    about: String,
+    key: String,
+    value: String,
+}
+
+/// Writes a dump without its last line. Returns the number of rows.
+fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
+    let head = Head {
+        // only a start migrates a store
+        format: stored_number(engine, FORMAT)?.unwrap_or(rows::FORMAT),
+    };
+    writeln!(out, "{}", serde_json::to_string(&head)?)?;
+    let mut rows = 0;
+    for table in Table::ALL {
+        read_all(engine, table, &[], |key, value| {
+            if replicated::is_log_position(table, key) {
+                return Ok(());
+            }
+            let line = Line {
+                table: table.name().to_owned(),
+                about: about(table, key),
+                key: hex(key),
+                value: hex(value),
+            };
+            writeln!(out, "{}", serde_json::to_string(&line)?)?;
+            rows += 1;
+            anyhow::Ok(())
+        })?;
+    }
+    Ok(rows)
+}
+
+pub(super) fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
+    for table in Table::ALL {
+        let mut is_empty = true;
+        engine.scan(table, &[], &mut |key, _| {
+            // a newly created embedded store has only the format row
+            is_empty = table == Table::Meta && key == FORMAT;
+            if is_empty {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        ensure!(
+            is_empty,
+            "the store is not empty: load into a new one (--storage-path; of redis --node-name or redis.prefix)"
+        );
+    }
+    Ok(())
+}
+
+/// Loads a dump into an empty store. Returns the numbers of rows written and of rows left out: unreadable rows, and the
+/// rows of an unreadable session.
+fn load(
+    engine: &mut dyn Engine,
+    from: &mut dyn BufRead,
+    out: &mut dyn Write,
+) -> anyhow::Result<(u64, u64)> {
+    ensure_empty(engine)?;
+    let mut lines = from.lines();
+    let head = lines.next().context("the dump is empty")??;
+    let head: Head = serde_json::from_str(&head).context("line 1 is not that of a dump")?;
+    // intent records of the oldest format are reported and left out like any unreadable row
+    ensure!(
+        (rows::OLDEST_FORMAT..=rows::FORMAT).contains(&head.format),
+        "the dump has format {}, and this build knows {}",
+        head.format,
+        rows::FORMAT
+    );
+    engine.take_over()?;
+    let mut writes = WriteBatch::default();
+    // the real format number is committed last, so that no broker opens a half-loaded store
+    let mut meta = vec![(FORMAT.to_vec(), head.format.to_be_bytes().to_vec())];
+    let (mut count, mut left_out, mut bytes) = (0, 0, 0);
+    let mut end = None;
+    let mut without: HashSet<Vec<u8>> = HashSet::new();
+    // the ids of the queues that have a record, or a row that has their chunks deleted
+    let mut queue_ids = HashSet::new();
+    for (number, line) in (2..).zip(lines) {
+        let line = line?;
+        ensure!(end.is_none(), "line {number} is behind the end of the dump");
+        let line: Line = match serde_json::from_str(&line) {
+            Ok(line) => line,
+            Err(error) => {
+                let last: Result<End, _> = serde_json::from_str(&line);
+                end = Some(
+                    last.map_err(|_| error)
+                        .with_context(|| format!("line {number} is no row"))?,
+                );
+                continue;
+            }
+        };
+        let row = || {
+            let table = Table::named(&line.table)?;
+            Some((table, unhex(&line.key)?, unhex(&line.value)?))
+        };
+        let (table, key, value) =
+            row().with_context(|| format!("line {number} is no row of table {:?}", line.table))?;
+        count += 1;
+        bytes += key.len() + value.len();
+        if session_of(table, &key).is_some_and(|client_id| without.contains(client_id)) {
+            left_out += 1;
+            if table == Table::Queues
+                && let Ok(record) = rows::decode::<QueueRecord>(&value)
+            {
+                queue_ids.insert(record.id);
+                writes.set(
+                    Table::Discarded,
+                    &record.id.to_be_bytes(),
+                    rows::encode(&record.discarded()),
+                );
+            }
+        } else if read(table, &key, &value).is_err() {
+            left_out += 1;
+            if table == Table::Sessions {
+                // leave out the session's other rows too, because nothing would ever remove them
+                without.insert(key.clone());
+            }
+            let (table, about) = (table.name(), about(table, &key));
+            writeln!(
+                out,
+                "line {number}, {table} {about}: cannot be read, and is left out"
+            )?;
+        } else if table == Table::Meta {
+            meta.push((key, value));
+        } else {
+            if table == Table::Queues {
+                queue_ids.insert(rows::decode::<QueueRecord>(&value)?.id);
+            } else if table == Table::Chunks
+                && let (id, _) = queues::split_chunk_key(&key)?
+                && queue_ids.insert(id)
+            {
+                // the queue's record was left out, or its own row of this kind follows
+                writes.set(
+                    Table::Discarded,
+                    &id.to_be_bytes(),
+                    rows::encode(&DiscardedRow::default()),
+                );
+            }
+            writes.set(table, &key, value);
+        }
+        if writes.len() >= LOADED_ROWS || bytes >= LOADED_BYTES {
+            bytes = 0;
+            writes.set(Table::Meta, FORMAT, UNFINISHED.to_be_bytes().into());
+            engine.commit(&mut std::mem::take(&mut writes).rows(), true)?;
+        }
+    }
+    let end =
+        end.context("the dump is cut off: its last line, with the number of rows, is missing")?;
+    ensure!(
+        end.rows == count,
+        "the dump had {} rows, and {count} are there",
+        end.rows
+    );
+    for (key, value) in meta {
+        writes.set(Table::Meta, &key, value);
+    }
+    engine.commit(&mut writes.rows(), true)?;
+    Ok((count - left_out, left_out))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digit = |bits: u8| char::from(b"0123456789abcdef"[usize::from(bits)]);
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(digit).collect()
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let digit = |digit: u8| char::from(digit).to_digit(16);
+    let pairs = text.as_bytes().chunks(2);
+    pairs
+        .map(|pair| {
+            let &[high, low] = pair else { return None };
+            u8::try_from(digit(high)? << 4 | digit(low)?).ok()
+        })
+        .collect()
+}

@@ -1,0 +1,413 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The redb engine: a copy-on-write B-tree in one file.
+//!
+//! A commit writes its pages and the inactive header slot, and syncs once. After a crash, redb trusts a header only if
+//! all its checksums match, so a torn commit falls back to the previous one. An unsynced redb commit would not even
+//! survive a killed process, so every commit here syncs.
+//!
+//! That check walks the whole file. A large file is therefore committed with *quick repair*, which also saves the allocator's
+//! state and costs a second sync.
+
+mod editor;
+
+use std::cell::OnceCell;
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use corqtt_platform::page_cache::forget_unwritten;
+use redb::{
+    Builder, CommitError, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, StorageError,
+    TableDefinition, TableError, TransactionError,
+};
+
+use rustix::fs::{Advice, fadvise};
+
+use super::budget::Budget;
+use super::engine::{
+    Each, Engine, EngineError, Reader, Result, Revoker, Row, Rows, Snapshot, Span, SpanRows, Table,
+    Walk, probe,
+};
+use editor::Editor;
+
+/// The size of one read-ahead request. The kernel may ignore what exceeds the disk's `read_ahead_kb`.
+const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero");
+
+/// From this size of the file on, commits use quick repair.
+const QUICK_REPAIR_BYTES: u64 = 256 << 20;
+/// A larger file is mostly queues, which a restore does not read.
+const READ_AHEAD_FILE_BYTES: u64 = 1 << 30;
+
+pub(crate) const FILE: &str = "corqtt.redb";
+
+/// A table with one row: the total size of all keys and values in the other tables.
+const USED: TableDefinition<'static, &'static str, u64> = TableDefinition::new("used");
+const USED_KEY: &str = "bytes";
+
+type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
+
+pub(crate) struct Redb {
+    directory: PathBuf,
+    /// A snapshot of all tables, opened by the first read after a commit. It is dropped before the next commit, so that
+    /// redb can reuse the pages that this commit frees.
+    reader: OnceCell<Vec<ReadTable>>,
+    shared: Arc<Shared>,
+    revoker: Revoker,
+    used_bytes: u64,
+    /// The restore is over.
+    serves: bool,
+    /// Verify all pages when the database is opened.
+    checks: bool,
+    budget: Budget,
+}
+
+/// The database, which other threads read too.
+#[derive(Default)]
+struct Shared {
+    /// `None` after a failed commit, until [`Engine::ready`] reopens the database.
+    database: RwLock<Option<Database>>,
+    /// Another thread's read has failed. redb refuses everything after an I/O error, until it is reopened.
+    has_failed: AtomicBool,
+}
+
+impl Shared {
+    fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
+        let closed =
+            || EngineError::Broken("the database was not reopened after an error".to_owned());
+        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        work(database.as_ref().ok_or_else(closed)?)
+    }
+
+    fn replace(&self, database: Option<Database>) -> Option<Database> {
+        let mut shared = self
+            .database
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut shared, database)
+    }
+
+    fn read<T>(&self, table: Table, read: impl FnOnce(&ReadTable) -> Result<T>) -> Result<T> {
+        self.with(|database| {
+            let attempt = || read(&database.begin_read()?.open_table(definition(table))?);
+            attempt().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+        })
+    }
+}
+
+impl Reader for Arc<Shared> {
+    fn scan_from(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
+        self.read(table, |table| scan(table, from, each))
+    }
+}
+
+impl Rows for Arc<Shared> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.read(table, |table| get(table, key))
+    }
+
+    fn get_all(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.read(table, |table| {
+            keys.iter().map(|key| get(table, key)).collect()
+        })
+    }
+
+    fn spans(&self, table: Table, wanted: &[Span]) -> Result<Vec<SpanRows>> {
+        self.read(table, |table| spans(table, wanted))
+    }
+}
+
+fn get(table: &ReadTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    Ok(table.get(key)?.map(|value| value.value().to_vec()))
+}
+
+fn spans(table: &ReadTable, spans: &[Span]) -> Result<Vec<SpanRows>> {
+    let rows = |span: &Span| span.collect(|each| scan(table, &span.from, each));
+    spans.iter().map(rows).collect()
+}
+
+const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
+    TableDefinition::new(table.name())
+}
+
+impl From<StorageError> for EngineError {
+    fn from(error: StorageError) -> Self {
+        match error {
+            StorageError::Io(error) => Self::of_io(&error),
+            // another thread's read has failed; the retry reopens the database
+            error @ StorageError::PreviousIo => Self::Full(error.to_string()),
+            error => Self::Broken(error.to_string()),
+        }
+    }
+}
+
+/// Converts redb's error types. Their variants other than `Storage` are not expected here, and count as `Broken`.
+macro_rules! of_storage {
+    ($($error:ident)+) => {
+        $(impl From<$error> for EngineError {
+            fn from(error: $error) -> Self {
+                match error {
+                    $error::Storage(error) => error.into(),
+                    error => Self::Broken(error.to_string()),
+                }
+            }
+        })+
+    };
+}
+
+of_storage!(CommitError DatabaseError TableError TransactionError);
+
+/// Asks the kernel to read the file sequentially in the background, because a restore reads all pages in random order.
+/// Skips a file that is larger than half of the available memory.
+fn read_ahead(path: &Path) {
+    let path = path.to_owned();
+    let run = move || -> std::io::Result<()> {
+        let file = File::open(path)?;
+        let bytes = file.metadata()?.len();
+        if bytes > READ_AHEAD_FILE_BYTES.min(corqtt_platform::memory::available() / 2) {
+            return Ok(());
+        }
+        let mut offset = 0;
+        while offset < bytes {
+            fadvise(&file, offset, Some(READ_AHEAD_BYTES), Advice::WillNeed)?;
+            offset += READ_AHEAD_BYTES.get();
+        }
+        Ok(())
+    };
+    let thread = std::thread::Builder::new().name("store-ahead".to_owned());
+    let run = move || {
+        if let Err(error) = run() {
+            log::debug!(error:% = error; "cannot read the store's file ahead");
+        }
+    };
+    if let Err(error) = thread.spawn(run) {
+        log::debug!(error:% = error; "cannot read the store's file ahead");
+    }
+}
+
+fn scan(table: &ReadTable, from: &[u8], each: Each<'_>) -> Result<()> {
+    for row in table.range::<&[u8]>(from..)? {
+        let (key, value) = row?;
+        if each(key.value(), value.value()).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Redb {
+    pub(crate) fn open(directory: &Path, checks: bool, budget: Budget) -> Result<Self> {
+        let mut redb = Self {
+            directory: directory.to_owned(),
+            reader: OnceCell::new(),
+            shared: Arc::default(),
+            revoker: Revoker::default(),
+            used_bytes: 0,
+            serves: false,
+            checks,
+            budget,
+        };
+        redb.open_database()?;
+        Ok(redb)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.directory.join(FILE)
+    }
+
+    fn open_database(&mut self) -> Result<()> {
+        let path = self.path();
+        // redb would silently create a new database in an empty file
+        if std::fs::metadata(&path).is_ok_and(|file| file.len() == 0) {
+            let text = format!("{FILE} is empty: the file was truncated");
+            return Err(EngineError::Broken(text));
+        }
+        read_ahead(&path);
+        let database = Builder::new()
+            .set_cache_size(self.budget.cache_bytes())
+            .set_check_integrity_on_open(self.checks)
+            .create(path)?;
+        let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
+        // create all tables now, so that no read finds one missing
+        let transaction = self.begin_write(&database)?;
+        for table in Table::ALL {
+            transaction.open_table(definition(table))?;
+        }
+        self.used_bytes = {
+            let used = transaction.open_table(USED)?;
+            let bytes = redb::ReadableTable::get(&used, USED_KEY)?;
+            bytes.map_or(0, |bytes| bytes.value())
+        };
+        transaction.commit()?;
+        self.shared.replace(Some(database));
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        self.revoker.revoke();
+        self.reader.take();
+        self.shared.replace(None);
+    }
+
+    fn begin_write(&self, database: &Database) -> Result<redb::WriteTransaction> {
+        let mut transaction = database.begin_write()?;
+        transaction.set_quick_repair(self.bytes() >= QUICK_REPAIR_BYTES);
+        Ok(transaction)
+    }
+
+    fn tables(&self) -> Result<&[ReadTable]> {
+        if let Some(tables) = self.reader.get() {
+            return Ok(tables);
+        }
+        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
+        let mut tables = Vec::with_capacity(Table::ALL.len());
+        for table in Table::ALL {
+            tables.push(transaction.open_table(definition(table))?);
+        }
+        Ok(self.reader.get_or_init(|| tables))
+    }
+
+    /// Commits `rows`. Returns the new total size of all keys and values.
+    fn write(&self, database: &Database, rows: &mut dyn Iterator<Item = Row<'_>>) -> Result<u64> {
+        // After a commit, redb frees the replaced pages and keeps bookkeeping pages in memory, which every later read
+        // has to look up. An open reader prevents that, and halves the work of a restore.
+        let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
+        let transaction = self.begin_write(database)?;
+        let mut used_bytes = self.used_bytes;
+        let mut rows = rows.peekable();
+        while let Some(&(table, ..)) = rows.peek() {
+            let mut editor = Editor::new(table, transaction.open_table(definition(table))?);
+            while let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table) {
+                used_bytes += value.map_or(0, |value| key.len() + value.len()) as u64;
+                editor.set(key, value)?;
+            }
+            used_bytes = used_bytes.saturating_sub(editor.finish()?);
+        }
+        transaction.open_table(USED)?.insert(USED_KEY, used_bytes)?;
+        transaction.commit()?;
+        Ok(used_bytes)
+    }
+}
+
+impl Drop for Redb {
+    /// Closes the file, although readers still share it.
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Rows for Redb {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        get(&self.tables()?[table as usize], key)
+    }
+
+    fn spans(&self, table: Table, wanted: &[Span]) -> Result<Vec<SpanRows>> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        spans(&self.tables()?[table as usize], wanted)
+    }
+}
+
+impl Engine for Redb {
+    fn ready(&mut self) -> Result<bool> {
+        if self.shared.has_failed.swap(false, Ordering::Relaxed) {
+            self.close();
+        }
+        let was_closed = self.shared.with(|_| Ok(())).is_err();
+        if was_closed {
+            forget_unwritten(&self.path()).map_err(|error| EngineError::of_io(&error))?;
+            self.open_database()?;
+        }
+        Ok(was_closed)
+    }
+
+    fn serve(&mut self) {
+        self.serves = true;
+    }
+
+    fn probe_space(&self) -> Result<()> {
+        probe(&self.directory)
+    }
+
+    fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _durable: bool) -> Result<()> {
+        self.reader.take();
+        match self.shared.with(|database| self.write(database, rows)) {
+            Ok(used_bytes) => {
+                self.used_bytes = used_bytes;
+                Ok(())
+            }
+            Err(error) => {
+                self.close();
+                Err(error)
+            }
+        }
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    fn always_syncs(&self) -> bool {
+        true
+    }
+
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Box::new(self.shared.clone()))
+    }
+
+    fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
+        scan(&self.tables()?[table as usize], from, each)
+    }
+
+    fn walk(&self, table: Table) -> Result<Option<Walk>> {
+        let transaction = self.shared.with(|database| Ok(database.begin_read()?))?;
+        let table = transaction.open_table(definition(table))?;
+        Ok(Some(Box::new(move |each| scan(&table, &[], each))))
+    }
+
+    fn snapshot(&mut self) -> Result<Snapshot> {
+        let mut tables = Vec::new();
+        for (table, rows) in Table::ALL.into_iter().zip(self.tables()?) {
+            tables.push(rows.range::<&[u8]>(..)?.map(move |row| {
+                let (key, value) = row?;
+                Ok((table, key.value().to_vec(), value.value().to_vec()))
+            }));
+        }
+        Ok(self.revoker.wrap(Box::new(tables.into_iter().flatten())))
+    }
+
+    fn revoke_snapshot(&self) {
+        self.revoker.revoke();
+    }
+
+    fn bytes(&self) -> u64 {
+        // the file is sparse
+        std::fs::metadata(self.path()).map_or(0, |file| file.blocks() * 512)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        // the rows take about 1.5 times their size, because B-tree pages are between half full and full
+        self.bytes().min(self.used_bytes / 2 * 3)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.bytes().saturating_sub(self.used_bytes())
+    }
+
+    fn reclaim_space(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    fn compact(&mut self) -> Result<()> {
+        self.reader.take();
+        if let Some(mut database) = self.shared.replace(None) {
+            let compacted = database.compact();
+            self.shared.replace(Some(database));
+            compacted.map_err(|error| EngineError::Broken(error.to_string()))?;
+        }
+        Ok(())
+    }
+}

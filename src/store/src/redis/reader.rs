@@ -1,0 +1,50 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A second connection to Redis, for reading pages while the first one commits.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::Redis;
+use crate::engine::{EngineError, Reader, Result, Rows, Span, SpanRows, Table};
+
+/// The writer's epoch and its last confirmed commit.
+pub(super) type Confirmed = Arc<Mutex<(u64, u64)>>;
+
+pub(super) struct RedisReader {
+    pub(super) redis: Redis,
+    pub(super) confirmed: Confirmed,
+}
+
+impl Reader for RedisReader {
+    /// Also fails while this connection's server lacks confirmed commits, as around a failover. A page would then lack
+    /// messages that the writer is about to send again.
+    fn ready(&mut self) -> Result<()> {
+        let confirmed = *self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if !self.redis.connection.is_connected() {
+            self.redis.connection.connect()?;
+        }
+        let (epoch, commit) = self.redis.position()?;
+        if epoch == confirmed.0 && commit >= confirmed.1 {
+            return Ok(());
+        }
+        self.redis.connection.disconnect();
+        let text = format!("{} lacks this node's last commits", self.redis.place);
+        Err(EngineError::Unreachable(text))
+    }
+}
+
+impl Rows for RedisReader {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        self.redis.get(table, key)
+    }
+
+    fn get_all(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.redis.get_all(table, keys)
+    }
+
+    fn spans(&self, table: Table, spans: &[Span]) -> Result<Vec<SpanRows>> {
+        self.redis.spans(table, spans)
+    }
+}

@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gives the cluster's replication access to this node's store, and to engines for its followers.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::{fmt, io};
+
+use corqtt_cluster::{LocalStores, LogWriter, ReplicaEngine, SnapshotPage, SnapshotSource};
+use corqtt_port::mailbox::Sender;
+use corqtt_settings::StorageWay;
+
+use super::applier::{Applier, Source};
+use super::follower::Follower;
+use super::logged::{Logged, Order, User};
+use crate::engine::Result;
+use crate::writer::ToWriter;
+use crate::{Location, create};
+
+pub(crate) struct Local {
+    way: StorageWay,
+    memory_max: u64,
+    was_replicated: bool,
+    source: Source,
+    writer: Mutex<Option<LogWriter>>,
+    orders: mpsc::Sender<Order>,
+    store_thread: OnceLock<Sender<ToWriter>>,
+}
+
+impl fmt::Debug for Local {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Local").finish_non_exhaustive()
+    }
+}
+
+impl Local {
+    /// Also returns the engine for the store thread.
+    pub(super) fn new(
+        applier: Applier,
+        writer: Option<LogWriter>,
+        was_replicated: bool,
+        location: &Location<'_>,
+    ) -> Result<(Self, Logged)> {
+        let (orders, ordered) = mpsc::channel();
+        let local = Self {
+            way: location.storage.way,
+            memory_max: location.memory_max(),
+            was_replicated,
+            source: applier.source()?,
+            writer: Mutex::new(writer.clone()),
+            orders,
+            store_thread: OnceLock::new(),
+        };
+        Ok((local, Logged::new(applier, writer, User::Owner(ordered))))
+    }
+
+    /// Whether the store was replicated when it last ran.
+    pub(crate) const fn was_replicated(&self) -> bool {
+        self.was_replicated
+    }
+
+    /// Names the mailbox that wakes the store thread.
+    pub(crate) fn set_store_thread(&self, to: Sender<ToWriter>) {
+        self.store_thread.get_or_init(|| to);
+    }
+}
+
+fn described(error: anyhow::Error) -> io::Error {
+    io::Error::other(format!("{error:#}"))
+}
+
+impl SnapshotSource for Local {
+    fn synced(&self) -> u64 {
+        self.source.synced()
+    }
+
+    fn read_page(&self, cursor: &[u8]) -> io::Result<SnapshotPage> {
+        self.source.read_page(cursor)
+    }
+}
+
+impl LocalStores for Local {
+    fn writer(&self) -> Option<LogWriter> {
+        self.writer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn set_writer(&self, writer: Option<LogWriter>) -> io::Result<()> {
+        let (done, is_done) = mpsc::channel();
+        // an order that is not carried out is dropped, also if the store thread has ended
+        drop(self.orders.send((writer.clone(), done)));
+        if let Some(to) = self.store_thread.get() {
+            to.push(ToWriter::Wake);
+        }
+        is_done
+            .recv()
+            .map_err(|_| io::Error::other("the store has no room"))?;
+        *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = writer;
+        Ok(())
+    }
+
+    fn create(&self, directory: &Path) -> io::Result<()> {
+        create(self.way, directory).map_err(described)
+    }
+
+    fn open(&self, directory: &Path) -> io::Result<Arc<dyn ReplicaEngine>> {
+        Ok(Arc::new(
+            Follower::open(directory, self.memory_max).map_err(described)?,
+        ))
+    }
+
+    fn restart(&self) {
+        log::warn!("this node has its store back from its adopter: this process begins anew");
+        let error = corqtt_platform::restart::begin_anew();
+        let why = format!("cannot restart this process: {error}; start it again");
+        std::panic::panic_any(corqtt_platform::logging::FatalError(why));
+    }
+}

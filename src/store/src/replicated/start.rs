@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Brings an engine up to date with its log when a store is opened. None of this needs the cluster.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned};
+use corqtt_settings::StorageWay;
+
+use super::applier::Applier;
+use super::follower::DETACHED;
+use super::format::{self, is_retained};
+use super::local::Local;
+use crate::engine::{Engine, EngineError, Table};
+use crate::index::STAMP;
+use crate::row_list;
+use crate::{
+    EngineOptions, Location, exists, is_store, name, open_engine, stored_number, sync_names,
+};
+
+/// The directory below `storage-path` that has the replicas.
+pub(crate) const DIRECTORY: &str = "replicas";
+/// Where a replaced engine lies until it is deleted.
+const STALE: &str = "STALE";
+
+/// Whether the engine in `path` may have relied on a log instead of syncing each commit.
+pub(crate) fn has_logs(path: &Path) -> bool {
+    path.join(DIRECTORY).exists()
+}
+
+/// Opens the log of a node's own engine and applies its tail. The error is `Broken` if they do not fit each other.
+fn own_log(applier: &mut Applier, path: &Path, id: u64) -> anyhow::Result<ReplicaLog> {
+    let unusable = |why: String| anyhow::Error::from(EngineError::Broken(why));
+    let directory = find_replica(&path.join(DIRECTORY), id)
+        .ok_or_else(|| unusable("its log is missing".to_owned()))?;
+    let log = ReplicaLog::open(&directory).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::NotFound => unusable(error.to_string()),
+        _ => error.into(),
+    })?;
+    if applier.applied() > log.last_index() {
+        return Err(unusable("its log has lost its end".to_owned()));
+    }
+    applier.catch_up(&log, log.last_index())?;
+    Ok(log)
+}
+
+/// A node's own engine, and what replication needs of it.
+type OwnStore = (Box<dyn Engine>, Option<Arc<Local>>);
+
+/// Prepares the embedded store of a starting broker. One that `may_replicate` keeps its log; any other gives it up.
+pub(crate) fn open(
+    engine: Box<dyn Engine>,
+    location: &Location<'_>,
+    may_replicate: bool,
+) -> anyhow::Result<OwnStore> {
+    let (mut applier, mut writer) = (Applier::new(engine)?, None);
+    let own = applier.own();
+    if let Some(id) = own {
+        match own_log(&mut applier, &location.storage.path, id) {
+            Ok(log) => writer = may_replicate.then(|| LogWriter::new(id, log)),
+            Err(error) if matches!(error.downcast_ref(), Some(EngineError::Broken(_))) => {
+                log::error!(store = location.place(), error:% = error; "the store may lack its last commits; a node of a cluster replaces it with a copy; check the disk");
+            }
+            Err(error) => return Err(error),
+        }
+        if writer.is_none() {
+            applier.checkpoint(&[], None, 0)?;
+        }
+    }
+    if !may_replicate {
+        return Ok((applier.engine, None));
+    }
+    let (local, engine) = Local::new(applier, writer, own.is_some(), location)?;
+    Ok((Box::new(engine), Some(Arc::new(local))))
+}
+
+/// For `corqtt store`: applies the whole log to the engine in `path`, which may be a node's own or a follower's.
+pub(crate) fn apply_tail(engine: Box<dyn Engine>, path: &Path) -> anyhow::Result<Box<dyn Engine>> {
+    let mut applier = Applier::new(engine)?;
+    if let Some(id) = applier.own() {
+        own_log(&mut applier, path, id)?;
+    } else if ReplicaLog::exists(path) && applier.applied() > 0 {
+        let log = ReplicaLog::open(path)?;
+        ensure!(
+            log.last_index() > 0,
+            "this copy was still being filled; use another one"
+        );
+        File::create(path.join(DETACHED))?;
+        sync_names(&[path.to_owned()])?;
+        applier.catch_up(&log, log.last_index())?;
+    }
+    Ok(applier.engine)
+}
+
+/// Replaces the node's own engine with the one that its adopter has filled, if there is one. The node's retained messages
+/// stay. After a crash the next call goes on.
+pub(crate) fn take_back(
+    way: StorageWay,
+    path: &Path,
+    options: EngineOptions,
+) -> anyhow::Result<()> {
+    let (Some((id, directory, note)), Some(name)) =
+        (find_returned(&path.join(DIRECTORY)), name(way))
+    else {
+        return Ok(());
+    };
+    let (own, stale) = (path.join(name), directory.join(STALE));
+    if is_store(&directory) {
+        ensure!(
+            exists(way, &directory),
+            "it has another storage-way; start this node once more with that one"
+        );
+        let log = ReplicaLog::open(&directory)?;
+        let mut applier = Applier::new(open_engine(way, &directory, options)?)?;
+        applier.catch_up(&log, log.last_index())?;
+        if own.exists() {
+            copy_retained(&*open_engine(way, path, options)?, &mut *applier.engine)
+                .context("the retained messages cannot be copied")?;
+        }
+        applier.checkpoint(&[], Some(id), log.last_index())?;
+        drop(applier);
+        if own.is_dir() {
+            fs::rename(&own, &stale)?;
+        }
+        fs::rename(directory.join(name), own)?;
+    }
+    let names = [path.to_owned(), directory];
+    sync_names(&names)?;
+    if stale.exists() {
+        fs::remove_dir_all(stale)?;
+    }
+    fs::remove_file(note)?;
+    sync_names(&names)
+}
+
+fn copy_retained(from: &dyn Engine, to: &mut dyn Engine) -> anyhow::Result<()> {
+    let has_newer_stamp = stored_number(from, STAMP)? > stored_number(to, STAMP)?;
+    let is_wanted = |table, key: &[u8]| is_retained(table, key) || key == STAMP && has_newer_stamp;
+    let (reader, mut cursor) = (from.reader()?, Some(Vec::new()));
+    while let Some(at) = cursor {
+        let (page, next) =
+            format::read_page(&*reader, &at, &[Table::Meta, Table::Retained], is_wanted)?;
+        let mut rows = Vec::new();
+        row_list::decode(&page, &mut rows)?;
+        to.commit(&mut rows.into_iter(), false)?;
+        cursor = next;
+    }
+    Ok(())
+}

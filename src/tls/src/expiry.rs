@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tracks when the certificate files that this process has loaded expire, for warnings and for the metric.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use corqtt_port::kernel::wall_ms;
+use rustls::pki_types::CertificateDer;
+
+/// How often a running broker repeats its warnings.
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+const WARNING_AHEAD_SECS: u64 = 30 * 86_400;
+/// The last second that RFC 3339 can show.
+const TIME_MAX_SECS: u64 = 253_402_300_799;
+
+/// By file name. Bounded by the files that the settings name.
+static LOADED: Mutex<BTreeMap<String, Validity>> = Mutex::new(BTreeMap::new());
+
+/// Seconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Validity {
+    from_secs: u64,
+    until_secs: u64,
+}
+
+impl Validity {
+    fn of(der: &CertificateDer<'_>) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let secs = |time: i64| u64::try_from(time).unwrap_or(0).min(TIME_MAX_SECS);
+        Some(Self {
+            from_secs: secs(certificate.validity().not_before.timestamp()),
+            until_secs: secs(certificate.validity().not_after.timestamp()),
+        })
+    }
+
+    fn warning(self, file: &str) -> Option<String> {
+        let shown =
+            |secs| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs));
+        let (now, until) = (wall_ms() / 1000, shown(self.until_secs));
+        if self.until_secs < now {
+            Some(format!(
+                "the certificate in {file} expired on {until}; renew it"
+            ))
+        } else if now < self.from_secs {
+            let from = shown(self.from_secs);
+            Some(format!(
+                "the certificate in {file} is not valid before {from}; check the clock"
+            ))
+        } else {
+            let is_near = self.until_secs - now < WARNING_AHEAD_SECS;
+            is_near.then(|| format!("the certificate in {file} expires on {until}; renew it"))
+        }
+    }
+}
+
+/// Records a chain that is now in use. It expires with the first of its certificates.
+pub(super) fn record_chain(path: &Path, chain: &[CertificateDer<'_>]) {
+    record(
+        path,
+        chain
+            .iter()
+            .filter_map(Validity::of)
+            .min_by_key(|of| of.until_secs),
+    );
+}
+
+/// Records a file of CAs. A bundle often holds expired ones, so it expires with the last of them.
+pub(super) fn record_authorities(path: &Path, authorities: &[CertificateDer<'_>]) {
+    record(
+        path,
+        authorities
+            .iter()
+            .filter_map(Validity::of)
+            .max_by_key(|of| of.until_secs),
+    );
+}
+
+fn record(path: &Path, validity: Option<Validity>) {
+    let Some(validity) = validity else {
+        return;
+    };
+    let file = path.display().to_string();
+    let warning = validity.warning(&file);
+    // several listeners may share a file
+    let is_new = loaded().insert(file, validity) != Some(validity);
+    if let Some(warning) = warning.filter(|_| is_new) {
+        log::warn!("{warning}");
+    }
+}
+
+/// A sentence for each file that has expired, expires within 30 days or is not valid yet.
+pub fn warnings() -> Vec<String> {
+    loaded()
+        .iter()
+        .filter_map(|(file, validity)| validity.warning(file))
+        .collect()
+}
+
+/// Logs the [`warnings`].
+pub fn log_warnings() {
+    for warning in warnings() {
+        log::warn!("{warning}");
+    }
+}
+
+/// Each file with its time of expiry, in seconds since 1970.
+pub fn times() -> Vec<(String, u64)> {
+    loaded()
+        .iter()
+        .map(|(file, validity)| (file.clone(), validity.until_secs))
+        .collect()
+}
+
+fn loaded() -> MutexGuard<'static, BTreeMap<String, Validity>> {
+    LOADED.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,351 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Builds TLS configurations from certificate, key and revocation list files, at start and on reload.
+
+mod diagnosis;
+pub mod expiry;
+mod listener;
+pub mod pem;
+
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use corqtt_cluster::Identity;
+use corqtt_transport::tls::{Terms, max_fragment_size};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ServerConfig, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, NamedGroup, RootCertStore,
+    SignatureScheme, SupportedCipherSuite, Tls12CipherSuite,
+};
+
+pub use self::listener::ListenerCertificates;
+use corqtt_settings::{LinkTlsSettings, TlsSettings, TlsVersion};
+
+/// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.
+const SIGNATURE_MAX: Duration = Duration::from_millis(2);
+
+/// TLS 1.3 session tickets per handshake. An MQTT client has one connection, so it needs only one ticket to resume.
+const TICKETS: usize = 1;
+
+/// The most records that one TLS 1.2 key may encrypt; TLS 1.2 cannot update its keys. rustls allows 2^24, as RFC 9325
+/// (section 4.4) recommends for records of 16 KiB. That would disconnect a client that gets 20,000 messages per second after
+/// 14 minutes. MQTT records are small, and even 2^32 full-size records give an attacker only a 2^-45 chance of
+/// distinguishing them from random data (draft-irtf-cfrg-aead-limits).
+const TLS12_RECORDS_MAX: u64 = 1 << 32;
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let mut provider = ring::default_provider();
+    // drop P-384: its key exchange takes 1.3 ms in ring, ten times as long as the others. The client chooses the group, and
+    // many clients that prefer P-384 also support the others.
+    provider
+        .kx_groups
+        .retain(|group| group.name() != NamedGroup::secp384r1);
+    for suite in &mut provider.cipher_suites {
+        if let SupportedCipherSuite::Tls12(of) = suite {
+            let common = CipherSuiteCommon {
+                suite: of.common.suite,
+                hash_provider: of.common.hash_provider,
+                confidentiality_limit: of.common.confidentiality_limit.max(TLS12_RECORDS_MAX),
+            };
+            // the leak happens once per process
+            *suite = SupportedCipherSuite::Tls12(Box::leak(Box::new(Tls12CipherSuite {
+                common,
+                prf_provider: of.prf_provider,
+                kx: of.kx,
+                sign: of.sign,
+                aead_alg: of.aead_alg,
+            })));
+        }
+    }
+    Arc::new(provider)
+});
+
+/// Builds a listener's TLS configuration from its files. Session tickets issued under the `earlier` configuration stay
+/// valid.
+///
+/// # Errors
+/// When a file is unreadable or invalid, or does not match the others. The error names the file and the next step.
+pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
+    limited_terms(settings, None, earlier)
+}
+
+/// Like [`terms`], and limits the size of outgoing TLS records to `record_bytes_max`.
+fn limited_terms(
+    settings: &TlsSettings,
+    record_bytes_max: Option<usize>,
+    earlier: Option<&Terms>,
+) -> anyhow::Result<Terms> {
+    let provider = PROVIDER.clone();
+    let (chain, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
+    if let Some(took) = signature(&key, &provider).filter(|took| *took > SIGNATURE_MAX) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        log::warn!(file:% = settings.server_key.display(), signature_us = took_us; "signing with this TLS key is slow and delays the other clients of a shard; use ECDSA P-256, or RSA with 2048 bits");
+    }
+    let versions: &[_] = match settings.min_version {
+        TlsVersion::Tls12 => &[&TLS13, &TLS12],
+        TlsVersion::Tls13 => &[&TLS13],
+    };
+    let clients = match &settings.ca_cert {
+        Some(authorities) => Some(clients(authorities, settings.crl.as_deref(), &provider)?),
+        None => None,
+    };
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let builder = match &clients {
+        Some(clients) => builder.with_client_cert_verifier(clients.clone()),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_single_cert(chain.clone(), key)?;
+    config.ticketer = match earlier {
+        Some(earlier) => earlier.config.ticketer.clone(),
+        None => ring::Ticketer::new().context("no random numbers for TLS tickets")?,
+    };
+    config.send_tls13_tickets = TICKETS;
+    config.max_fragment_size = record_bytes_max.map(max_fragment_size);
+    expiry::record_chain(&settings.server_cert, &chain);
+    Ok(Terms {
+        config: Arc::new(config),
+        clients,
+    })
+}
+
+/// Measures how long the key takes to sign one handshake. `None` if it cannot sign one.
+fn signature(key: &PrivateKeyDer<'static>, provider: &CryptoProvider) -> Option<Duration> {
+    let key = provider
+        .key_provider
+        .load_private_key(key.clone_key())
+        .ok()?;
+    let signer = key.choose_scheme(&[
+        SignatureScheme::RSA_PSS_SHA256,
+        SignatureScheme::ECDSA_NISTP256_SHA256,
+        SignatureScheme::ECDSA_NISTP384_SHA384,
+        SignatureScheme::ED25519,
+    ])?;
+    let once = || {
+        let begun = Instant::now();
+        signer.sign(b"handshake").ok().map(|_| begun.elapsed())
+    };
+    // take the fastest of three, since the thread may be preempted
+    (0..3).filter_map(|_| once()).min()
+}
+
+fn clients(
+    authorities: &Path,
+    revoked: Option<&Path>,
+    provider: &Arc<CryptoProvider>,
+) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
+    let roots = roots(authorities)?;
+    let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+    if let Some(path) = revoked {
+        let lists = pem::revocation_lists(path)?;
+        // the revocation list covers client certificates only; intermediate CAs would need a list of their own
+        builder = builder.with_crls(lists).only_check_end_entity_revocation();
+    }
+    let inner = builder.build().with_context(|| {
+        format!(
+            "cannot verify client certificates with {}",
+            authorities.display()
+        )
+    })?;
+    Ok(Arc::new(ShortChainVerifier(inner)))
+}
+
+/// Limits on the number and total size of a client's intermediate certificates. The verifier tries every path through them
+/// before the client has proved anything, which can take seconds for ten certificates.
+const INTERMEDIATES_MAX: usize = 3;
+const INTERMEDIATE_BYTES_MAX: usize = 16 * 1024;
+
+/// A client certificate verifier that refuses long chains before it verifies them.
+#[derive(Debug)]
+struct ShortChainVerifier(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for ShortChainVerifier {
+    fn offer_client_auth(&self) -> bool {
+        self.0.offer_client_auth()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let bytes: usize = intermediates.iter().map(|each| each.len()).sum();
+        if intermediates.len() > INTERMEDIATES_MAX || bytes > INTERMEDIATE_BYTES_MAX {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        self.0
+            .verify_client_cert(own, intermediates, now)
+            .map_err(|error| diagnosis::explain_client(own, error))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0
+            .verify_tls12_signature(message, certificate, signature)
+            .map_err(|error| diagnosis::explain_client(certificate, error))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0
+            .verify_tls13_signature(message, certificate, signature)
+            .map_err(|error| diagnosis::explain_client(certificate, error))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
+
+/// Loads the certificates with which this node authenticates on links to other nodes.
+///
+/// # Errors
+/// When a file is unreadable or invalid, or does not match the others.
+pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
+    let authorities = roots(&settings.ca_cert)?;
+    let (chain, key) = chain_and_key(&settings.node_cert, &settings.node_key)?;
+    expiry::record_chain(&settings.node_cert, &chain);
+    Ok(Identity::of_certificates(
+        authorities,
+        chain,
+        key,
+        &settings.name,
+    )?)
+}
+
+/// A TLS client configuration that trusts the CAs in `authorities`, or else the system's CAs. `identity` names the files
+/// with the client's own certificate and key.
+pub fn client(
+    authorities: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> anyhow::Result<Arc<rustls::ClientConfig>> {
+    let roots = authorities.map_or_else(system_roots, roots)?;
+    let builder = rustls::ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
+    let Some((chain, own_key)) = identity else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let (certificates, key) = chain_and_key(chain, own_key)?;
+    expiry::record_chain(chain, &certificates);
+    Ok(Arc::new(builder.with_client_auth_cert(certificates, key)?))
+}
+
+/// reqwest wants TLS settings even for `http://`, and its own need the system's authorities, which a container may lack.
+pub fn unused_client() -> anyhow::Result<rustls::ClientConfig> {
+    let builder = rustls::ClientConfig::builder_with_provider(ring::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions()?;
+    Ok(builder
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth())
+}
+
+pub fn system_roots() -> anyhow::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        bail!("this system has no certificate authorities; install them, or name a ca-cert");
+    }
+    Ok(roots)
+}
+
+pub fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
+    let certificates = pem::certificates(path)?;
+    let mut roots = RootCertStore::empty();
+    for certificate in &certificates {
+        let damaged = || format!("{} holds a damaged certificate", path.display());
+        roots.add(certificate.clone()).with_context(damaged)?;
+    }
+    expiry::record_authorities(path, &certificates);
+    Ok(roots)
+}
+
+/// Reads a certificate chain and its key, and puts the key's certificate first. The error names the real cause.
+pub fn chain_and_key(
+    chain_path: &Path,
+    key_path: &Path,
+) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+    let (mut chain, key) = (pem::certificates(chain_path)?, pem::key(key_path)?);
+    let signer = PROVIDER.key_provider.load_private_key(key.clone_key());
+    let signer = signer.map_err(|_| diagnosis::refused_key(key_path, &key))?;
+    let check = |certificate: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![certificate.clone()], signer.clone()).keys_match()
+    };
+    if let Some(own) = chain
+        .iter()
+        .position(|certificate| check(certificate).is_ok())
+    {
+        chain[..=own].rotate_right(1);
+        return Ok((chain, key));
+    }
+    let (chain_path, key_path) = (chain_path.display(), key_path.display());
+    if let Some(cause) = diagnosis::old_version(&chain[0]) {
+        bail!("the certificate in {chain_path} cannot be used: {cause}");
+    }
+    if let Err(error @ rustls::Error::InvalidCertificate(_)) = check(&chain[0]) {
+        bail!(
+            "the certificate in {chain_path} is damaged or not supported ({error}); inspect it with `openssl x509 -noout -text -in {chain_path}`"
+        );
+    }
+    bail!(
+        "the certificate in {chain_path} and the key in {key_path} do not belong to each other; compare `openssl x509 -noout -pubkey -in {chain_path}` with `openssl pkey -pubout -in {key_path}`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_client_has_few_intermediate_certificates() {
+        let key = || KeyPair::generate().expect("a key");
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = CertifiedIssuer::self_signed(params, key()).expect("an authority");
+        let own = CertificateParams::default()
+            .signed_by(&key(), &authority)
+            .expect("a certificate");
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.der().clone()).expect("a certificate");
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), PROVIDER.clone());
+        let verifier = ShortChainVerifier(verifier.build().expect("a verifier"));
+        let is_good = |intermediates: &[CertificateDer<'_>]| {
+            let verified = verifier.verify_client_cert(own.der(), intermediates, UnixTime::now());
+            verified.is_ok()
+        };
+        let intermediates = vec![authority.der().clone(); INTERMEDIATES_MAX + 1];
+        assert!(is_good(&[]));
+        assert!(is_good(&intermediates[1..]));
+        assert!(!is_good(&intermediates));
+        assert!(!is_good(&[CertificateDer::from(vec![
+            0;
+            INTERMEDIATE_BYTES_MAX
+                + 1
+        ])]));
+    }
+}

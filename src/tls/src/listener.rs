@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One listener's TLS certificates, and the files that they are reloaded from.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corqtt_settings::TlsSettings;
+use corqtt_settings::reload::Outcome;
+use corqtt_shards::Certificates;
+
+use super::limited_terms;
+
+/// Clones share the certificates.
+#[derive(Clone, Debug)]
+pub struct ListenerCertificates {
+    listener: String,
+    files: TlsSettings,
+    record_bytes_max: Option<usize>,
+    certificates: Arc<Certificates>,
+}
+
+impl ListenerCertificates {
+    /// # Errors
+    /// When a file is unreadable or invalid, or does not match the others.
+    pub fn read(
+        listener: &str,
+        files: &TlsSettings,
+        record_bytes_max: Option<usize>,
+    ) -> anyhow::Result<Self> {
+        let terms = limited_terms(files, record_bytes_max, None)?;
+        Ok(Self {
+            listener: listener.to_owned(),
+            files: files.clone(),
+            record_bytes_max,
+            certificates: Arc::new(Certificates::new(Arc::new(terms))),
+        })
+    }
+
+    pub fn certificates(&self) -> Arc<Certificates> {
+        self.certificates.clone()
+    }
+
+    pub fn files(&self) -> Vec<PathBuf> {
+        let files = &self.files;
+        let own = [&files.server_cert, &files.server_key].into_iter();
+        let all = own.chain(&files.ca_cert).chain(&files.crl);
+        all.cloned().collect()
+    }
+
+    /// Reads the files again. A bad file leaves all the old ones in force.
+    pub fn reload(&self) -> Outcome {
+        let (what, earlier) = ("certificates", self.certificates.current());
+        match limited_terms(&self.files, self.record_bytes_max, Some(&earlier)) {
+            Ok(terms) => {
+                self.certificates.exchange(Arc::new(terms));
+                Outcome::taken_over(what, &self.listener)
+            }
+            Err(error) => Outcome::kept(what, &self.listener, format!("{error:#}")),
+        }
+    }
+}
