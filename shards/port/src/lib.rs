@@ -28,6 +28,7 @@ pub mod departure;
 #[cfg(feature = "doubles")]
 pub mod doubles;
 pub mod events;
+mod forwarding;
 pub mod handover;
 pub mod histogram;
 pub mod inspect;

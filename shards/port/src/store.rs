@@ -13,7 +13,7 @@ use corqtt_session::Change;
 use corqtt_topics::{ShardId, Stamp};
 
 pub use crate::compat::Owed;
-use crate::handover::ForwardingRecord;
+use crate::forwarding::ForwardingRecord;
 use crate::outbox::OutboxEntry;
 use crate::paging::{Paging, QueueOp};
 use crate::routes::Serial;
