@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A client's PUBACK, PUBREC, PUBREL and PUBCOMP (sections 3.4 to 3.7).
 
+use corqtt_codec::packet_type::{PUBACK, PUBREC, PUBREL};
 use corqtt_codec::{PacketId, ReasonCode};
 use corqtt_session::{Receipt, Violation};
 
-use crate::mqtt::packets::{PUBACK, PUBREC, PUBREL};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 

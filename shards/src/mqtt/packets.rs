@@ -2,6 +2,9 @@
 //! Dispatches a client's packets by type.
 
 use bytes::Bytes;
+use corqtt_codec::packet_type::{
+    CONNACK, CONNECT, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, SUBACK, UNSUBACK,
+};
 use corqtt_codec::{
     Disconnect, Frame, Packet, PublishRun, ReasonCode, decode_ack, decode_publish,
     decode_unchecked, encode,
@@ -18,16 +21,6 @@ use crate::net::decode::QOS_BITS;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
-
-const CONNECT: u8 = 1;
-const CONNACK: u8 = 2;
-pub(super) const PUBACK: u8 = 4;
-pub(super) const PUBREC: u8 = 5;
-pub(super) const PUBREL: u8 = 6;
-const PUBCOMP: u8 = 7;
-const SUBACK: u8 = 9;
-const UNSUBACK: u8 = 11;
-const PINGRESP: u8 = 13;
 
 impl Shard {
     /// Handles a PUBLISH of `size` bytes from a client that has its CONNACK, and possibly the run of PUBLISH packets with
