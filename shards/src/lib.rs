@@ -49,7 +49,7 @@ pub use observe::problems::{Problem, ProblemKind};
 pub use observe::topic_rates::TopicRate;
 pub use observe::trace::{Trace, TraceEvent, TraceOptions};
 pub use persist::commit_delay::COMMIT_HOLD_MAX;
-pub use persist::restore::Restored;
+pub use persist::store_port::Restored;
 pub use shard::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start, start_with_probes,
 };

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, PacketId, RetainHandling, TopicFilter};
 use corqtt_port::auth::Owner;
@@ -12,15 +12,13 @@ use corqtt_port::store::{self, Op};
 use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
 use corqtt_topics::Subscription;
 
+use crate::persist::store_port::Restored;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
 /// Multiplies the clock into a first packet id, so that two starts a moment apart get distant ids (Fibonacci hashing: 2^16
 /// divided by the golden ratio).
 const PACKET_ID_STRIDE: u16 = 40_503;
-
-/// The stored state of a shard's sessions and topics, which the store sends at start as batches of operations.
-pub type Restored = mpsc::Receiver<Vec<Op>>;
 
 /// Messages that are restored already and that further sessions may share.
 type Bodies = HashMap<MessageId, Held, foldhash::fast::RandomState>;

@@ -1,7 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The shard's handle on its store, and what the store has answered.
 
-use corqtt_port::store::{Batch, Store, Token};
+use std::sync::mpsc;
+
+use corqtt_port::store::{Batch, Op, Store, Token};
+
+/// The stored state of a shard's sessions and topics, which the store sends at start as batches of operations.
+pub type Restored = mpsc::Receiver<Vec<Op>>;
 
 /// A shard has at most one batch at the store.
 pub(crate) struct StorePort {

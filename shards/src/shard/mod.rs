@@ -3,6 +3,7 @@
 
 pub(crate) mod background;
 pub(crate) mod budget;
+mod clocks;
 pub(crate) mod dispatch;
 pub(crate) mod driver;
 pub(crate) mod inbox;
@@ -47,21 +48,20 @@ use crate::observe::metrics::{Clients, Metrics};
 use crate::observe::observers::Observers;
 use crate::observe::operators::Operators;
 use crate::persist::persistence::Persistence;
-use crate::persist::restore::Restored;
+use crate::persist::store_port::Restored;
 use crate::retained::page_table::PageTable;
 use crate::route::fan_outs::FanOuts;
 use crate::route::inbound_streams::InboundStreams;
 use crate::route::outbound_streams::OutboundStreams;
 use crate::route::router::Router;
 use crate::shard::budget::Budget;
+use crate::shard::clocks::clocks;
 use crate::shard::inbox::Inbox;
 use crate::shard::job::Jobs;
 use crate::shard::lifecycle::Lifecycle;
 use crate::shard::message::ToShard;
 use crate::shard::poller::Poller;
-use crate::shard::sweep::SWEEP_MS;
-use crate::shard::timers::Timers;
-use crate::shard::turn::clocks;
+use crate::shard::timers::{SWEEP_MS, Timers};
 use crate::shard::wheel::Timer;
 
 /// A shard's connections to the other threads.

@@ -3,10 +3,9 @@
 //! limits.
 
 use crate::shard::Shard;
+use crate::shard::timers::SWEEP_MS;
 use crate::shard::wheel::{TICK_MS, Timer};
 
-/// The pause after a sweep that found no expired retained message (ms).
-pub(super) const SWEEP_MS: u64 = 1000;
 /// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
 /// The most retained messages, and the most session slots, that one sweep examines. It removes no further retained message

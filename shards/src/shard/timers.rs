@@ -5,6 +5,8 @@
 
 use crate::shard::wheel::{Earliest, Timer, Wheel};
 
+/// The pause after a sweep that found no expired retained message (ms).
+pub(super) const SWEEP_MS: u64 = 1000;
 /// A turn that begins later than this was not delayed by work: the process or the machine was stopped (ms). Connection
 /// timeouts are then suspended for the same time.
 const STOPPED_MS: u64 = 1000;

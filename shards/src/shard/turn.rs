@@ -4,27 +4,13 @@
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-use corqtt_port::calendar::Calendar;
-use corqtt_port::kernel::boottime_ns;
-use corqtt_session::Now;
-
 use crate::shard::Shard;
 use crate::shard::budget::{SERVED_WORK, WORK_MAX};
+use crate::shard::clocks::clocks;
 use crate::shard::poller::Ready;
 
 /// The units of work that even a busy turn grants to packets, such as CONNECT, that arrive as a TLS handshake ends.
 const HANDSHAKES_WORK: i64 = 500;
-
-/// Reads the clocks, once per turn. Also returns the monotonic time in nanoseconds.
-pub(super) fn clocks(calendar: Calendar) -> (Now, u64) {
-    let mono_ns = boottime_ns();
-    let mono_ms = mono_ns / 1_000_000;
-    let now = Now {
-        mono_ms,
-        wall_ms: calendar.at(mono_ms),
-    };
-    (now, mono_ns)
-}
 
 impl Shard {
     /// The one descriptor to wait for: readable when [`Shard::poll_kernel`] would find something.
