@@ -12,6 +12,7 @@ use std::borrow::Cow;
 
 use crate::frame::packet_type;
 use crate::properties::id;
+use crate::writer::{put_binary, put_varint, varint, varint_bytes};
 use crate::{
     Ack, Auth, ConnAck, ConnAckProperties, Connect, Disconnect, Packet, PacketId, Publish,
     PublishProperties, QoS, ReasonCode, SubAck, Subscribe, SubscribeFilters, SubscribeOptions,
@@ -624,14 +625,6 @@ fn put_u32(out: &mut Vec<u8>, id: u8, value: u32) {
     out.extend_from_slice(&[id, a, b, c, d]);
 }
 
-/// Appends Binary Data or a string: two bytes of length, then the bytes.
-pub(crate) fn put_binary(out: &mut Vec<u8>, bytes: &[u8]) {
-    debug_assert!(bytes.len() <= usize::from(u16::MAX));
-    let bytes = bytes.get(..usize::from(u16::MAX)).unwrap_or(bytes);
-    out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
-    out.extend_from_slice(bytes);
-}
-
 /// Appends a packet whose length is known only after `body` has run. `first` is the first byte, with the flags of the
 /// packet's type `[MQTT-2.2.2-1] [MQTT5-2.1.3-1]`.
 fn packet(first: u8, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
@@ -647,37 +640,4 @@ fn length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     body(out);
     let (bytes, count) = varint(out.len() - start - 1);
     out.splice(start..=start, bytes.into_iter().take(count));
-}
-
-/// Appends a Variable Byte Integer in its shortest form `[MQTT5-1.5.5-1]`.
-#[inline]
-pub(crate) fn put_varint(out: &mut Vec<u8>, value: usize) {
-    if value < 0x80 {
-        out.push(value as u8);
-    } else {
-        let (bytes, count) = varint(value);
-        out.extend(bytes.into_iter().take(count));
-    }
-}
-
-/// Encodes a value up to 268,435,455 as a Variable Byte Integer. Returns the bytes, and how many of them are used.
-fn varint(value: usize) -> ([u8; 4], usize) {
-    debug_assert!(value <= crate::SUBSCRIPTION_ID_MAX as usize);
-    let count = varint_bytes(value);
-    let mut bytes = [0_u8; 4];
-    for (i, byte) in bytes.iter_mut().enumerate() {
-        *byte = (value >> (7 * i)) as u8 & 0x7f | if i + 1 < count { 0x80 } else { 0 };
-    }
-    (bytes, count)
-}
-
-/// Bytes of a Variable Byte Integer.
-#[inline]
-const fn varint_bytes(value: usize) -> usize {
-    match value {
-        0..0x80 => 1,
-        0x80..0x4000 => 2,
-        0x4000..0x20_0000 => 3,
-        _ => 4,
-    }
 }

@@ -19,6 +19,7 @@ mod error;
 mod frame;
 mod message;
 mod packet;
+mod packet_id;
 mod properties;
 mod qos;
 mod reader;
@@ -26,6 +27,7 @@ mod reason;
 mod run;
 mod topic;
 mod version;
+mod writer;
 
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -41,6 +43,7 @@ pub use error::{DecodeError, ErrorKind};
 pub use frame::{Frame, PACKET_BYTES_MAX, any_frame_len, frame, frame_len, frame_of, packet_type};
 pub use message::{EXPIRES_AT_ONCE, Message, MessageId, MessageRef, Payload, expires_at_ms};
 pub use packet::*;
+pub use packet_id::PacketId;
 pub use properties::{
     InvalidProperty, PropertiesBuf, PublishProperties, SUBSCRIPTION_ID_MAX, SubscriptionIds,
     UserProperties, UserPropertiesIter,

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::reader::Reader;
+use crate::writer::{VARINT_MAX, put_binary, put_varint};
 use crate::{DecodeError, ErrorKind, TopicName};
 
 /// Property identifiers (section 2.2.2.2). All that exist fit one byte of a Variable Byte Integer.
@@ -39,7 +40,7 @@ pub(crate) mod id {
 }
 
 /// The largest Subscription Identifier, which is the largest value of a Variable Byte Integer.
-pub const SUBSCRIPTION_ID_MAX: u32 = 268_435_455;
+pub const SUBSCRIPTION_ID_MAX: u32 = VARINT_MAX;
 
 /// A bit set of the properties that may occur only once and that a block has had so far.
 #[derive(Clone, Copy, Default)]
@@ -586,7 +587,7 @@ impl PropertiesBuf {
             return Err(InvalidProperty);
         }
         self.raw.push(id::SUBSCRIPTION_ID);
-        crate::encode::put_varint(&mut self.raw, id as usize);
+        put_varint(&mut self.raw, id as usize);
         Ok(self)
     }
 
@@ -597,8 +598,8 @@ impl PropertiesBuf {
     pub fn user_property(&mut self, name: &str, value: &str) -> Result<&mut Self, InvalidProperty> {
         let (name, value) = (checked(name)?, checked(value)?);
         self.raw.push(id::USER_PROPERTY);
-        crate::encode::put_binary(&mut self.raw, name);
-        crate::encode::put_binary(&mut self.raw, value);
+        put_binary(&mut self.raw, name);
+        put_binary(&mut self.raw, value);
         Ok(self)
     }
 
@@ -632,7 +633,7 @@ impl PropertiesBuf {
             return Err(InvalidProperty);
         }
         self.push(id, &[])?;
-        crate::encode::put_binary(&mut self.raw, value);
+        put_binary(&mut self.raw, value);
         Ok(self)
     }
 }
