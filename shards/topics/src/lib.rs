@@ -45,9 +45,11 @@ pub use compat::Reach;
 pub use groups::Strategy;
 pub use index::Index;
 pub use interest::{Interest, ShardId, Want};
-pub use matches::{Choice, GroupHit, Hit, Matches, Publisher};
+pub use matches::{
+    Choice, Destinations, GROUPS_AT_ONCE, GroupHit, GroupsLeft, Hit, Matches, Publisher,
+};
 pub use nodes::Nodes;
-pub use partition::{Asker, Destinations, GROUPS_AT_ONCE, GroupsLeft, Listed, Partition, Step};
+pub use partition::{Asker, Listed, Partition, Step};
 pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey,
     bridge_of_state_topic, is_node_local, is_system,

@@ -7,9 +7,13 @@ use corqtt_codec::QoS;
 
 use crate::hash::stable;
 use crate::interest::ShardId;
-use crate::partition::{GROUP_BYTES_AT_ONCE, GROUPS_AT_ONCE, GroupsLeft};
 use crate::stream_set::StreamSet;
 use crate::subscription::{ClientKey, Subscription};
+
+/// The most groups that choose a member in one step: 100 to 500 microseconds if none of them is in the CPU cache.
+pub const GROUPS_AT_ONCE: usize = 4096;
+/// A step also ends once its groups' filters add up to this many bytes.
+pub(crate) const GROUP_BYTES_AT_ONCE: usize = 128 * 1024;
 
 /// Who published, as far as the choice of receivers depends on it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,6 +77,22 @@ pub enum Choice {
         /// Whether the shard was chosen for its connected members.
         online: bool,
     },
+}
+
+/// A handle for the groups that have not yet chosen a member for a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupsLeft(pub(crate) u64);
+
+/// Where a message to a topic may go.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Destinations {
+    /// The other shards and nodes that have a subscriber or a member of a shared group.
+    pub streams: StreamSet,
+    /// The shards and nodes, this shard included, where such a subscriber is a persistent session with QoS 1 or 2.
+    pub persistent: StreamSet,
+    /// Matching subscriptions on this shard; a shared group counts as one.
+    pub subscriptions: usize,
 }
 
 /// The receivers of a message, filled by calls such as [`crate::Partition::matches`]. Reuse the value to save allocations.

@@ -25,13 +25,10 @@ mod listing;
 mod look_up;
 mod many_groups;
 
-pub use destinations::Destinations;
 pub use listing::Listed;
 use look_up::LookUp;
 pub use look_up::{Asker, Step};
-pub(crate) use many_groups::GROUP_BYTES_AT_ONCE;
 use many_groups::Walks;
-pub use many_groups::{GROUPS_AT_ONCE, GroupsLeft};
 
 /// The subscription table of one shard, which owns it.
 ///

@@ -4,21 +4,9 @@
 use corqtt_codec::TopicName;
 
 use super::Partition;
+use crate::matches::Destinations;
 use crate::remotes;
 use crate::slab::NONE;
-use crate::stream_set::StreamSet;
-
-/// Where a message to a topic may go.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Destinations {
-    /// The other shards and nodes that have a subscriber or a member of a shared group.
-    pub streams: StreamSet,
-    /// The shards and nodes, this shard included, where such a subscriber is a persistent session with QoS 1 or 2.
-    pub persistent: StreamSet,
-    /// Matching subscriptions on this shard; a shared group counts as one.
-    pub subscriptions: usize,
-}
 
 impl Partition {
     /// Where a message to `topic` may go. Unlike [`Self::matches`], this does not advance the rotation of shared groups, so

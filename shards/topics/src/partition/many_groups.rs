@@ -4,17 +4,8 @@
 use corqtt_codec::TopicName;
 
 use super::Partition;
-use crate::matches::{GroupHit, Matches, Publisher};
+use crate::matches::{GROUP_BYTES_AT_ONCE, GroupHit, GroupsLeft, Matches, Publisher};
 use crate::slab::NONE;
-
-/// The most groups that choose a member in one step: 100 to 500 microseconds if none of them is in the CPU cache.
-pub const GROUPS_AT_ONCE: usize = 4096;
-/// A step also ends once its groups' filters add up to this many bytes.
-pub(crate) const GROUP_BYTES_AT_ONCE: usize = 128 * 1024;
-
-/// A handle for the groups that have not yet chosen a member for a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupsLeft(u64);
 
 /// The unfinished walks over groups, one for each message that has groups left.
 #[derive(Debug, Default)]
@@ -123,6 +114,7 @@ mod tests {
     use super::*;
     use crate::groups::Strategy;
     use crate::interest::ShardId;
+    use crate::matches::GROUPS_AT_ONCE;
     use crate::subscription::{ClientKey, Subscription};
 
     const CLIENT: ClientKey = ClientKey(0);

@@ -6,6 +6,7 @@ use corqtt_codec::QoS;
 
 use super::*;
 use crate::hash::mix;
+use crate::matches::Destinations;
 
 const A: ShardId = ShardId(0);
 const B: ShardId = ShardId(1);
