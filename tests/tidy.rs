@@ -3,6 +3,8 @@
 
 #[path = "tidy/crates.rs"]
 mod crates;
+#[path = "tidy/files.rs"]
+mod files;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/shard.rs"]
