@@ -26,7 +26,12 @@ def positive(text: str) -> float:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/backlog.sh", description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(
+        prog="scripts/backlog.sh",
+        description=__doc__,
+        epilog="The exit status is 1 if a message is lost, damaged or out of order, or if a scenario cannot finish.",
+        allow_abbrev=False,
+    )
     flag = parser.add_argument
     flag("--broker", metavar="BINARY", help="the broker (CORQTT_BIN, or a release build)")
     flag("--storage-way", choices=("fjall", "redb", "redis"), help="the store (the broker's default)")

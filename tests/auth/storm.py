@@ -192,7 +192,12 @@ def beside_floods(users: Path, logins: list[Login]) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/login-storm.sh", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh login-storm",
+        description=__doc__,
+        epilog="Fails on a wrong answer, or if a fleet takes more than twice the time of anonymous devices, a reconnect more "
+        "than 3 s, a right login beside wrong ones more than 2 s, or a connected client's p99 50 ms or more.",
+    )
     parser.add_argument("--logins", type=int, default=10_000, help="devices of a fleet")
     parser.add_argument("--own-logins", type=int, default=500, help="devices with passwords of their own")
     parser.add_argument("--rounds", type=int, default=3)

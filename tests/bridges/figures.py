@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The figures of MQTT bridges; `scripts/mqtt-bridge-bench.sh` runs this."""
+"""The figures of MQTT bridges; `scripts/measure.sh bridges` runs this."""
 
 import argparse
 import os
@@ -113,7 +113,12 @@ def failover(bed, rounds):
 
 def main():
     figures = {each.__name__: each for each in (cpu, distance, outage, failover)}
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh bridges",
+        description=__doc__,
+        epilog="Measures CPU time per message beside mosquitto's bridge, the rate over a long distance, memory during an outage, "
+        "and the time to fail over. Needs mosquitto and 10 GB of disk. The exit status is 1 if a bound is missed.",
+    )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", choices=figures, action="append")
     options = parser.parse_args()

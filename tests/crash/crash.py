@@ -443,7 +443,7 @@ def main():
     parser = argparse.ArgumentParser(prog="scripts/crash.sh", description=__doc__.splitlines()[0])
     parser.add_argument("--store", action="append", choices=("redb", "fjall", "redis", "memory"), help="redb and fjall, unless named")
     parser.add_argument("--rounds", type=int, default=200, help="kills in each run (200)")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(1, 1 << 30))
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(1, 1 << 30), help="repeats a run (random)")
     parser.add_argument(
         "--crash-at",
         action="append",

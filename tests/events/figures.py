@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What scripts/events-bench.sh runs: the rates of a webhook, and what events cost."""
+"""What `scripts/measure.sh events` runs: the rates of a webhook, and what events cost."""
 
 import argparse
 import contextlib
@@ -103,7 +103,12 @@ def connects(asked: argparse.Namespace) -> Figures:
 
 def main() -> None:
     scenarios = {each.__name__: each for each in (rates, storm, connects)}
-    parser = argparse.ArgumentParser(prog="scripts/events-bench.sh", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh events",
+        description=__doc__,
+        epilog="storm uses presence topics. connects counts the instructions of a CONNECT with events off, and needs strace "
+        "and valgrind. The exit status is 1 if a bound is missed.",
+    )
     parser.add_argument("--only", choices=scenarios)
     parser.add_argument("--rounds", type=int, default=3, help="interleaved runs of each kind; medians are shown (3)")
     parser.add_argument("--clients", type=int, default=10_000, help="of a storm (10000)")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The attacks in full, beside a probe, as a table; what `scripts/hostile.sh` runs.
+"""The attacks in full, beside a probe, as a table; what `scripts/measure.sh hostile` runs.
 
 The broker has CPU 0 to itself: one shard, pinned. Everybody else shares CPU 1: the attackers at the idle policy, so that
 they take what is left of it and no more; the well-behaved client; and the probe, an open loop of 1,000 messages per second
@@ -357,7 +357,13 @@ def table(rows):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/hostile.sh", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh hostile",
+        description=__doc__.splitlines()[0],
+        epilog="All attacks take about 80 minutes. The broker is pinned to CPU 0, the attackers and the probe to CPU 1: leave "
+        "both CPUs alone meanwhile. In retained-join, a subscriber of # joins a million retained messages. "
+        "Fails if a line of the table does not hold.",
+    )
     parser.add_argument("attacks", nargs="*", metavar="ATTACK", help="only these, or all whose names begin so: " + ", ".join(ATTACKS))
     parser.add_argument("--quick", action="store_true", help="small attacks, one run of two seconds each")
     parser.add_argument("--runs", type=int, help="runs with and without each attack (9; quick: 1)")

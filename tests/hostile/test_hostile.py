@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every attack, small: others are served throughout, memory stays bounded, nothing panics, and it ends well.
 
-`scripts/hostile.sh` runs them in full, beside a probe.
+`scripts/measure.sh hostile` runs them in full, beside a probe.
 """
 
 import pytest

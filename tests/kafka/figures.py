@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What scripts/bridge-bench.sh runs: the bridge's cost beside a broker without a bridge and a bare producer."""
+"""What `scripts/measure.sh kafka` runs: the bridge's cost beside a broker without a bridge and a bare producer."""
 
 import argparse
 import contextlib
@@ -115,7 +115,12 @@ def report(runs: Mapping[str, Sequence[tuple[float, float]]]) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/bridge-bench.sh", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh kafka",
+        description=__doc__,
+        epilog="Starts a real Kafka on this machine. Measures CPU time per record, rates, and the instructions of a publish "
+        "that no rule takes. Needs Java, Maven, kcat, strace and valgrind. The exit status is 1 if a bound is missed.",
+    )
     parser.add_argument("--rounds", type=int, default=3, help="interleaved runs of each kind; medians are shown")
     rounds = parser.parse_args().rounds
     with contextlib.closing(Kafka()) as kafka, tempfile.TemporaryDirectory(prefix="corqtt-bridge-") as directory:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long a broker with a large store takes from its start to serving, and what memory; `scripts/restart.sh` runs it.
+"""How long a broker with a large store takes from start to serving, and what memory; `scripts/measure.sh restart` runs it.
 
 The store is filled through the broker: persistent sessions that are away, with a thousand messages queued for each, and
 retained messages, a topic each. Then the broker is stopped or killed, the kernel is asked to forget what it has read of
@@ -151,13 +151,13 @@ def measure(way, directory, sessions, retained, shards, seed, kills):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/restart.sh", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh restart", description=__doc__.splitlines()[0])
     parser.add_argument("--store", action="append", choices=("redb", "fjall"), help="both, unless named")
     parser.add_argument("--sessions", type=int, default=1000, help="sessions that are away, with 1,000 messages each (1,000)")
     parser.add_argument("--retained", type=int, default=1_000_000, help="retained messages (1,000,000)")
     parser.add_argument("--shards", type=int, default=2)
     parser.add_argument("--kill", action="store_true", help="kill the broker instead of stopping it")
-    parser.add_argument("--limit", type=float, default=10, help="seconds from start to serving (10)")
+    parser.add_argument("--limit", type=float, default=10, help="fails above so many seconds from start to serving (10)")
     parser.add_argument("--seed", type=int, default=1)
     asked = parser.parse_args()
     held = True

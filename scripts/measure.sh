@@ -1,0 +1,105 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# Starts a benchmark or a long test that is written in Python: measure.sh NAME [FLAGS]. Without a name, lists the runs.
+# backlog.sh, cluster.sh and crash.sh are links to this file. A link's name is the first word of NAME.
+
+set -euo pipefail
+
+# Name | Python module in tests/ or bench/ | needs, which `provide` explains | summary
+readonly RUNS="\
+backlog          | backlog          | release files patience | backlogs far larger than memory-max, each figure beside its goal
+bridges          | bridges.figures  | release                | MQTT bridges: CPU time, a long distance, an outage, failover
+cluster faults   | cluster.faults   | release files          | tables, wills and clients through each fault (needs root)
+cluster figures  | cluster.figures  | release files          | delays across nodes, a new leader, nodes that join and restart
+cluster handover | cluster.handover | release files          | sessions with full queues that move from node to node
+cluster keeping  | cluster.keeping  | release files          | messages lost, doubled or reordered by each fault (needs root)
+cluster overload | cluster.overload | release files          | a paused node, a burst, a broadcast, a stalled disk
+cluster replicas | cluster.replicas | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
+cluster sizing   | cluster.sizing   | release files          | the cost of a client and a filter, and what ten million clients need
+cluster speed    | cluster.speed    | release files          | the cost of shards, a cluster and a store, for one binary or several
+cluster storm    | cluster.storm    | release files          | reconnect storms, restarts, slow links, upgrades (needs root)
+crash            | crash.crash      | ci-broker              | kills the broker under load and counts acknowledged losses
+events           | events.figures   | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
+hostile          | hostile.full     | release files          | hostile input and overload at full size, beside a probe
+kafka            | kafka.figures    | release kafka memory   | the Kafka bridge beside a bare producer
+login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
+restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages"
+readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
+
+provide() {
+  local target=${CARGO_TARGET_DIR:-$PWD/target} flags
+  case $1 in
+    release)
+      release_binaries
+      export CORQTT_BIN CORQTT_BENCH
+      ;;
+    release-broker)
+      [ -n "${CORQTT_BIN:-}" ] || cargo build --locked --quiet --release --package corqtt
+      export CORQTT_BIN=${CORQTT_BIN:-$target/release/corqtt}
+      ;;
+    ci-broker)
+      # Only this build can be told to end at a named step. Naming a test gives it the features that scripts/test.sh builds.
+      read -ra flags <scripts/cargo-flags
+      [ -n "${CORQTT_BIN:-}" ] || cargo build "${flags[@]}" --quiet --bin corqtt --test tidy
+      export CORQTT_BIN=${CORQTT_BIN:-$target/ci/corqtt}
+      ;;
+    # Each connection takes a descriptor, in the run and in the broker.
+    files) ulimit -n "$(ulimit -Hn)" ;;
+    kafka) scripts/test/install.sh kafka "$(head -n 1 tests/kafka/versions)" ;;
+    memory) export CORQTT_STORAGE_WAY=memory ;;
+    # A slow start or CONNACK is to be measured, so the harness waits longer than in a test.
+    patience) export CORQTT_TEST_DEADLINE=${CORQTT_TEST_DEADLINE:-120} ;;
+    *) echo "scripts/measure.sh: unknown need in the table of runs: $1" >&2 && exit 2 ;;
+  esac
+}
+
+# Prints the usage with the runs whose names begin with $1.
+usage() {
+  printf 'usage: scripts/measure.sh NAME [FLAGS]\n\n'
+  awk -F ' *[|] *' -v prefix="$1" 'substr($1, 1, length(prefix)) == prefix { printf "  %-18s%s\n", $1, $4 }' <<<"$RUNS"
+  printf '\n%s\n%s\n' "--help after a name lists the flags of that run." "$BINARIES"
+}
+
+called=$(basename "$0" .sh)
+[ "$called" = measure ] || set -- "$called" "$@"
+
+name=${1:-} group=
+case $name in
+  "" | -h | --help) usage "" && exit ;;
+  cluster) group=$1 name="$1 ${2:-}" && shift ;;
+esac
+row=$(awk -F ' *[|] *' -v name="$name" '$1 == name { print $2, $3 }' <<<"$RUNS")
+if [ -z "$row" ]; then
+  usage "$group" >&2
+  exit 2
+fi
+read -r module needs <<<"$row"
+shift
+
+wants_help=false
+for word in "$@"; do
+  case $name:$word in
+    "$name:-h" | "$name:--help") wants_help=true ;;
+    # The path is relative to the caller's directory.
+    backlog:--broker=*) CORQTT_BIN=$(realpath -e "${word#*=}") ;;
+  esac
+done
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=scripts/python-packages.sh
+. scripts/python-packages.sh
+# shellcheck source=scripts/release-binaries.sh
+. scripts/release-binaries.sh
+
+python_packages
+export PYTHONPATH=$PWD/tests:$PWD/bench PYTHONDONTWRITEBYTECODE=1
+if $wants_help; then
+  "$VENV/bin/python" -m "$module" --help
+  printf '\n%s\n' "$BINARIES"
+  exit
+fi
+for need in $needs; do
+  provide "$need"
+done
+exec "$VENV/bin/python" -m "$module" "$@"
