@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::dial::{Dialer, Round};
-use super::pacing::Backoff;
+use super::pacing::BACKOFF;
 use super::relay::{LeftOpen, Lost, Relay};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -46,7 +46,8 @@ pub(super) struct Driver<'a> {
     dialing: BoxFuture<'static, Dialing>,
     /// The end of the pause before the next round.
     dials_at: Instant,
-    backoff: Backoff,
+    /// Failed attempts since the last established connection.
+    failures: u32,
     return_interval: Duration,
 }
 
@@ -57,7 +58,7 @@ impl<'a> Driver<'a> {
             dialer,
             dialing: pending().boxed(),
             dials_at: Instant::now(),
-            backoff: Backoff::default(),
+            failures: 0,
             return_interval: RETURN_MIN,
         }
     }
@@ -207,7 +208,7 @@ impl<'a> Driver<'a> {
         if let Some(remote) = self.relay.detach(may_blame, now_ms()) {
             let why = self.relay.blame().filter(|_| may_blame).unwrap_or(why);
             if remote.is_established {
-                self.backoff = Backoff::default();
+                self.failures = 0;
             }
             self.fail(format!(
                 "{}: {why}",
@@ -219,14 +220,13 @@ impl<'a> Driver<'a> {
 
     fn fail(&mut self, error: String) {
         self.relay.status.failed(error);
-        let pause_ms = self
-            .backoff
-            .jittered_ms(kernel::random().unwrap_or_default());
-        self.dial_after(Duration::from_millis(pause_ms));
+        let pause = BACKOFF.jittered(self.failures, kernel::random().unwrap_or_default());
+        self.failures = self.failures.saturating_add(1);
+        self.dial_after(pause);
     }
 
     fn retry_now(&mut self) {
-        self.backoff = Backoff::default();
+        self.failures = 0;
         if self.dials_at > Instant::now() {
             self.dial_after(Duration::ZERO);
         } else if self.relay.is_established() {

@@ -15,7 +15,7 @@ use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
 
 use super::limits::Limits;
-use super::pacing::{Backoff, Rate};
+use super::pacing::{BACKOFF, Rate};
 use super::releases::write;
 use super::status::{Counts, Skip};
 
@@ -93,8 +93,8 @@ pub(super) struct Flow {
     pings_answered: u64,
     needs_ping: bool,
     rate: Rate,
-    /// Set from a refusal for lack of room until a message is accepted again.
-    refusals: Option<Backoff>,
+    /// The pauses for lack of room since a message was last accepted.
+    refusals: u32,
     paused_until_ms: u64,
     /// The sink has accepted another message since the first became a suspect.
     takes_others: bool,
@@ -187,7 +187,8 @@ impl Flow {
             (entry.step, entry.dup, self.cursor) = (Step::Due, false, 0);
             self.counts.postponed += 1;
             if self.paused_until_ms <= now_ms {
-                self.paused_until_ms = now_ms + self.refusals.get_or_insert_default().next_ms();
+                self.paused_until_ms = now_ms + BACKOFF.pause(self.refusals).as_millis() as u64;
+                self.refusals = self.refusals.saturating_add(1);
             }
         } else {
             self.skip(at, Skip::Refused);
@@ -305,7 +306,7 @@ impl Flow {
 
     /// Whether the sink has no room at present.
     pub(super) const fn is_refused(&self) -> bool {
-        self.refusals.is_some()
+        self.refusals > 0
     }
 
     /// The memory of the messages that the source keeps a copy of.
@@ -404,7 +405,9 @@ impl Flow {
     fn accept(&mut self, at: usize, now_ms: u64) -> Message {
         self.counts.forwarded += u64::from(self.begun[at].ack.is_some());
         self.takes_others = at > 0 && self.suspect().is_some();
-        self.refusals.take_if(|_| self.paused_until_ms <= now_ms);
+        if self.paused_until_ms <= now_ms {
+            self.refusals = 0;
+        }
         self.finish(at)
     }
 

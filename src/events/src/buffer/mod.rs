@@ -33,7 +33,7 @@ pub(crate) use file::DatabaseFile;
 pub use metrics::Metrics;
 pub(crate) use options::{Limits, Options, Queues, Writes};
 pub(crate) use queue::Loan;
-pub(crate) use reader::{Reader, Sink, backoff};
+pub(crate) use reader::{Reader, Sink};
 pub(crate) use thread::Progress;
 use thread::{BufferThread, Input};
 pub(crate) use throttle::Throttle;

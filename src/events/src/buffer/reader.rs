@@ -14,8 +14,6 @@ use super::metrics::Metrics;
 use super::queue::Loan;
 use super::thread::Input;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-
 /// Delivers the entries of one queue. It gets the next [`Loan`] only when it is done with the last.
 pub(crate) trait Sink {
     /// About how many bytes the sink takes at a time. After a crash, that much may be sent again.
@@ -124,11 +122,4 @@ impl Reader {
         }
         let _ = timeout(pause, self.is_stopping.clone().wait_for(|is| *is)).await;
     }
-}
-
-/// The pause after a failure that has followed `earlier` ones.
-pub(crate) fn backoff(earlier: u32, max: Duration) -> Duration {
-    BACKOFF_MIN
-        .saturating_mul(2_u32.saturating_pow(earlier))
-        .min(max)
 }

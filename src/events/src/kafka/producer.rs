@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use corqtt_platform::backoff::Backoff;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -21,13 +22,16 @@ use super::partitioner::Partitioner;
 use super::record::Presence;
 use super::reserve::Reserve;
 use super::sender::{Item, Partition, Sender};
-use crate::buffer::{Loan, Reader, Sink, backoff};
+use crate::buffer::{Loan, Reader, Sink};
 
 const LOAN_BYTES: usize = 1 << 20;
 /// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_BELOW_BYTES: usize = 256 << 10;
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(50),
+    max: Duration::from_secs(2),
+};
 
 /// What the producers share.
 #[derive(Debug)]
@@ -224,7 +228,7 @@ impl<'a> Producer<'a> {
             self.kafka.disconnect();
         }
         let times = self.failures.entry(cause).or_default();
-        let pause = backoff(*times, BACKOFF_MAX);
+        let pause = BACKOFF.pause(*times);
         *times = times.saturating_add(1);
         if self.is_lasting(cause) {
             if matches!(

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use corqtt_platform::backoff::Backoff;
 use corqtt_port::bridge::Event;
 use foldhash::HashMap;
 use futures_util::{StreamExt, stream};
@@ -19,7 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::endpoint::{Endpoint, Failure};
 use super::health::Health;
-use crate::buffer::{Loan, Reader, Sink, backoff};
+use crate::buffer::{Loan, Reader, Sink};
 use crate::json::{self, Medium};
 
 /// The size of a loan with `batch: 1`, and with batches.
@@ -27,7 +28,10 @@ const LOAN_BYTES: usize = 128 << 10;
 const BATCHED_LOAN_BYTES: usize = 2 << 20;
 /// A batch takes no further event once its body has this size. Many servers refuse more than 1 MiB.
 const BODY_BYTES: usize = 512 << 10;
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_millis(50),
+    max: Duration::from_secs(5),
+};
 
 #[derive(Debug)]
 pub(super) struct HttpSink<'a> {
@@ -162,7 +166,7 @@ impl<'a> HttpSink<'a> {
             }
         }
         // the id is random enough to spread the groups' attempts
-        backoff(earlier, BACKOFF_MAX).mul_f32(1.0 - f32::from(id as u8) / 512.0)
+        BACKOFF.jittered(earlier, id as u64)
     }
 
     /// The body of the next request, and how many of `items` it has.
