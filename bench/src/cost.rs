@@ -84,8 +84,10 @@ mod tests {
 
     #[test]
     fn this_process_has_used_cpu_and_memory() {
-        let cost = Cost::new(std::process::id());
-        assert!(cost.cpu_ns().expect("own schedstat is readable") > 0);
-        assert!(cost.rss_bytes().expect("own size is readable") > 0);
+        corqtt_port::isolation::in_own_process(|| {
+            let cost = Cost::new(std::process::id());
+            assert!(cost.cpu_ns().expect("own schedstat is readable") > 0);
+            assert!(cost.rss_bytes().expect("own size is readable") > 0);
+        });
     }
 }

@@ -768,63 +768,54 @@ fn a_shard_waits_when_only_its_clients_can_act() {
     settle(&mut shard);
 }
 
-/// Runs in a child process, because the limit on file descriptors applies to the whole process.
 #[test]
 fn a_listener_pauses_without_descriptors_and_goes_on() {
-    const NAME: &str = "a_listener_pauses_without_descriptors_and_goes_on";
-    if std::env::var_os("SHARDS_TEST_CHILD").is_none() {
-        let status = std::process::Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", NAME])
-            .env("SHARDS_TEST_CHILD", "1")
-            .status()
-            .expect("the child");
-        assert!(status.success());
-        return;
-    }
-    struct Lines(std::sync::mpsc::SyncSender<String>);
-    impl log::Log for Lines {
-        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-            true
+    corqtt_port::isolation::in_own_process(|| {
+        struct Lines(std::sync::mpsc::SyncSender<String>);
+        impl log::Log for Lines {
+            fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+                true
+            }
+            fn log(&self, record: &log::Record<'_>) {
+                // the receiver is gone at the end of the test
+                drop(self.0.try_send(record.args().to_string()));
+            }
+            fn flush(&self) {}
         }
-        fn log(&self, record: &log::Record<'_>) {
-            // the receiver is gone at the end of the test
-            drop(self.0.try_send(record.args().to_string()));
-        }
-        fn flush(&self) {}
-    }
-    let (sender, lines) = std::sync::mpsc::sync_channel(1000);
-    log::set_logger(Box::leak(Box::new(Lines(sender)))).expect("the only logger");
-    log::set_max_level(log::LevelFilter::Info);
-    let wait_for = |text: &str| {
-        while !lines.recv_timeout(DEADLINE).expect("a line").contains(text) {}
-    };
+        let (sender, lines) = std::sync::mpsc::sync_channel(1000);
+        log::set_logger(Box::leak(Box::new(Lines(sender)))).expect("the only logger");
+        log::set_max_level(log::LevelFilter::Info);
+        let wait_for = |text: &str| {
+            while !lines.recv_timeout(DEADLINE).expect("a line").contains(text) {}
+        };
 
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    use std::os::fd::AsRawFd;
-    let broker = Broker::start(setup(1, Runtime::Epoll, false));
-    let limit = getrlimit(Resource::Nofile);
-    let next = std::fs::File::open("/dev/null")
-        .expect("a file")
-        .as_raw_fd();
-    // the limit leaves a file descriptor for the client's socket, and none for the broker to accept it
-    let tight = Rlimit {
-        current: Some(next as u64 + 1),
-        ..limit
-    };
-    setrlimit(Resource::Nofile, tight).expect("a lower limit");
-    let mut client = Client::open(broker.address);
-    client.send(&connect_bytes(4, "patient", 0x02, &[]));
-    wait_for("listener pauses");
-    setrlimit(Resource::Nofile, limit).expect("the limit before");
-    assert_eq!(client.packet().0, 0x20);
-    wait_for("listener goes on");
-    let limited = &broker.metrics()[0].limited;
-    assert!(
-        limited
-            .iter()
-            .any(|(name, times)| *name == "descriptors" && *times > 0)
-    );
-    broker.drain(client);
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        use std::os::fd::AsRawFd;
+        let broker = Broker::start(setup(1, Runtime::Epoll, false));
+        let limit = getrlimit(Resource::Nofile);
+        let next = std::fs::File::open("/dev/null")
+            .expect("a file")
+            .as_raw_fd();
+        // the limit leaves a file descriptor for the client's socket, and none for the broker to accept it
+        let tight = Rlimit {
+            current: Some(next as u64 + 1),
+            ..limit
+        };
+        setrlimit(Resource::Nofile, tight).expect("a lower limit");
+        let mut client = Client::open(broker.address);
+        client.send(&connect_bytes(4, "patient", 0x02, &[]));
+        wait_for("listener pauses");
+        setrlimit(Resource::Nofile, limit).expect("the limit before");
+        assert_eq!(client.packet().0, 0x20);
+        wait_for("listener goes on");
+        let limited = &broker.metrics()[0].limited;
+        assert!(
+            limited
+                .iter()
+                .any(|(name, times)| *name == "descriptors" && *times > 0)
+        );
+        broker.drain(client);
+    });
 }
 
 #[path = "shards/bans.rs"]

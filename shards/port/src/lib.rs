@@ -32,6 +32,9 @@ mod forwarding;
 pub mod handover;
 pub mod histogram;
 pub mod inspect;
+#[cfg(feature = "doubles")]
+#[doc(hidden)]
+pub mod isolation;
 pub mod kernel;
 pub mod mailbox;
 pub mod orphan;

@@ -259,13 +259,15 @@ pub(crate) mod tests {
 
     #[test]
     fn memory_and_threads_are_the_kernels() {
-        let status = "Name:\tcorqtt\nVmHWM:\t  9000 kB\nVmRSS:\t  8432 kB\nThreads:\t5\n";
-        let expected = Process {
-            resident_bytes: 8432 * 1024,
-            threads: 5,
-        };
-        assert_eq!(Process::read(status), expected);
-        assert_eq!(Process::read("nothing"), Process::default());
-        assert!(Process::now().resident_bytes > 1 << 20);
+        corqtt_port::isolation::in_own_process(|| {
+            let status = "Name:\tcorqtt\nVmHWM:\t  9000 kB\nVmRSS:\t  8432 kB\nThreads:\t5\n";
+            let expected = Process {
+                resident_bytes: 8432 * 1024,
+                threads: 5,
+            };
+            assert_eq!(Process::read(status), expected);
+            assert_eq!(Process::read("nothing"), Process::default());
+            assert!(Process::now().resident_bytes > 1 << 20);
+        });
     }
 }

@@ -243,10 +243,12 @@ mod tests {
 
     #[test]
     fn this_process_takes_what_it_writes_to() {
-        let before = taken();
-        let block = std::hint::black_box(vec![1_u8; 64 << 20]);
-        let more = taken() - before;
-        assert!((32 * MIB..available()).contains(&more), "{more}");
-        drop(block);
+        corqtt_port::isolation::in_own_process(|| {
+            let before = taken();
+            let block = std::hint::black_box(vec![1_u8; 64 << 20]);
+            let more = taken() - before;
+            assert!((32 * MIB..available()).contains(&more), "{more}");
+            drop(block);
+        });
     }
 }

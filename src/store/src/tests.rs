@@ -2385,83 +2385,85 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
 #[test]
 #[ignore = "takes long"]
 fn restoring_a_million() {
-    for way in WAYS {
-        let mut store = Reopened::new(way);
-        let payload: bytes::Bytes = vec![b'x'; 256].into();
-        let begun = Instant::now();
-        for client in 0..1000 {
-            store.keep(vec![session(&format!("client-{client}"), u32::MAX)]);
-        }
-        for round in 0..100_u64 {
-            let mut ops = Vec::new();
-            for client in 0..1000_u64 {
-                for n in 0..10 {
-                    let number = round * 10_000 + client * 10 + n;
-                    let mut op = enqueued(
-                        &format!("client-{client}"),
-                        round * 10 + n + 1,
-                        Arc::new(Message {
-                            payload: payload.clone(),
-                            ..(*message("a/topic/of/some/length", None)).clone()
-                        }),
-                        None,
-                    );
-                    if let Op::Changed {
-                        change: Change::Enqueued { id: of, .. },
-                        ..
-                    } = &mut op
-                    {
-                        *of = id(number + 1);
+    corqtt_port::isolation::in_own_process(|| {
+        for way in WAYS {
+            let mut store = Reopened::new(way);
+            let payload: bytes::Bytes = vec![b'x'; 256].into();
+            let begun = Instant::now();
+            for client in 0..1000 {
+                store.keep(vec![session(&format!("client-{client}"), u32::MAX)]);
+            }
+            for round in 0..100_u64 {
+                let mut ops = Vec::new();
+                for client in 0..1000_u64 {
+                    for n in 0..10 {
+                        let number = round * 10_000 + client * 10 + n;
+                        let mut op = enqueued(
+                            &format!("client-{client}"),
+                            round * 10 + n + 1,
+                            Arc::new(Message {
+                                payload: payload.clone(),
+                                ..(*message("a/topic/of/some/length", None)).clone()
+                            }),
+                            None,
+                        );
+                        if let Op::Changed {
+                            change: Change::Enqueued { id: of, .. },
+                            ..
+                        } = &mut op
+                        {
+                            *of = id(number + 1);
+                        }
+                        ops.push(op);
                     }
-                    ops.push(op);
                 }
+                for n in 0..10_000 {
+                    ops.push(Op::Retained {
+                        message: Arc::new(Message {
+                            topic: format!("retained/{}", round * 10_000 + n).as_str().into(),
+                            payload: payload.clone(),
+                            ..(*message("t", None)).clone()
+                        }),
+                        stamp: corqtt_topics::Stamp {
+                            time: round * 10_000 + n,
+                            origin: 0,
+                        },
+                    });
+                }
+                store.keep(ops);
             }
-            for n in 0..10_000 {
-                ops.push(Op::Retained {
-                    message: Arc::new(Message {
-                        topic: format!("retained/{}", round * 10_000 + n).as_str().into(),
-                        payload: payload.clone(),
-                        ..(*message("t", None)).clone()
-                    }),
-                    stamp: corqtt_topics::Stamp {
-                        time: round * 10_000 + n,
-                        origin: 0,
-                    },
-                });
+            println!(
+                "{way}: written in {:?}, {} MB",
+                begun.elapsed(),
+                store.open().engine.bytes() >> 20
+            );
+            store.open = None;
+            let settings = store.directory.settings(way);
+            drop(open(&settings, 0));
+            let begun = Instant::now();
+            let mut opened = open(&settings, 0).expect("it opens").expect("a store");
+            println!("{way}: opened after {:?}", begun.elapsed());
+            let count = AtomicU64::new(0);
+            let mut each = |op| {
+                let counts = !matches!(op, Op::Session { .. });
+                count.fetch_add(counts.into(), Ordering::Relaxed);
+                Ok(())
+            };
+            opened
+                .restore(NOW_MS, &mut { each }, &mut each)
+                .expect("it can be read");
+            let count = count.into_inner();
+            println!(
+                "{way}: {count} operations given back after {:?}",
+                begun.elapsed()
+            );
+            let status = std::fs::read_to_string("/proc/self/status").expect("it is there");
+            for line in status
+                .lines()
+                .filter(|line| line.starts_with("VmHWM") || line.starts_with("VmRSS"))
+            {
+                println!("{way}: {line}");
             }
-            store.keep(ops);
         }
-        println!(
-            "{way}: written in {:?}, {} MB",
-            begun.elapsed(),
-            store.open().engine.bytes() >> 20
-        );
-        store.open = None;
-        let settings = store.directory.settings(way);
-        drop(open(&settings, 0));
-        let begun = Instant::now();
-        let mut opened = open(&settings, 0).expect("it opens").expect("a store");
-        println!("{way}: opened after {:?}", begun.elapsed());
-        let count = AtomicU64::new(0);
-        let mut each = |op| {
-            let counts = !matches!(op, Op::Session { .. });
-            count.fetch_add(counts.into(), Ordering::Relaxed);
-            Ok(())
-        };
-        opened
-            .restore(NOW_MS, &mut { each }, &mut each)
-            .expect("it can be read");
-        let count = count.into_inner();
-        println!(
-            "{way}: {count} operations given back after {:?}",
-            begun.elapsed()
-        );
-        let status = std::fs::read_to_string("/proc/self/status").expect("it is there");
-        for line in status
-            .lines()
-            .filter(|line| line.starts_with("VmHWM") || line.starts_with("VmRSS"))
-        {
-            println!("{way}: {line}");
-        }
-    }
+    });
 }
