@@ -194,9 +194,9 @@ def events(full: bool) -> Iterator[Job]:
 
 
 @stage
-def compatibility(_full: bool) -> Iterator[Job]:
+def compatibility(full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
-    yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, workers=3)
+    yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
 @stage

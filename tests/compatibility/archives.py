@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of the fixtures: one folder per release, named after its commit, and one per format that no release has yet."""
+"""The files of the fixtures: one folder per release, named after its commit."""
 
+import contextlib
 import lzma
 import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from cluster.keeping import READY_SECONDS
 from harness import DEADLINE
+from harness.cluster import Cluster
 from harness.redis import Redis
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent for path in HERE.glob("*/interface.txt"))
 # The last release that wrote store format 3.
 FORMAT_3 = HERE / "4c87aa7"
+# Their fixtures lack what 0.3.0 has added.
+BEFORE_0_3 = (HERE / "8f472fa", FORMAT_3)
 
 # Prints the redis-cli commands that make every key again.
 EXPORT = r"""
@@ -37,10 +44,6 @@ def releases_with(name: str) -> list[Path]:
     return [release for release in RELEASES if (release / name).exists()]
 
 
-def folders_with(name: str) -> list[Path]:
-    return sorted(path.parent for path in HERE.glob(f"*/{name}"))
-
-
 def pack(folder: Path, archive: Path) -> None:
     flags = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
     archive.write_bytes(lzma.compress(subprocess.check_output(["tar", "-c", *flags, "-C", folder, "."]), preset=9))
@@ -50,6 +53,22 @@ def unpack(archive: Path, folder: Path) -> Path:
     folder.mkdir()
     subprocess.run(["tar", "-x", "--no-same-owner", "-C", folder], input=lzma.decompress(archive.read_bytes()), check=True)
     return folder
+
+
+@contextlib.contextmanager
+def three_nodes(folder: Path, **settings: object) -> Iterator[Cluster]:
+    """The ready cluster of an unpacked fixture, which is killed at the end."""
+    cluster = Cluster(0, places=3, directory=folder, **settings)
+    try:
+        # No node is up before it has found a majority.
+        with ThreadPoolExecutor(3) as pool:
+            cluster.nodes.extend(pool.map(lambda place: cluster.spawn(place, start_seconds=READY_SECONDS), range(3)))
+        cluster.await_ready(seconds=READY_SECONDS)
+        yield cluster
+        assert not any(node.panicked for node in cluster.nodes)
+    finally:
+        cluster.kill()
+        print(*(node.log_tail(25) for node in cluster.nodes), sep="\n")
 
 
 def export_keys(redis: Redis, file: Path) -> None:

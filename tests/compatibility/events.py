@@ -1,18 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of presence events: a single broker's ledger and webhook buffer, and a node's ledger in Raft.
-
-`python -m compatibility.events FOLDER` writes the fixture with the binary under test.
-"""
+"""The files of presence events: a single broker's ledger and webhook buffer, and a node's ledger in Raft."""
 
 import contextlib
-import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
 
-from compatibility.archives import pack
 from events.presence import until
 from harness import V5
 from harness.broker import SpawnedBroker
@@ -31,7 +25,8 @@ def running(folder: Path, kind: str, receiver: Receiver, *, is_new: bool = False
     webhook = receiver.webhook(events=STORY, topics=["kept"], batch=100)
     settings = {"events": {"path": str(folder / kind), "webhooks": [webhook]}}
     if kind == "single":
-        broker = SpawnedBroker(conf=yaml.safe_dump(settings), arguments=["--storage-way=memory"], level="info")
+        flags = ["--storage-way=memory", "--node-name=single"]
+        broker = SpawnedBroker(conf=yaml.safe_dump(settings), arguments=flags, level="info")
     else:
         (broker,) = Cluster(1, directory=folder, store="memory", at_once=is_new, more=settings, level="info").nodes
     try:
@@ -56,10 +51,3 @@ def write(folder: Path, kind: str) -> None:
                 until(lambda: not broker.metric("corqtt_events_held_bytes"), "the filler is recorded")
         age = broker.metric("corqtt_webhook_buffer_age_seconds")
         until(lambda: broker.metric("corqtt_webhook_buffer_age_seconds") > age + 1, "the last events have waited a second")
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as directory:
-        for each in KINDS:
-            write(Path(directory), each)
-        pack(Path(directory), Path(sys.argv[1], ARCHIVE))

@@ -9,19 +9,25 @@ import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+from bridges.brokers import bridge, rule
 from cluster.figures import running
-from cluster.sessions import admitted, await_held, sleeper
+from cluster.sessions import admitted, await_held, leave, sleeper
 from compatibility import services
+from events.presence import until
 from harness import DEADLINE, V5, Deadline
 from harness.broker import Broker, SpawnedBroker, binary
-from harness.cluster import get
+from harness.cluster import free_ports, get
 from harness.login import bearer
+from harness.receiver import Receiver
 from harness.redis import store_flags
 
 JSON_TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 # The values of these labels depend on the run.
 VARYING_LABELS = ("shard", "peer", "version", "le")
-COMMAND_LINES = ("--version", "--help", "--check", "--no-such-flag", "--check --shards=many", "--check --conf=missing.yml")
+COMMAND_LINES = (
+    *("--version", "--help", "--check", "--no-such-flag", "--check --shards=many", "--check --conf=missing.yml"),
+    *("backup", "restore missing.backup --check", "store load missing.dump --storage-path=unused"),
+)
 NODE_ROUTES = (
     *("/healthz", "/readyz", "/mqtt/stats", "/api/v1/mqtt/stat/overall", "/api/v1/mqtt/stat/online"),
     *("/cluster/conf", "/api/v1/mqtt/config", "/api/v1/node/config"),
@@ -30,6 +36,13 @@ CLUSTER_ROUTES = ("/cluster/ms", "/api/v1/cluster/nodes", "/api/v1/cluster/stat/
 API_ROUTES = (
     *(f"/api/v1/mqtt/{rest}" for rest in ("clients", "clients/device", "subscriptions", "retained", "blacklist")),
     *(f"/api/v1/auth/{rest}" for rest in ("source", "users", "users/ann/acl", "check?username=ann&topic=a/b&action=publish")),
+)
+DIAGNOSTIC_ROUTES = tuple(
+    f"/api/v1/{rest}"
+    for rest in (
+        *("client?id=device", "client/queue?id=device", "topics/subscribers?topic=a/b", "traces", "bans"),
+        *("system", "dashboard/users", "webhooks", "bridges"),
+    )
 )
 
 
@@ -59,6 +72,8 @@ def cluster(folder: Path) -> Iterator[str]:
         first, _, third = nodes.nodes
         for path in (*NODE_ROUTES, *CLUSTER_ROUTES):
             yield from answer(first, "GET", path, is_settled=lambda body: "missing" not in str(body))
+        for path in ("/api/v1/cluster/stores", "/api/v1/cluster/links"):
+            yield from answer(first, "GET", path)
         yield from metrics(first)
         yield from answer(first, "POST", "/api/v1/node/node1/drain")
         yield from answer(first, "GET", "/readyz", 503)
@@ -93,7 +108,38 @@ def api(folder: Path) -> Iterator[str]:
         yield from metrics(broker)
 
 
-PARTS: dict[str, Callable[[Path], Iterator[str]]] = {"command": command_line, "node": single_node, "cluster": cluster, "api": api}
+def diagnostics(folder: Path) -> Iterator[str]:
+    """The answers about clients, bans and traces, and the answers and metrics of a webhook and an MQTT bridge."""
+    token = services.prepare(folder / "diagnostics")
+    blocks = {"events": {"webhooks": [Receiver().webhook()]}, "mqtt": {"bridges": [bridge(free_ports(1)[0], rule("out"))]}}
+    with services.running(folder / "diagnostics", **blocks) as broker:
+        admin = bearer(broker, token)
+        admin.post("/api/v1/auth/users", {"username": "ann", "password": "secret", "allow": True})
+        trace = admin.post("/api/v1/traces", {"client_id": "device"})
+        yield from shape("POST /api/v1/traces 200 body", trace)
+        client, _ = admitted(broker, V5, "device", **services.ANN)
+        client.subscribe("a/#", 1)
+        leave(client)
+        yield from shape("POST /api/v1/mqtt/message 200 body", admin.post("/api/v1/mqtt/message", {"topic_name": "a/b", "qos": 1}))
+        ban = {"kind": "client_id", "value": "device", "reason": "stolen", "seconds": 600}
+        yield from shape("POST /api/v1/bans 200 body", admin.post("/api/v1/bans", ban))
+        # nothing listens for either
+        until(lambda: all(admin.get(f"/api/v1/{kind}")[0]["last_error"] for kind in ("webhooks", "bridges")), "both have failed")
+        for path in DIAGNOSTIC_ROUTES:
+            yield from shape(f"GET {path} 200 body", admin.get(path))
+        yield from shape("GET /api/v1/traces/ID/events 200 body", admin.get(f"/api/v1/traces/{trace['id']}/events"))
+        yield from shape("DELETE /api/v1/client/queue 200 body", admin.delete("/api/v1/client/queue", id="device"))
+        yield from shape("DELETE /api/v1/bans 200 body", admin.delete("/api/v1/bans", kind="client_id", value="device"))
+        yield from metrics(broker)
+
+
+PARTS: dict[str, Callable[[Path], Iterator[str]]] = {
+    "command": command_line,
+    "node": single_node,
+    "cluster": cluster,
+    "api": api,
+    "diagnostics": diagnostics,
+}
 
 
 def describe(part: str, folder: Path) -> set[str]:

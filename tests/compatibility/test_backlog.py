@@ -1,24 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Long queues of each stored format open whole in this build."""
-
-import contextlib
+"""Long queues and outboxes of each stored format open whole in this build."""
 
 import pytest
 
-from compatibility import backlog
-from compatibility.archives import folders_with
-from crash.backlog import checked_rows
-from harness.redis import Redis, store_flags
+from cluster.sessions import await_held
+from compatibility import backlog, outbox
+from compatibility.archives import releases_with, unpack
+from crash.backlog import Consumer, checked_rows
+from harness.redis import store_flags
 
 
 @pytest.mark.parametrize("way", ("redb", "fjall", "redis"))
-@pytest.mark.parametrize("folder", folders_with(backlog.file_name("redb")), ids=lambda path: path.name)
-def test_long_queues_open_whole_and_in_order(folder, way, spawn, tmp_path):
-    with contextlib.closing(Redis()) if way == "redis" else contextlib.nullcontext() as redis:
-        backlog.unpack(folder, way, tmp_path / "store", redis)
+@pytest.mark.parametrize("release", releases_with(backlog.file_name("redb")), ids=lambda path: path.name)
+def test_long_queues_open_whole_and_in_order(release, way, spawn, tmp_path):
+    with outbox.redis_for(way) as redis:
+        backlog.unpack(release, way, tmp_path / "store", redis)
         flags = store_flags(way, tmp_path / "store", redis)
         assert checked_rows(flags)["sessions"] == len(backlog.NAMES)
         broker = spawn(arguments=flags)
         assert list(backlog.drain(broker)) == [list(range(backlog.MESSAGES))] * len(backlog.NAMES)
         broker.stop()
         checked_rows(flags)
+
+
+@pytest.mark.parametrize("way", ("fjall", *(pytest.param(way, marks=pytest.mark.full) for way in ("redb", "redis"))))
+@pytest.mark.parametrize("release", releases_with(outbox.file_name("fjall")), ids=lambda path: path.name)
+def test_a_long_outbox_is_delivered_whole_and_in_order(release, way, tmp_path):
+    with outbox.running(unpack(release / outbox.file_name(way), tmp_path / "nodes"), way) as cluster:
+        await_held(cluster.nodes[0], [])
+        assert Consumer(outbox.SESSION).resume(cluster.nodes[2]).drain(cluster.nodes[2]) == list(range(backlog.MESSAGES))

@@ -6,7 +6,8 @@ import lzma
 import pytest
 
 from cluster.sessions import resumed
-from compatibility.archives import folders_with
+from compatibility import bans
+from compatibility.archives import releases_with
 from compatibility.content import Content
 from harness import V5
 from harness.backup import corqtt
@@ -14,12 +15,13 @@ from harness.login import log_in
 from harness.redis import store_flags
 
 
-@pytest.mark.parametrize("folder", folders_with("backup.xz"), ids=lambda path: path.name)
-def test_the_backup_of_a_cluster_is_restored(folder, spawn, tmp_path):
+@pytest.mark.parametrize("release", releases_with("backup.xz"), ids=lambda path: path.name)
+def test_the_backup_of_a_cluster_is_restored(release, spawn, tmp_path):
     flags = store_flags("redb", tmp_path)
-    corqtt("restore", "-", *flags, stdin=lzma.decompress((folder / "backup.xz").read_bytes()))
+    corqtt("restore", "-", *flags, stdin=lzma.decompress((release / "backup.xz").read_bytes()))
     broker = spawn(arguments=flags)
     Content("saved", [broker]).verify()
+    bans.verify(release, "saved", [broker])
     resumed(broker, V5, "moving")
     log_in(broker)
     broker.kill()

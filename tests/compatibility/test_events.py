@@ -5,16 +5,16 @@ import contextlib
 
 import pytest
 
-from compatibility.archives import folders_with, unpack
+from compatibility.archives import releases_with, unpack
 from compatibility.events import ARCHIVE, KINDS, STORY, running
 from events.presence import until
 from harness.receiver import Receiver
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("folder", folders_with(ARCHIVE), ids=lambda path: path.name)
-def test_the_buffer_is_sent_and_the_ledgers_clients_are_reported(folder, kind, tmp_path):
-    with contextlib.closing(Receiver().open()) as receiver, running(unpack(folder / ARCHIVE, tmp_path / "data"), kind, receiver):
+@pytest.mark.parametrize("release", releases_with(ARCHIVE), ids=lambda path: path.name)
+def test_the_buffer_is_sent_and_the_ledgers_clients_are_reported(release, kind, tmp_path):
+    with contextlib.closing(Receiver().open()) as receiver, running(unpack(release / ARCHIVE, tmp_path / "data"), kind, receiver):
 
         def events_of(name):
             return [event for event in receiver.events if event["clientid"] == name][: len(STORY)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the fixtures of a release. They are written once, and never again with a later binary.
+"""Writes all fixtures of a release. They are written once, and never again with a later binary.
 
     CORQTT_BIN=RELEASE PYTHONPATH=tests target/test-venv/bin/python -m compatibility.write COMMIT
 
@@ -13,12 +13,13 @@ import lzma
 import subprocess
 import tempfile
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from cluster.figures import running
 from cluster.sessions import HASTY, admitted, attempt, await_held
-from compatibility import archives, backlog, interface, services
+from compatibility import archives, backlog, bans, events, interface, mqtt_bridge, outbox, services
 from compatibility.content import BANNED, FOREVER, Content
 from harness import V5, Deadline
 from harness.backup import Operator, has_moving_session
@@ -38,6 +39,15 @@ class ClusterApart(Cluster):
         return f"127.84.72.{place + 1}"
 
 
+def write_content(prefix: str, nodes: Sequence[SpawnedBroker]) -> Content:
+    """The result holds connections, which must stay open until the nodes are killed."""
+    content = Content(prefix, nodes)
+    ban(nodes, content.banned)
+    bans.write(prefix, nodes[0])
+    content.write()
+    return content
+
+
 def ban(nodes: Sequence[SpawnedBroker], client_id: str) -> None:
     Api(nodes[0]).post(f"/api/v1/mqtt/blacklist/{client_id}")
     deadline = Deadline(f"{client_id} is banned")
@@ -47,39 +57,24 @@ def ban(nodes: Sequence[SpawnedBroker], client_id: str) -> None:
 
 def write_store(flags: Sequence[str]) -> None:
     broker = SpawnedBroker(arguments=flags, shards=2)
-    content = Content("single", [broker])
-    ban([broker], content.banned)
-    content.write()
-    broker.kill()
-
-
-def write_backlogs(folder: Path, release: Path) -> None:
-    for way in ("redb", "fjall"):
-        backlog.write(store_flags(way, folder / f"backlog-{way}"))
-        archives.pack(folder / f"backlog-{way}", release / backlog.file_name(way))
-    with contextlib.closing(Redis()) as redis:
-        backlog.write(store_flags("redis", None, redis))
-        archives.export_keys(redis, release / backlog.file_name("redis"))
+    try:
+        _content = write_content("single", [broker])
+    finally:
+        broker.kill()
 
 
 def write_cluster(folder: Path) -> None:
     """The content "early" is in the raft snapshot, the content "late" in the log after it."""
     cluster = ClusterApart(3, directory=folder, cluster={"link-stall": "1s"}, shards=2, level="info")
-
-    def write(prefix: str) -> Content:
-        content = Content(prefix, cluster.nodes)
-        ban(cluster.nodes, content.banned)
-        content.write()
-        return content
-
     try:
         cluster.await_votes()
-        content = write("early")
+        first_login(cluster.nodes[0])
+        _early = write_content("early", cluster.nodes)
         fill_log(cluster)
-        content = write("late")
+        late = write_content("late", cluster.nodes)
         publisher, _ = admitted(cluster.nodes[0], V5, "publisher", clean=True, block=None)
         cluster.nodes[2].kill()
-        content.write_to_outbox(publisher)
+        late.write_to_outbox(publisher)
         await_held(cluster.nodes[0], ["node3"])
     finally:
         cluster.kill()
@@ -89,9 +84,7 @@ def write_replicas(folder: Path) -> None:
     cluster = ClusterApart(3, directory=folder, store="fjall", cluster=dict(HASTY), shards=2, level="info", at_once=True)
     try:
         cluster.await_votes()
-        content = Content("copied", cluster.nodes)
-        ban(cluster.nodes, content.banned)
-        content.write()
+        _content = write_content("copied", cluster.nodes)
     finally:
         cluster.kill()
 
@@ -101,9 +94,7 @@ def write_backup(folder: Path, release: Path) -> None:
     operator, stop = Operator(folder), threading.Event()
     with running(folder, more=operator.settings, shards=2) as cluster:
         first_login(cluster.nodes[0])
-        content = Content("saved", cluster.nodes)
-        ban(cluster.nodes, content.banned)
-        content.write()
+        _content = write_content("saved", cluster.nodes)
         admitted(cluster.nodes[0], V5, "moving", **persistent(V5, FOREVER))
         mover = threading.Thread(target=keep_moving, args=(cluster.nodes, "moving", stop))
         mover.start()
@@ -123,41 +114,51 @@ def fill_log(cluster: Cluster) -> None:
             client.expect(UNSUBACK)
 
 
+def write_events(folder: Path) -> None:
+    folder.mkdir()
+    for kind in events.KINDS:
+        events.write(folder, kind)
+
+
+def embedded(write: Callable[[Sequence[str]], None], way: str) -> Callable[[Path], None]:
+    return lambda folder: write(store_flags(way, folder))
+
+
+# Each function fills the folder that becomes this archive.
+ARCHIVES: dict[str, Callable[[Path], None]] = {
+    **{f"{way}.tar.xz": embedded(write_store, way) for way in ("redb", "fjall")},
+    **{backlog.file_name(way): embedded(backlog.write, way) for way in ("redb", "fjall")},
+    **{outbox.file_name(way): partial(outbox.write, way=way, kind=ClusterApart) for way in ("redb", "fjall", "redis")},
+    "cluster.tar.xz": write_cluster,
+    "replicas.tar.xz": write_replicas,
+    events.ARCHIVE: write_events,
+    mqtt_bridge.ARCHIVE: mqtt_bridge.write,
+    services.ARCHIVE: services.write,
+    services.SEQUENCE_ARCHIVE: partial(services.write, sequence=True),
+    services.CLUSTER_ARCHIVE: partial(services.write_cluster, kind=ClusterApart),
+}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="names the folder of the fixtures")
-    parser.add_argument("--stores-only", action="store_true", help="for a store format that no release has yet")
-    parser.add_argument("--replicas-only", action="store_true", help="the same for the format of the copies")
-    parser.add_argument("--backup-only", action="store_true", help="the same for the format of backups")
-    arguments = parser.parse_args()
-    release = archives.HERE / arguments.commit
+    release = archives.HERE / parser.parse_args().commit
+    if release in archives.RELEASES:
+        parser.error(f"{release} has its fixtures already")
     release.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
-        if arguments.replicas_only:
-            write_replicas(folder / "replicas")
-            archives.pack(folder / "replicas", release / "replicas.tar.xz")
-            return
-        write_backup(folder, release)
-        if arguments.backup_only:
-            return
-        for way in ("redb", "fjall"):
-            write_store(store_flags(way, folder / way))
-            archives.pack(folder / way, release / f"{way}.tar.xz")
-        dump = subprocess.check_output([binary(), "store", "dump", *store_flags("redb", folder / "redb")])
+        for name, write in ARCHIVES.items():
+            write(folder / name)
+            archives.pack(folder / name, release / name)
+        dump = subprocess.check_output([binary(), "store", "dump", *store_flags("redb", folder / "redb.tar.xz")])
         (release / "dump.xz").write_bytes(lzma.compress(dump))
-        with contextlib.closing(Redis()) as redis:
-            write_store(store_flags("redis", None, redis))
-            archives.export_keys(redis, release / "redis.xz")
-        write_backlogs(folder, release)
-        write_cluster(folder / "cluster")
-        archives.pack(folder / "cluster", release / "cluster.tar.xz")
-        if arguments.stores_only:
-            return
-        services.write(folder / "services")
-        archives.pack(folder / "services", release / services.ARCHIVE)
-        services.write_cluster(folder / "users", ClusterApart)
-        archives.pack(folder / "users", release / services.CLUSTER_ARCHIVE)
+        for name, write in (("redis.xz", write_store), (backlog.file_name("redis"), backlog.write)):
+            with contextlib.closing(Redis()) as redis:
+                write(store_flags("redis", None, redis))
+                archives.export_keys(redis, release / name)
+        write_backup(folder, release)
+        # Last, because this file marks the folder as complete.
         lines = sorted(line for part in interface.PARTS for line in interface.describe(part, folder))
         (release / "interface.txt").write_text("".join(f"{line}\n" for line in lines))
 
