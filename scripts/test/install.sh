@@ -94,6 +94,24 @@ install_semver_checks() {
   fi
 }
 
+# Arguments: the commit of a release, and the path that its broker gets.
+install_previous() {
+  local commit=$1 binary=$2 flags
+  local work=$binary.build
+  [ ! -x "$binary" ] || return 0
+  if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+    echo "Cannot build the release $commit: this clone lacks that commit. If the clone is shallow, run git fetch --unshallow" >&2
+    return 1
+  fi
+  mkdir -p "$work"
+  git archive "$commit" | tar -x -C "$work"
+  read -ra flags <"$work/scripts/cargo-flags"
+  # In a shared target folder, cargo could take the release's crates for this tree's.
+  (cd "$work" && CARGO_TARGET_DIR=target cargo build "${flags[@]}" --bin corqtt)
+  mv "$work/target/ci/corqtt" "$binary"
+  rm -rf "$work"
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

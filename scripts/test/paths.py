@@ -15,3 +15,6 @@ MQTTJS = TARGET / "test-mqttjs"
 MYSQL = TARGET / "test-mysql"
 DEPLOY_TOOLS = TARGET / "test-deploy"
 JS_LINTERS = TARGET / "test-linters"
+# The commit of the latest release, and the broker that is built from it.
+LATEST_RELEASE = (ROOT / "scripts/latest-release").read_text().strip()
+PREVIOUS_BINARY = TARGET / "test-previous" / LATEST_RELEASE / "corqtt"

@@ -7,7 +7,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-readonly RELEASE=4c87aa7
+RELEASE=$(<scripts/latest-release)
+readonly RELEASE
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 readonly WORK=$CARGO_TARGET_DIR/rust-api
 read -ra FLAGS <scripts/cargo-flags

@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator
 
 import tools
 from job import Job, Load
-from paths import DEPLOY_TOOLS, MYSQL, ROOT, TEMPORARY
+from paths import DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, simulate
 from tools import CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("release", "package", "rust-api", "fuzz", "mutants")
+FULL_ONLY = ("release", "package", "rust-api", "upgrade", "fuzz", "mutants")
 MUTANTS = ("mutants", "crash-mutants", "simulation-mutants", "replication-mutants")
 
 DOUBLES = Variant(build="doubles")
@@ -291,6 +291,13 @@ def release(_full: bool) -> Iterator[Job]:
 def rust_api(_full: bool) -> Iterator[Job]:
     """the public Rust API against the latest release, with cargo-semver-checks"""
     yield Job("rust-api", ["scripts/test/rust-api.sh"], Load.COMPILER, [tools.SEMVER_CHECKS])
+
+
+@stage
+def upgrade(_full: bool) -> Iterator[Job]:
+    """a rolling upgrade from the latest release, under numbered traffic; builds that release once"""
+    job = pytest("upgrade", Variant(), needs=[tools.PREVIOUS, tools.REDIS], load=Load.EXCLUSIVE, workers=0)
+    yield dataclasses.replace(job, env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
 
 
 @stage

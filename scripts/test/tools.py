@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from job import Job, Load, Package
-from paths import CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, MQTTJS, MYSQL, ROOT, VENV
+from paths import CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS, MYSQL, PREVIOUS_BINARY, ROOT, VENV
 
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
@@ -59,6 +59,7 @@ UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"]
 # Both builds in one. The last crates of the broker leave cores idle, which the unit tests then use.
 BROKER_AND_UNIT_TESTS = Job(BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--tests"], Load.SETUP, env=UNOPTIMISED)
 RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
+PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
 FUZZERS = Job(
     "build-fuzzers",
     [INSTALL, "fuzzers"],

@@ -16,6 +16,7 @@ import collections
 import contextlib
 import functools
 import itertools
+import math
 import random
 import subprocess
 import sys
@@ -30,8 +31,9 @@ from cluster.faults import PLACES, cut_off, follower, killed, leader, stopped
 from cluster.figures import running
 from cluster.losses import killed_for_good, replaced_in_turn, replicas_on_and_off, restart_in_turn, two_killed_for_good
 from cluster.tally import LEASE_SECONDS, Tally
+from cluster.upgrade import REPLICAS, level_of, upgraded_in_turn
 from crash.power import Power
-from harness import V5, V311
+from harness import V5, V311, Deadline
 from harness.broker import TARGET
 from harness.namespaces import Namespaces
 from harness.redis import Redis
@@ -45,6 +47,8 @@ COLUMNS = ("commit", "fault", "store", "dead_node_timeout", "holder_timeout", *C
 READY_SECONDS = 60
 # sessions that set out for another node, within so many seconds, when one of the two is to be killed
 MOVERS, MOVING_SECONDS = 20, 0.1
+# of each publisher, after each step of an upgrade
+TRAFFIC_MESSAGES = 40
 # its network is beside those of the nodes
 REDIS_PLACE = len(PLACES)
 
@@ -161,6 +165,14 @@ class Scene:
             tally.down_at = down_at
         tally.details.append(f"node{self.place + 1}: from {began - crowd.began:.3f} on, all ready at {ended - crowd.began:.3f}")
         crowd.serve(plan.margin)
+
+    def await_traffic(self):
+        """In a fault's thread: returns once each publisher has more acknowledgements, and each restless client has moved twice."""
+        marks = [(each, len(each.acknowledged) + TRAFFIC_MESSAGES) for each in self.senders]
+        moves = [(each, each.connections + 2) for each in self.crowd.clients if each.stay < math.inf]
+        deadline = Deadline("messages flow and sessions move", READY_SECONDS)
+        while any(len(each.acknowledged) < mark for each, mark in marks) or any(each.connections < mark for each, mark in moves):
+            deadline.pause()
 
     def let_roam(self, places):
         for client in self.crowd.clients:
@@ -296,6 +308,14 @@ def restarted_in_turn(cluster, place):
     yield
 
 
+def restart_all(scene):
+    scene.begin()
+    if scene.plan.previous:
+        scene.endure(upgraded_in_turn(scene.cluster, scene.place, scene.await_traffic))
+    else:
+        scene.endure(restarted_in_turn(scene.cluster, scene.place))
+
+
 @contextlib.contextmanager
 def lossy(cluster, place, directions, percent=100):
     """`directions` are (sender, receiver), counted from `place` on."""
@@ -339,7 +359,7 @@ FAULTS = {
         for one, other in DIRECTIONS
     },
     "loss-30-percent": Fault(anyone, plain(lossy, DIRECTIONS, 30), 15, (), needs_network=True),
-    "rolling-restart": Fault(anyone, plain(restarted_in_turn), 0, PLACES),
+    "rolling-restart": Fault(anyone, restart_all, 0, PLACES),
     **OF_REPLICAS,
 }
 
@@ -359,7 +379,9 @@ def run(plan, network=None, parent=TARGET):
     fault = FAULTS[plan.fault]
     timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s", "holder-timeout": f"{plan.holder_timeout}s"}
     keys = {**timeouts, "lease": f"{min(LEASE_SECONDS, plan.dead_node_timeout // 3)}s"}
-    if replicas := 1 if plan.fault == "replicas-on-off" and not plan.previous else plan.replicas:
+    # a release without copies does not know the key
+    knows_replicas = not plan.previous or level_of(plan.previous) >= REPLICAS
+    if replicas := 1 if plan.fault == "replicas-on-off" and knows_replicas else plan.replicas:
         keys["replicas"] = replicas
     settings = {"store": plan.store, "cluster": keys, "program": plan.previous, "shards": plan.shards}
     with (

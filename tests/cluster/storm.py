@@ -23,6 +23,7 @@ from cluster.faults import follower
 from cluster.figures import await_equal_tables, client, running
 from cluster.fleet import PATIENCE_SECONDS, await_rest, highest, wave
 from cluster.sessions import admitted, leave
+from cluster.upgrade import LARGE_CLUSTERS, LEVEL, await_new_level, level_of
 from harness import V5, Deadline, unique
 from harness.broker import ExitedAtStart, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.cluster import Cluster
@@ -35,8 +36,6 @@ MIB = 1 << 20
 FILTERS_PER_CLIENT = 1000
 # of the scenarios that do not use corqtt-bench
 SMALL_FLEET = 600
-# the highest that the binary under test speaks
-PROTOCOL_LEVEL = 6
 # a node that has just started keeps joining all others through gossip
 STARTING_SECONDS = 32
 IDLE_SECONDS = 15
@@ -239,19 +238,26 @@ def idle(asked: argparse.Namespace) -> Figures:
 
 
 def upgrade(asked: argparse.Namespace) -> Figures:
-    """A cluster of the previous release is upgraded a node at a time, and then refuses that release."""
+    """A cluster of the previous release is upgraded a node at a time, and refuses that release if the level rises."""
     with running(program=asked.previous) as cluster:
         names = [unique("c") for _ in range(SMALL_FLEET)]
         wave(cluster, names)
-        before = highest(cluster, "corqtt_cluster_protocol_level")
+        before, after = highest(cluster, LEVEL), level_of(binary())
         cluster.settings["program"] = binary()
         for place in range(3):
             cluster.nodes[place].stop()
             cluster.bring_back(place)
             cluster.await_ready()
             yield from serves(cluster, f"{place + 1} of 3 upgraded", names, shift=place + 1)
-            level = highest(cluster, "corqtt_cluster_protocol_level")
-            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", PROTOCOL_LEVEL if place == 2 else before)
+            if place == 2:
+                await_new_level(cluster)
+            level = highest(cluster, LEVEL)
+            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", after if place == 2 else before)
+        if after == before:
+            cluster.nodes.append(cluster.spawn(3, program=asked.previous))
+            cluster.await_ready()
+            yield from serves(cluster, "a node of the previous release has joined", names, shift=1)
+            return
         # so that it is up without its cluster
         cluster.cluster["minority-start"] = True
         cluster.nodes.append(cluster.spawn(3, program=asked.previous))
@@ -272,7 +278,7 @@ def fan_in(cluster: Cluster, publishers: int) -> int:
 
 
 def upgrade_and_grow(asked: argparse.Namespace) -> Figures:
-    """Twelve nodes of the previous release are upgraded, two of them to 64 shards. A 13th node can join only afterwards."""
+    """Twelve nodes of the previous release are upgraded, two of them to 64 shards. A 13th node joins afterwards."""
     with running(count=12, program=asked.previous) as cluster:
         names = [unique("c") for _ in range(SMALL_FLEET)]
         wave(cluster, names)
@@ -287,16 +293,15 @@ def upgrade_and_grow(asked: argparse.Namespace) -> Figures:
         yield Figure("messages of 300 of its clients that reach another node", fan_in(cluster, 300), "=", 300)
         for place in range(1, 11):
             upgrade_node(place)
-        try:
-            cluster.nodes.append(cluster.spawn(12, program=binary()))
-            is_told = False
-        except ExitedAtStart as exited:
-            is_told = "upgrade all members" in str(exited)
-        yield Figure("11 of 12 upgraded: a 13th node exits and logs the next step", is_told, "=", 1)
+        if level_of(asked.previous) < LARGE_CLUSTERS:
+            try:
+                cluster.nodes.append(cluster.spawn(12, program=binary()))
+                is_told = False
+            except ExitedAtStart as exited:
+                is_told = "upgrade all members" in str(exited)
+            yield Figure("11 of 12 upgraded: a 13th node exits and logs the next step", is_told, "=", 1)
         upgrade_node(11)
-        deadline = Deadline("the protocol level rises")
-        while highest(cluster, "corqtt_cluster_protocol_level") < PROTOCOL_LEVEL:
-            deadline.pause()
+        await_new_level(cluster)
         cluster.nodes.append(cluster.spawn(12, program=binary()))
         yield from serves(cluster, "13 nodes", names, shift=2)
 

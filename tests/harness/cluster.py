@@ -153,7 +153,7 @@ class Cluster:
 
     @property
     def is_replicated(self):
-        return self.store in ("redb", "fjall") and self.cluster.get("replicas") != 1 and not self.settings.get("program")
+        return self.store in ("redb", "fjall") and self.cluster.get("replicas") != 1
 
     def stores(self, place=0):
         """What a node says of each store and its copies, by the name of the store's node."""
