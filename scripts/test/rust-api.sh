@@ -43,9 +43,18 @@ if [ ! -d "$released" ]; then
 fi
 document . "$WORK/current"
 
+cargo check "${FLAGS[@]}" --test reexports
+
 status=0
 for baseline in "$released"/*.json; do
+  crate=$(basename "$baseline" .json)
+  if [ "$crate" = corqtt ]; then
+    python3 scripts/test/reexports.py "$baseline" "$WORK/current/corqtt.json" >"$WORK/corqtt.json"
+    baseline=$WORK/corqtt.json
+  elif grep -qs '^description = "Internal' {src,tests}/"${crate#corqtt_}"/Cargo.toml; then
+    continue
+  fi
   "$CARGO_TARGET_DIR/tools/bin/cargo-semver-checks" semver-checks --release-type minor \
-    --baseline-rustdoc "$baseline" --current-rustdoc "$WORK/current/${baseline##*/}" || status=1
+    --baseline-rustdoc "$baseline" --current-rustdoc "$WORK/current/$crate.json" || status=1
 done
 exit "$status"
