@@ -834,6 +834,8 @@ mod denied;
 mod events;
 #[path = "shards/frozen.rs"]
 mod frozen;
+#[path = "shards/interruption.rs"]
+mod interruption;
 #[path = "shards/limits.rs"]
 mod limits;
 #[path = "shards/nodes.rs"]

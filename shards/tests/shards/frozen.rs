@@ -24,20 +24,30 @@ pub(super) struct Frozen {
 impl Frozen {
     /// Runs `test` on a thread of its own, whose clock moves only with [`Self::advance`].
     pub(super) fn run(shards: u8, test: impl FnOnce(&mut Self) + Send) {
+        Self::run_equipped(shards, |_| {}, |_| {}, test);
+    }
+
+    /// As [`Self::run`]. `change` edits the configuration, and `equip` each shard's [`Ports`].
+    pub(super) fn run_equipped(
+        shards: u8,
+        change: impl FnOnce(&mut Config) + Send,
+        equip: impl Fn(&mut Ports) + Send,
+        test: impl FnOnce(&mut Self) + Send,
+    ) {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 simulated::set(Clocks {
                     boottime_ns: boottime_ns(),
                     wall_ns: wall_ns(),
                 });
-                test(&mut Self::new(shards));
+                test(&mut Self::new(shards, change, equip));
             });
         });
     }
 
-    fn new(shards: u8) -> Self {
+    fn new(shards: u8, change: impl FnOnce(&mut Config), equip: impl Fn(&mut Ports)) -> Self {
         let setup = setup(shards, Runtime::Epoll, false);
-        let (config, store) = (config(setup, |_| {}), Recording::default());
+        let (config, store) = (config(setup, change), Recording::default());
         let mailboxes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
         let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
@@ -46,6 +56,7 @@ impl Frozen {
             let mut ports = ports(shard, setup, &inboxes, inbox, &admission);
             ports.store = Box::new(store.clone());
             ports.copies = copies.clone();
+            equip(&mut ports);
             Shard::new(ShardId(shard), config.clone(), ports).expect("a shard")
         });
         Self {

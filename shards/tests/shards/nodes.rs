@@ -22,6 +22,8 @@ use super::*;
 
 #[path = "nodes/backpressure.rs"]
 mod backpressure;
+#[path = "nodes/cut.rs"]
+mod cut;
 #[path = "nodes/durability.rs"]
 mod durability;
 
