@@ -40,7 +40,8 @@ pub use core::{
     CoreEvent, CoreExtensions, CoreMetrics, CoreSettings, CoreStatus, Credentials,
     DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
     OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Roster, StatisticsAsked,
-    StopMode, Surroundings, begin, forget_if_removed, found_offline, is_member_directory,
+    StopMode, Surroundings, begin, begin_with, forget_if_removed, found_offline,
+    is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};

@@ -12,6 +12,11 @@ pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
+    if let Some(process) = corqtt_port::simulation::process() {
+        let (done, is_done) = tokio::sync::oneshot::channel();
+        process.spawn_blocking(Box::new(move || drop(done.send(work()))));
+        return is_done.await.expect("a panic ends the simulation");
+    }
     #[cfg(feature = "doubles")]
     if corqtt_port::kernel::simulated::is_here() {
         return work();

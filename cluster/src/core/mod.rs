@@ -58,7 +58,7 @@ pub use event::{CoreEvent, OwnRows};
 pub use handle::Proposer;
 pub use local_node::is_member_directory;
 pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
-pub use node::{Opened, StopMode, begin};
+pub use node::{Opened, StopMode, begin, begin_with};
 pub use records::RecordError;
 pub use recovery::{Recovery, found_offline};
 pub use rejoin::forget_if_removed;

@@ -105,7 +105,12 @@ pub async fn begin(
     begin_with(settings, extensions, rows, on_event, carrier, surroundings).await
 }
 
-pub(super) async fn begin_with(
+/// As [`begin`], with everything that a node may have beside its settings.
+///
+/// # Errors
+/// An address, the credentials or the Raft directory cannot be used.
+#[doc(hidden)]
+pub async fn begin_with(
     settings: CoreSettings,
     extensions: CoreExtensions,
     rows: impl FnMut() -> OwnRows + Send + 'static,

@@ -71,6 +71,7 @@ impl Shared {
         if !is_over || row.node == self.me || self.is_heard(row.node) {
             return Some(Namesake::Alive);
         }
+        corqtt_port::simulation::reached("an empty node replaces a dead one");
         let sessions = self.sessions_held_by(row.node);
         // refused if the member has started again meanwhile
         let removal = Entry::NodeRemoved {

@@ -62,6 +62,10 @@ impl MainRaft for Links {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        if let Some(process) = corqtt_port::simulation::process() {
+            process.spawn(task);
+            return Ok(());
+        }
         let cpus = self.cpus;
         let run = move || {
             if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {

@@ -22,6 +22,7 @@ use corqtt_port::handover::{Ask, Filter, Reply, Step};
 use corqtt_port::orphan::{ForwardTargets, OrphanedStore};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::Batch;
+use corqtt_port::simulation::reached;
 use corqtt_topics::ShardId;
 use corqtt_wire::{decode_page, decode_publishes, encode_page, encode_publishes, encode_session};
 use futures_util::future::{BoxFuture, join_all};
@@ -151,6 +152,7 @@ impl HandOvers {
     ) -> Outcome<Response> {
         if to != self.proposer.me() {
             let adopter = self.adopter(to)?;
+            reached("one adopter delivers to another");
             adopter.release().await?;
             adopter.receive(dead, entries).await?;
             adopter.with(|store, targets| store.settle(targets)).await?;
@@ -214,6 +216,7 @@ impl Adopter {
     pub(super) async fn run(&self) {
         let (name, proposer) = (self.name.as_str(), &self.node.proposer);
         let sessions = proposer.sessions_held_by(self.dead);
+        reached("an adoption begins");
         log::warn!(node = name, sessions = sessions; "this node adopts the sessions of a dead one");
         loop {
             match self.adopt_all().await {
@@ -230,6 +233,7 @@ impl Adopter {
         while self.goes_on() {
             let is_whole = self.collect_last().await.is_ok();
             if self.deliver().await && is_whole && self.propose_adopted(true).await.is_ok() {
+                reached("an adoption is finalised");
                 return log::info!(node = name; "nothing is left of a dead node: it can be removed without a loss");
             }
             sleep(TIDY_PERIOD).await;
@@ -383,6 +387,7 @@ impl Adopter {
             .node
             .propose(&first.client_id, first.began, Stage::Cut)
             .await?;
+        reached("an adopter has cut its sessions over");
         let is_whole = self.collect(cut).await?;
         self.node.no_death_since(death)?;
         let long = &self.long_queues().await?;
@@ -640,6 +645,7 @@ impl Adopter {
                 Ok(done)
             }
             (Err(error), _) => {
+                reached("an adoption is interrupted");
                 log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
                 Err(HandOverError::Unreachable)
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corqtt_port::simulation::{reached, scaled};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -51,15 +52,21 @@ impl LocalReplica {
             .get(&self.owner)
             .is_some_and(|owner| {
                 let placement = &owner.placement;
-                placement.leader == sender
+                let follows = placement.leader == sender
                     && placement.replicas.contains_key(&self.id())
-                    && !placement.is_primary(self.owner, self.id())
+                    && !placement.is_primary(self.owner, self.id());
+                if sender != placement.leader {
+                    reached("a replica refuses a leader that is not named");
+                    assert!(!follows, "rule 1: a replica answers only the named leader");
+                }
+                follows
             })
     }
 
     async fn answer(self: &Arc<Self>, request: Bytes, is_full: bool) -> Option<Answer> {
         let (sender, request, mut rows) = Request::decode(&request)?;
         while !rows.is_empty() && self.is_far_behind() {
+            reached("entries wait for a follower's engine");
             sleep(APPLIED_POLL).await;
         }
         self.follows(sender).then_some(())?;
@@ -82,6 +89,7 @@ impl LocalReplica {
             | Request::Page(_)
                 if is_full =>
             {
+                reached("a follower without room refuses");
                 None
             }
             Request::Append {
@@ -110,6 +118,7 @@ impl LocalReplica {
             }
             Request::Install(vote, meta) => {
                 if self.needs_snapshot(index_of(meta.last_log_id))? {
+                    reached("a snapshot is installed");
                     self.log().set_snapshot(meta.clone());
                 }
                 let installed = raft.install_full_snapshot(vote, snapshot(meta)).await;
@@ -122,7 +131,7 @@ impl LocalReplica {
         let (following, log) = (*self.following(), self.log());
         !following.is_full
             && following.applied < log.committed()
-            && log.bytes_after(following.applied) > UNAPPLIED_BYTES_MAX
+            && log.bytes_after(following.applied) > scaled(UNAPPLIED_BYTES_MAX)
     }
 
     /// False if the snapshot at `index` is installed. A replica takes one snapshot in its life: with a second one it would
@@ -133,6 +142,7 @@ impl LocalReplica {
             None if [0, index].contains(&self.source().synced()) => Some(true),
             Some(_) if self.log().committed() >= index => Some(false),
             _ => {
+                reached("a replica would need a second snapshot");
                 self.fail("it is further behind than its leader's log reaches");
                 None
             }
@@ -144,9 +154,18 @@ impl LocalReplica {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         match &outcome {
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                self.following().is_full = true
+                reached("a follower's write finds the disk full");
+                self.following().is_full = true;
             }
-            Err(error) => self.fail(error),
+            Err(error) => {
+                debug_assert_ne!(
+                    error.kind(),
+                    StorageFull,
+                    "rule 6: a full disk ends no replica"
+                );
+                reached("a replica fails on an error");
+                self.fail(error);
+            }
             Ok(_) => {}
         }
         outcome.ok()
@@ -172,7 +191,9 @@ impl LocalReplica {
                     break APPLY_PERIOD;
                 }
             };
-            if pause == FULL_RETRY || self.log().bytes_after(committed) < UNAPPLIED_BYTES_MAX / 8 {
+            if pause == FULL_RETRY
+                || self.log().bytes_after(committed) < scaled(UNAPPLIED_BYTES_MAX) / 8
+            {
                 sleep(pause).await;
             } else {
                 sleep(APPLIED_POLL).await;

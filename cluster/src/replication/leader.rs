@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corqtt_port::kernel;
+use corqtt_port::simulation::{reached, scaled};
 use openraft::{ChangeMembers, EmptyNode, Raft};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -70,6 +71,7 @@ impl Leader {
         let voters = (is_idle && members.get_joint_config().len() == 1)
             .then(|| members.voter_ids().collect());
         if is_idle && let Some(change) = next_change(placement, &members) {
+            reached("a group changes its members");
             let raft = raft.clone();
             // a change that fails is found to be due again
             self.change
@@ -84,6 +86,7 @@ impl Leader {
         if let Some((id, _)) =
             returned.filter(|(_, of)| of.matched == last && self.change.is_empty())
         {
+            reached("an adopter names the owner's new replica");
             let mut next = placement.clone();
             next.name(*id);
             next.returns = next.returns.saturating_add(1);
@@ -150,9 +153,13 @@ fn lags_too_far(replica: &LocalReplica, follower: &Follower) -> bool {
         .saturating_sub(log.bytes_after(log.committed()));
     let entries = log.committed().saturating_sub(from);
     let sent = follower.transfer.bytes;
-    bytes > LAG_BYTES_MAX + 2 * sent
+    let is_too_far = bytes > scaled(LAG_BYTES_MAX) + 2 * sent
         || entries * ENTRY_BYTES_MIN > LAG_BYTES_MAX + sent / 16
-        || bytes > 4 * SEGMENT_BYTES && bytes > log.free_bytes() / DISK_PART
+        || bytes > 4 * scaled(SEGMENT_BYTES) && bytes > log.free_bytes() / DISK_PART;
+    if is_too_far {
+        reached("a follower lags too far");
+    }
+    is_too_far
 }
 
 /// The next change that brings Raft's members closer to the placement.

@@ -10,6 +10,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use corqtt_port::files::files;
+use corqtt_port::simulation::reached;
 use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
     StoredMembership, Vote,
@@ -186,7 +188,14 @@ impl Log {
     }
 
     pub(super) fn truncate(&mut self, from: u64) -> io::Result<()> {
-        self.write_synced(Head::Truncated(from))
+        reached("entries are replaced");
+        self.write_synced(Head::Truncated(from))?;
+        let replaced = self.last_rows().filter(|id| id.index >= from);
+        debug_assert!(
+            replaced.is_none_or(|id| !self.is_last_written(id)),
+            "rule 5: a replaced entry does not count once the log is purged"
+        );
+        Ok(())
     }
 
     pub(super) fn save_vote(&mut self, vote: Vote<ReplicaId>) -> io::Result<()> {
@@ -194,6 +203,7 @@ impl Log {
     }
 
     pub(super) fn purge(&mut self, upto: Id) -> io::Result<()> {
+        reached("a log is purged");
         let meta = match self.snapshot.last_log_id == Some(upto) {
             true => self.snapshot.clone(),
             false => self.meta_at(upto.index),
@@ -206,6 +216,10 @@ impl Log {
         let done = index_of(self.snapshot.last_log_id);
         upto >= done + PURGED_ENTRIES_MIN
             || upto > done && self.segments.has_segment_below(self.position_after(upto))
+    }
+
+    pub(super) const fn is_synced(&self) -> bool {
+        self.segments.is_synced()
     }
 
     pub(super) const fn vote(&self) -> Option<Vote<ReplicaId>> {
@@ -226,6 +240,11 @@ impl Log {
 
     pub(super) const fn replaced_rows(&self) -> Option<Id> {
         self.index.replaced_rows
+    }
+
+    /// Whether no other leader has replaced an entry or written rows since. Only that tells its fate after a purge.
+    pub(super) fn is_last_written(&self, id: Id) -> bool {
+        self.last_rows() <= Some(id) && self.replaced_rows() != Some(id)
     }
 
     pub(super) const fn last_rows(&self) -> Option<Id> {
@@ -359,14 +378,14 @@ impl ReplicaLog {
             (index.vote, index.committed) = (Some(Vote::new(1, id)), 1);
         }
         let segments = Segments::create(&replica.join(DIRECTORY), &index.state())?;
-        segments::sync_directory(replica)?;
+        files().sync_directory(replica)?;
         Ok(Self::new(segments, index))
     }
 
     /// Whether this is the directory of a replica with a log.
     #[must_use]
     pub fn exists(replica: &Path) -> bool {
-        replica.join(DIRECTORY).is_dir()
+        files().is_dir(&replica.join(DIRECTORY))
     }
 
     /// Opens the log in a replica's directory.

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use corqtt_port::simulation::reached;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::log::Members;
@@ -30,7 +31,10 @@ pub(super) fn claim(
     if placement.is_primary(node, id) {
         // the adopter has written nothing, and does not seem to win its election
         next.lead_alone(id);
-        return (named_for >= view.dead_node).then_some(next);
+        return (named_for >= view.dead_node).then(|| {
+            reached("an owner takes its store from an adopter that was never elected");
+            next
+        });
     }
     let leader = placement.replicas.get(&placement.leader)?;
     let is_live = view.own().row.is_live;

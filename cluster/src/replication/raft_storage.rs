@@ -92,7 +92,10 @@ impl RaftLogStorage<Types> for RaftStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote<ReplicaId>) -> Outcome<()> {
-        self.0.log().lock().save_vote(*vote).map_err(failed)
+        let mut log = self.0.log().lock();
+        log.save_vote(*vote).map_err(failed)?;
+        assert!(log.is_synced(), "rule 3: a vote is synced before it counts");
+        Ok(())
     }
 
     /// Returns the vote as uncommitted, so that a restarted leader has to win an election.
@@ -116,7 +119,14 @@ impl RaftLogStorage<Types> for RaftStorage {
     where
         I: IntoIterator<Item = Entry<Types>, IntoIter: Send> + Send,
     {
-        flushed.log_io_completed(self.0.log().lock().append(entries));
+        let mut log = self.0.log().lock();
+        let appended = log.append(entries);
+        assert!(
+            appended.is_err() || log.is_synced(),
+            "rule 3: an entry is synced before it counts"
+        );
+        drop(log);
+        flushed.log_io_completed(appended);
         Ok(())
     }
 

@@ -80,6 +80,8 @@ pub(super) struct LocalReplica {
     pub(super) raft: tokio::sync::Mutex<Option<Raft<Types>>>,
     followers: Mutex<BTreeMap<ReplicaId, Follower>>,
     following: Mutex<Following>,
+    /// The term of the last vote that an earlier process has cast.
+    opened_term: u64,
 }
 
 impl LocalReplica {
@@ -90,7 +92,9 @@ impl LocalReplica {
         writer: LogWriter,
         engine: Option<Arc<dyn ReplicaEngine>>,
     ) -> Self {
+        let vote = writer.log().lock().vote();
         Self {
+            opened_term: vote.map_or(0, |vote| vote.leader_id.term),
             host,
             owner,
             directory,
@@ -136,6 +140,13 @@ impl LocalReplica {
 
     pub(super) fn set_leader(&self, raft: Option<&Raft<Types>>) {
         if raft.is_some() != self.leads() {
+            if let Some(raft) = raft {
+                let term = raft.metrics().borrow().current_term;
+                assert!(
+                    term > self.opened_term,
+                    "rule 4: a restarted leader wins a new election"
+                );
+            }
             self.writer
                 .progress()
                 .send_modify(|progress| progress.leader = raft.cloned());

@@ -9,14 +9,12 @@
 //! Integers are little endian. Disk space is allocated before it is written, because openraft takes a failed write as fatal.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::io::Errno;
+use corqtt_port::files::{File, Open, files};
+use corqtt_port::simulation::{reached, scaled};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The last byte is the format's version.
@@ -56,7 +54,9 @@ pub(super) fn read(bodies: &[Located]) -> io::Result<Vec<Bytes>> {
         let (first, last) = (&run[0], run[run.len() - 1].extent);
         let from = first.extent.position;
         let mut bytes = vec![0; (last.position - from) as usize + last.bytes as usize];
-        File::open(&first.path)?.read_exact_at(&mut bytes, from - first.start)?;
+        files()
+            .open(&first.path, Open::Read)?
+            .read_exact_at(&mut bytes, from - first.start)?;
         let bytes = Bytes::from(bytes);
         for Located { extent, path, .. } in run {
             let at = (extent.position - from) as usize;
@@ -71,14 +71,11 @@ pub(super) fn read(bodies: &[Located]) -> io::Result<Vec<Bytes>> {
 }
 
 pub(super) fn damaged(path: &Path) -> io::Error {
+    reached("a log is damaged");
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("{} is damaged", path.display()),
     )
-}
-
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 #[derive(Debug)]
@@ -92,23 +89,21 @@ pub(super) struct Segments {
 /// The segment that is appended to.
 #[derive(Debug)]
 struct Tail {
-    file: File,
+    file: Box<dyn File>,
     start: u64,
     bytes: u64,
     allocated: u64,
     /// What a power cut would leave.
-    #[cfg(test)]
     synced: u64,
 }
 
 impl Tail {
-    const fn new(file: File, start: u64, bytes: u64) -> Self {
+    const fn new(file: Box<dyn File>, start: u64, bytes: u64) -> Self {
         Self {
             file,
             start,
             bytes,
             allocated: bytes,
-            #[cfg(test)]
             synced: bytes,
         }
     }
@@ -116,20 +111,24 @@ impl Tail {
     /// Creates a segment whose first record has `head`. A crash leaves all of it or none.
     fn create(directory: &Path, start: u64, head: &[u8]) -> io::Result<Self> {
         let draft = directory.join("new");
-        let mut tail = Self::new(File::create(&draft)?, start, MAGIC.len() as u64);
-        tail.allocate(RESERVE_BYTES + SLACK_BYTES)?;
+        let mut tail = Self::new(
+            files().open(&draft, Open::Truncate)?,
+            start,
+            MAGIC.len() as u64,
+        );
+        tail.allocate(scaled(RESERVE_BYTES) + SLACK_BYTES)?;
         tail.file.write_all_at(MAGIC, 0)?;
         tail.append(head, &[])?;
         tail.sync()?;
-        fs::rename(draft, path_of(directory, start))?;
+        files().rename(&draft, &path_of(directory, start))?;
         Ok(tail)
     }
 
     fn allocate(&mut self, bytes: u64) -> io::Result<()> {
         if self.bytes + bytes > self.allocated {
-            match fallocate(&self.file, FallocateFlags::KEEP_SIZE, self.bytes, bytes) {
-                Ok(()) | Err(Errno::OPNOTSUPP) => self.allocated = self.bytes + bytes,
-                Err(error) => return Err(error.into()),
+            match self.file.allocate(self.bytes, bytes, true) {
+                Err(error) if error.kind() != io::ErrorKind::Unsupported => return Err(error),
+                _ => self.allocated = self.bytes + bytes,
             }
         }
         Ok(())
@@ -142,6 +141,10 @@ impl Tail {
             bytes: u32::try_from(body.len()).map_err(io::Error::other)?,
             checksum: xxh3_64(body),
         };
+        debug_assert!(
+            body.is_empty() || body_at + body.len() as u64 <= self.allocated,
+            "rule 6: rows get their room before Raft sees them"
+        );
         let mut record = vec![0; 8];
         record.extend((head.len() as u32).to_le_bytes());
         record.extend(extent.bytes.to_le_bytes());
@@ -159,13 +162,10 @@ impl Tail {
         Ok(extent)
     }
 
-    #[cfg(not(test))]
     fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    #[cfg(test)]
-    fn sync(&mut self) -> io::Result<()> {
+        if !cfg!(test) {
+            self.file.sync()?;
+        }
         self.synced = self.bytes;
         Ok(())
     }
@@ -187,7 +187,7 @@ fn path_of(directory: &Path, start: u64) -> PathBuf {
 
 /// The head and body of the record at `at` in a segment of `length` bytes; `None` if no intact record begins there.
 fn record_at(
-    file: &File,
+    file: &dyn File,
     start: u64,
     at: u64,
     length: u64,
@@ -217,9 +217,9 @@ fn record_at(
 impl Segments {
     /// Creates the directory and the first segment.
     pub(super) fn create(directory: &Path, head: &[u8]) -> io::Result<Self> {
-        fs::create_dir(directory)?;
+        files().create_dir(directory)?;
         let last = Tail::create(directory, 0, head)?;
-        sync_directory(directory)?;
+        files().sync_directory(directory)?;
         Ok(Self {
             directory: directory.to_owned(),
             sealed: VecDeque::new(),
@@ -233,22 +233,19 @@ impl Segments {
         mut each: impl FnMut(&[u8], Extent) -> io::Result<()>,
     ) -> io::Result<Self> {
         let mut starts = Vec::new();
-        for entry in fs::read_dir(directory)? {
-            starts.extend(u64::from_str_radix(
-                &entry?.file_name().to_string_lossy(),
-                16,
-            ));
+        for name in files().list(directory)? {
+            starts.extend(u64::from_str_radix(&name.to_string_lossy(), 16));
         }
         starts.sort_unstable();
         let mut scan = |start: u64, is_last: bool| {
             let path = path_of(directory, start);
-            let file = File::options().read(true).write(true).open(&path)?;
-            let (length, mut magic) = (file.metadata()?.len(), [0; MAGIC.len()]);
+            let file = files().open(&path, Open::Write)?;
+            let (length, mut magic) = (file.bytes()?, [0; MAGIC.len()]);
             if file.read_exact_at(&mut magic, 0).is_err() || magic != *MAGIC {
                 return Err(damaged(&path));
             }
             let (mut at, mut body) = (MAGIC.len() as u64, Vec::new());
-            while let Some((head, extent)) = record_at(&file, start, at, length)? {
+            while let Some((head, extent)) = record_at(&*file, start, at, length)? {
                 if is_last {
                     body.resize(extent.bytes as usize, 0);
                     file.read_exact_at(&mut body, extent.position - start)?;
@@ -262,6 +259,7 @@ impl Segments {
             if at == MAGIC.len() as u64 || at < length && !is_last {
                 return Err(damaged(&path));
             } else if at < length {
+                reached("a torn end of a log is cut off");
                 file.set_len(at)?;
             }
             Ok(Tail::new(file, start, at))
@@ -273,7 +271,7 @@ impl Segments {
         let mut last = scan(start, true)?;
         // a killed process may have left records that only the page cache has
         last.sync()?;
-        sync_directory(directory)?;
+        files().sync_directory(directory)?;
         Ok(Self {
             directory: directory.to_owned(),
             sealed: starts.into(),
@@ -284,20 +282,19 @@ impl Segments {
     /// Allocates space for records of this size. If a new segment begins, its first record has `head`.
     pub(super) fn reserve(&mut self, bytes: u64, head: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         // without room for a new segment, the last one still has its reserve
-        if self.last.bytes >= SEGMENT_BYTES
+        if self.last.bytes >= scaled(SEGMENT_BYTES)
             && let Ok(next) = Tail::create(&self.directory, self.end(), &head())
         {
             let sealed = std::mem::replace(&mut self.last, next);
             self.sealed.push_back(sealed.start);
-            sync_directory(&self.directory)?;
+            files().sync_directory(&self.directory)?;
             sealed.file.set_len(sealed.bytes)?;
         }
-        let ahead = bytes + SLACK_BYTES + RESERVE_BYTES;
-        if self.last.bytes + ahead > self.last.allocated
-            && self.free_bytes() > ahead + RESERVE_BYTES
-        {
+        let reserve = scaled(RESERVE_BYTES);
+        let ahead = bytes + SLACK_BYTES + reserve;
+        if self.last.bytes + ahead > self.last.allocated && self.free_bytes() > ahead + reserve {
             // only the allocation below has to succeed
-            let _ = self.last.allocate(ahead + RESERVE_BYTES);
+            let _ = self.last.allocate(ahead + reserve);
         }
         self.last.allocate(bytes + SLACK_BYTES)
     }
@@ -309,6 +306,10 @@ impl Segments {
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.last.sync()
+    }
+
+    pub(super) const fn is_synced(&self) -> bool {
+        self.last.synced == self.last.bytes
     }
 
     pub(super) fn locate(&self, extent: Extent) -> Located {
@@ -330,7 +331,7 @@ impl Segments {
         while self.has_segment_below(position)
             && let Some(start) = self.sealed.pop_front()
         {
-            fs::remove_file(path_of(&self.directory, start))?;
+            files().remove_file(&path_of(&self.directory, start))?;
         }
         Ok(())
     }
@@ -342,9 +343,6 @@ impl Segments {
 
     /// The disk's free space; unlimited if the file system does not say.
     pub(super) fn free_bytes(&self) -> u64 {
-        let disk = statvfs(&self.directory)
-            .ok()
-            .filter(|disk| disk.f_blocks > 0);
-        disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        files().free_bytes(&self.directory).unwrap_or(u64::MAX)
     }
 }

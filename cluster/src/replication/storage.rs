@@ -1,18 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What replication needs from the node's storage engines, and the names of the replicas' directories.
 
-use std::fs::{self, File};
+use std::ffi::OsStr;
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corqtt_port::files::{Open, files};
 use corqtt_port::orphan::OrphanedStore;
 
 use super::log::ReplicaLog;
-use super::segments::sync_directory;
 use super::writer::LogWriter;
 use crate::machine::ReplicaId;
 
@@ -102,35 +101,32 @@ pub(super) fn create_directory(
     let is_plain = |of: &char| of.is_ascii_alphanumeric() || "-_.".contains(*of);
     let owner: String = owner.chars().filter(is_plain).take(64).collect();
     let path = parent.join(format!("{cluster:016x}-{id:016x}-{owner}"));
-    if path.try_exists()? {
-        fs::remove_dir_all(&path)?;
+    match files().remove_dir_all(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
     }
     // the replicas hold clients' messages, so only their owner may read them
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&path)?;
-    sync_directory(parent)?;
-    sync_directory(&parent.join(".."))?;
+    files().create_private_dirs(&path)?;
+    files().sync_directory(parent)?;
+    files().sync_directory(&parent.join(".."))?;
     Ok(path)
 }
 
 /// The cluster id, replica id and path of each replica below `parent`.
 pub(super) fn list(parent: &Path) -> impl Iterator<Item = (u64, ReplicaId, PathBuf)> + use<> {
-    fs::read_dir(parent)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(parse)
+    let (names, parent) = (files().list(parent).unwrap_or_default(), parent.to_owned());
+    names.into_iter().filter_map(move |name| {
+        let (cluster, id) = parse(&name)?;
+        Some((cluster, id, parent.join(name)))
+    })
 }
 
-fn parse(entry: fs::DirEntry) -> Option<(u64, ReplicaId, PathBuf)> {
-    let name = entry.file_name();
+fn parse(name: &OsStr) -> Option<(u64, ReplicaId)> {
     let mut ids = name
         .to_str()?
         .split('-')
         .map(|id| u64::from_str_radix(id, 16).ok());
-    Some((ids.next()??, ids.next()??, entry.path()))
+    Some((ids.next()??, ids.next()??))
 }
 
 /// The directory of a replica below [`ReplicationSettings::directory`].
@@ -143,9 +139,11 @@ pub fn find_replica(parent: &Path, id: u64) -> Option<PathBuf> {
 
 /// Whether a replica's directory is gone. A failure to look does not count.
 pub(super) fn is_missing(parent: &Path, id: ReplicaId) -> bool {
-    match fs::read_dir(parent) {
-        Ok(mut entries) => entries
-            .all(|entry| entry.is_ok_and(|of| parse(of).is_none_or(|(_, other, _)| other != id))),
+    match files().list(parent) {
+        Ok(names) => names
+            .iter()
+            .filter_map(|name| parse(name))
+            .all(|(_, other)| other != id),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
@@ -154,10 +152,10 @@ pub(super) fn is_missing(parent: &Path, id: ReplicaId) -> bool {
 #[must_use]
 pub fn find_returned(parent: &Path) -> Option<(u64, PathBuf, PathBuf)> {
     let mut all = list(parent).map(|(_, id, path)| (id, path.clone(), path.join(RETURNED)));
-    all.find(|(.., note)| note.is_file())
+    all.find(|(.., note)| files().is_file(note))
 }
 
 pub(super) fn note_returned(directory: &Path) -> io::Result<()> {
-    File::create(directory.join(RETURNED))?;
-    sync_directory(directory)
+    files().open(&directory.join(RETURNED), Open::Truncate)?;
+    files().sync_directory(directory)
 }

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use corqtt_port::files::files;
 use corqtt_port::kernel;
+use corqtt_port::simulation::reached;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -143,6 +145,7 @@ impl Supervisor {
         }
         if !own.placement.replicas.is_empty() {
             if self.proposal.is_empty() {
+                reached("no copy of a store is left");
                 log::error!(
                     "no copy of this node's store is left: it goes on with what its own disk has"
                 );
@@ -206,6 +209,7 @@ impl Supervisor {
             if self.set_readiness(Readiness::Unconfirmed)
                 | std::mem::take(&mut self.settings.was_replicated)
             {
+                reached("a node starts with a stale or missing store");
                 log::warn!(
                     "this node's store is stale or missing: it takes no clients until it has caught up with the other copies"
                 );
@@ -273,7 +277,8 @@ impl Supervisor {
         let stores = self.host.stores.clone();
         run_blocking(move || stores.set_writer(None)).await?;
         log::info!("this node's store is no longer replicated");
-        find_replica(&self.settings.directory, primary.id()).map_or(Ok(()), std::fs::remove_dir_all)
+        find_replica(&self.settings.directory, primary.id())
+            .map_or(Ok(()), |path| files().remove_dir_all(&path))
     }
 
     fn is_primary(&self, id: ReplicaId) -> bool {
@@ -295,7 +300,8 @@ impl Supervisor {
                     _ if self.is_primary(id) => {}
                     None => self.start_follower(view, owner, id, of.role == Role::New),
                     Some(true) if self.may_give_up(view, owner, id) => {
-                        self.change(owner, |next| next.lose(id))
+                        reached("a node gives up a replica that has failed");
+                        self.change(owner, |next| next.lose(id));
                     }
                     Some(true) => self
                         .running
@@ -424,14 +430,14 @@ impl Supervisor {
                 || view.nodes.values().any(|owner| lists(owner, id));
             if cluster == view.cluster.get()
                 && !is_used
-                && let Err(error) = run_blocking(move || std::fs::remove_dir_all(path)).await
+                && let Err(error) = run_blocking(move || files().remove_dir_all(&path)).await
             {
                 log::warn!(error:% = error; "cannot delete a copy of a store that is no longer needed; the next start tries again");
             }
         }
         if self.running.is_empty() {
             // this succeeds only if the directory is empty
-            let _ = std::fs::remove_dir(&self.settings.directory);
+            let _ = files().remove_dir(&self.settings.directory);
         }
     }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_port::simulation::reached;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::{Raft, RaftMetrics};
@@ -22,8 +23,9 @@ use super::protocol::{Answer, Request};
 use super::replica::LocalReplica;
 use super::storage::note_returned;
 use super::view::{NodeView, View};
-use crate::machine::{Placement, ReplicaId};
+use crate::machine::{Placement, Replica, ReplicaId};
 use crate::raft::Types;
+use crate::threads::run_blocking;
 
 /// For `BRISK_FOR` after a change of its placement, a leader also looks at its group between two views.
 const BRISK_PERIOD: Duration = Duration::from_millis(10);
@@ -45,6 +47,7 @@ pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<In
         () = replica.serve(requests) => {}
         () = replica.apply() => {}
         ended = task.run() => if let Err(error) = ended {
+            reached("a replica fails on an error");
             replica.fail(error);
         }
     }
@@ -128,8 +131,13 @@ impl Task {
         if is_alone && !replica.log().members().0.voter_ids().eq([id]) {
             self.stop_raft().await;
             log::warn!(node = owner.row.name.as_str(); "a store goes on with one copy, until others have caught up");
+            reached("a store goes on with one copy");
             replica.log().force_alone(id)?;
         }
+        debug_assert!(
+            !placement.replicas[&id].votes() || replica.log().last().is_some(),
+            "rule 7: a voter is never created empty"
+        );
         let raft = replica.start_raft().await?;
         let next = match placement.leader == id {
             true => self.lead(&raft, view, owner).await?,
@@ -159,6 +167,9 @@ impl Task {
         let is_stalled = is_elected
             && replica.engine.is_some()
             && self.stalled_for() >= view.dead_node.max(STALL_MIN);
+        if is_stalled {
+            reached("an adopter's followers make no progress");
+        }
         if is_stalled
             || is_blocked
                 && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)))
@@ -169,7 +180,9 @@ impl Task {
         if !is_elected {
             replica.set_leader(None);
             (self.leader, self.stall) = (None, None);
-            match self.canvass(placement, &members).await {
+            let canvassed = self.canvass(placement, &members).await;
+            let is_outrun = canvassed.is_err();
+            match canvassed {
                 Ok(behind) if is_blocked && placement.is_covered(|id, _| behind.contains(&id)) => {
                     next.lead_alone(id)
                 }
@@ -177,11 +190,20 @@ impl Task {
                 Ok(_) => {}
                 Err(ahead) if replica.engine.is_some() => next.name(ahead),
                 Err(_) => {
+                    reached("a primary is older than its copies");
                     log::error!(
                         "this node's store is older than its copies: it is replaced by theirs; check the disk"
                     );
                     next.lose(id);
                 }
+            }
+            if is_outrun {
+                reached("a named replica finds a longer log");
+                let stays = next.leader == id && next.replicas.get(&id).is_some_and(Replica::votes);
+                assert!(
+                    !stays,
+                    "rule 2: a replica that finds a longer log gives way"
+                );
             }
             return Ok(Some(next));
         }
@@ -198,7 +220,8 @@ impl Task {
         } else if replica.owner == view.me && replica.engine.is_some() {
             note_returned(&replica.directory)?;
             if !view.is_stopping {
-                replica.host.stores.restart();
+                let stores = replica.host.stores.clone();
+                run_blocking(move || stores.restart()).await;
             }
         } else {
             let leader = self.leader.get_or_insert_with(|| Leader::new(&replica));
@@ -292,6 +315,14 @@ impl Task {
             let meta = log.meta_at(upto);
             log.set_snapshot(meta);
         }
+        assert!(
+            upto <= replica.source().synced(),
+            "rule 8: the engine has synced what is purged"
+        );
+        assert!(
+            upto <= needed,
+            "rule 8: the other replicas have what is purged"
+        );
         // openraft purges up to each new snapshot; the next step notices if it has stopped
         drop(raft.trigger().snapshot().await);
     }
@@ -301,6 +332,7 @@ async fn elect(raft: &Raft<Types>) {
     let mut metrics = raft.metrics();
     let term = metrics.borrow().current_term;
     let is_decided = |of: &RaftMetrics<_, _>| of.current_term > term && !of.state.is_candidate();
+    reached("a replica stands for election");
     if raft.trigger().elect().await.is_ok() {
         drop(timeout(ELECTION_MAX, metrics.wait_for(is_decided)).await);
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use corqtt_port::simulation::{park, reached};
 use corqtt_quic::BULK_BYTES_MAX;
 use openraft::Raft;
 use tokio::sync::watch;
@@ -269,12 +270,17 @@ impl LogWriter {
         self.wait(|of| of.committed >= id.index).await?;
         // an adopter's entry may have been replaced by another leader's
         let log = self.log.lock();
-        let is_purged = index_of(log.purged()) >= id.index
-            && log.last_rows() <= Some(id)
-            && log.replaced_rows() != Some(id);
-        (is_purged || log.id_at(id.index) == Some(id))
-            .then_some(())
-            .ok_or(WriteError::Deposed)
+        let is_purged = index_of(log.purged()) >= id.index && log.is_last_written(id);
+        if is_purged || log.id_at(id.index) == Some(id) {
+            debug_assert_ne!(
+                log.replaced_rows(),
+                Some(id),
+                "rule 5: a commit waits for its own entry"
+            );
+            return Ok(());
+        }
+        reached("a commit finds its entry replaced");
+        Err(WriteError::Deposed)
     }
 }
 
@@ -295,7 +301,7 @@ fn block_on<T>(
         if let Poll::Ready(done) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return done;
         }
-        std::thread::park_timeout(
+        park(
             limit
                 .checked_sub(began.elapsed())
                 .ok_or(WriteError::NoMajority)?,

@@ -28,6 +28,8 @@ pub mod departure;
 #[cfg(feature = "doubles")]
 pub mod doubles;
 pub mod events;
+#[doc(hidden)]
+pub mod files;
 mod forwarding;
 pub mod handover;
 pub mod histogram;
@@ -42,6 +44,8 @@ pub mod outbox;
 pub mod paging;
 pub mod replica;
 pub mod routes;
+#[doc(hidden)]
+pub mod simulation;
 pub mod store;
 #[cfg(feature = "doubles")]
 pub mod suite;

@@ -174,6 +174,14 @@ impl<T> Receiver<T> {
         let Waker::Condvar(condvar) = &self.0.waker else {
             return self.drain(into);
         };
+        if let Some(process) = crate::simulation::process() {
+            let began = std::time::Instant::now();
+            process.park();
+            while self.0.inbox().is_empty() && deadline.is_none_or(|of| began.elapsed() < of) {
+                process.park();
+            }
+            return self.drain(into);
+        }
         // `armed` is set under the lock, so a concurrent push sees it. It is set again after each wake-up, because the late
         // wake-up for a message that was already taken clears it.
         let waiting = |inbox: &mut Vec<T>| {

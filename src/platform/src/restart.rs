@@ -17,6 +17,9 @@ pub fn set_log(log: &logging::LogHandle) {
 
 /// Replaces this process with a fresh run of the program, which then recovers as after a crash. Returns only if that fails.
 pub fn begin_anew() -> std::io::Error {
+    if let Some(process) = corqtt_port::simulation::process() {
+        process.restart();
+    }
     if let Some(log) = LOG.get() {
         // restart even if the flush times out
         let _ = log.flush(Duration::from_secs(1));
