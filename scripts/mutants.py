@@ -26,6 +26,8 @@ OUTER_TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 COPY = OUTER_TARGET / "mutants/tree"
 TARGET = COPY.parent / "target"
 CARGO = (ROOT / "scripts/cargo-flags").read_text().split()
+# The large crates that mutants change, or that are built again after them. A small codegen unit is soon compiled anew.
+INCREMENTAL = ("cluster", "node", "settings", "shards", "simulation", "store")
 TABLE = ROOT / "tests/specification/statements.tsv"
 SEED, COUNT = 20261126, 20
 # covered since the twenty were drawn: with them others would have been
@@ -175,7 +177,8 @@ def cargo(command, *flags):
     """Runs it on the copy."""
     # each mutant changes one line
     environment = {**os.environ, "CARGO_TARGET_DIR": str(TARGET), "CARGO_INCREMENTAL": "1"}
-    return subprocess.run(["cargo", command, "-q", *flags], cwd=COPY, env=environment, capture_output=True, text=True)
+    units = [f"--config=profile.ci.package.corqtt-{name}.codegen-units=32" for name in INCREMENTAL]
+    return subprocess.run(["cargo", command, "-q", *units, *flags], cwd=COPY, env=environment, capture_output=True, text=True)
 
 
 def not_compiled(ended):
@@ -186,8 +189,8 @@ def not_compiled(ended):
 def build(*programs):
     """The folder with these programs of the copy; with the broker, and that with doubles, if none are named."""
     named = [flag for program in programs or ("corqtt", "corqtt-doubles") for flag in ("--bin", program)]
-    # with a test, so that the dependencies are those of scripts/test.sh
-    ended = cargo("build", *CARGO, *named, "--test", "tidy")
+    # With a test, the dependencies are those of scripts/test.sh. The simulation alone needs far fewer crates.
+    ended = cargo("build", *CARGO, *named, *([] if programs == ("corqtt-simulation",) else ["--test", "tidy"]))
     if ended.returncode:
         raise not_compiled(ended)
     return TARGET / "ci"

@@ -3,17 +3,20 @@
 """Breaks the safety rules of replicated stores, one at a time: the test of each rule has to fail.
 
     scripts/replication-mutants.py [--log=FILE] [NAME...]
+    scripts/replication-mutants.py --seeds=N [NAME...]   a seed of `corqtt-simulation --copies` has to fail instead
     scripts/replication-mutants.py --check   only whether each line is where it was
 
 A name begins with the number of its rule in docs/internals/replication.md. Works on a copy of the tree in target/mutants.
 """
 
 import argparse
+import re
+import subprocess
 import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
-from mutants import broken, judge_all, run
+from mutants import NotJudged, broken, build, judge_all, run
 
 GROUP = "cluster/src/replication/"
 UNIT = GROUP + "tests.rs::"
@@ -31,6 +34,7 @@ MUTANTS = {
     ),
     "4-old-vote-resumed": (GROUP + "raft_storage.rs", "committed: false,", "", UNIT + "before_a_new_election"),
     "5-any-entry-counts": (GROUP + "writer.rs", "log.id_at(id.index) == Some(id)", "true", UNIT + "waits_for_its_own_entry"),
+    "5-replaced-entry-counts": (GROUP + "log.rs", " && self.replaced_rows() != Some(id)", "", UNIT + "replaced_and_then_purged"),
     "6-full-is-fatal": (GROUP + "follower.rs", "StorageFull | QuotaExceeded", "QuotaExceeded", UNIT + "followers_without_room"),
     "7-removed-early": (
         "cluster/src/core/replacement.rs",
@@ -48,19 +52,31 @@ MUTANTS = {
     "8-purged-while-needed": (GROUP + "task.rs", "synced().min(needed)", "synced()", UNIT + "the_log_is_kept"),
     "9-retained-replaced": (
         "src/store/src/replicated/start.rs",
-        "if own.exists() {",
-        "if stale.exists() {",
+        "if files().exists(&own) {",
+        "if files().exists(&stale) {",
         BROKERS + "test_an_adopted_node_gets_its_store_back and redb",
     ),
 }
 
 
-def judge(name: str, _: argparse.Namespace) -> tuple[bool, str]:
+def simulate(seeds: int) -> tuple[bool, str]:
+    """Whether all seeds passed, and what the first that did not has found."""
+    program = build("corqtt-simulation") / "corqtt-simulation"
+    ended = subprocess.run([program, "--copies", "--fail-fast", "--seeds", str(seeds)], capture_output=True, text=True, check=False)
+    if failed := re.search(r"^(seed \d+):.*\n  (.*)", ended.stdout, re.MULTILINE):
+        return False, f"{failed[1]}: {failed[2]}"
+    if ended.returncode:
+        raise NotJudged(f"the run ended: {(ended.stdout + ended.stderr).strip().splitlines()[-2:]}")
+    return True, f"{seeds} seeds passed"
+
+
+def judge(name: str, asked: argparse.Namespace) -> tuple[bool, str]:
     *change, test = MUTANTS[name]
     with broken(name, *change):
-        passed, last = run(test, late=False)
+        passed, last = simulate(asked.seeds) if asked.seeds else run(test, late=False)
     return passed, f"{name}\t{'SURVIVED' if passed else 'fails'}\t{last.strip('= ')}"
 
 
 if __name__ == "__main__":
-    judge_all(__doc__.splitlines()[0], MUTANTS, judge, "of the tests passed although their rule was broken")
+    options = [("--seeds", {"type": int, "default": 0, "help": "judge by the simulation, with at most so many seeds"})]
+    judge_all(__doc__.splitlines()[0], MUTANTS, judge, "of the tests passed although their rule was broken", options)

@@ -10,6 +10,7 @@ mod imports;
 #[path = "tidy/shard.rs"]
 mod shard;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -92,6 +93,24 @@ fn every_rule_of_the_cluster_names_tests_that_exist() {
             );
         }
     }
+}
+
+#[test]
+fn the_simulation_lists_every_rare_path() {
+    let sources = sources();
+    let marks = sources
+        .iter()
+        .filter(|(path, _)| !path.ends_with("tidy.rs"));
+    let marks = marks.flat_map(|(_, text)| text.split("reached(\"").skip(1));
+    let marked: BTreeSet<_> = marks.filter_map(|rest| rest.split('"').next()).collect();
+    let lists = include_str!("simulation/src/paths.rs")
+        .split(": [&str; ")
+        .skip(1);
+    let lists = lists.filter_map(|rest| rest.split("];").next());
+    let listed: BTreeSet<_> = lists
+        .flat_map(|list| list.split('"').skip(1).step_by(2))
+        .collect();
+    assert_eq!(marked, listed);
 }
 
 #[test]

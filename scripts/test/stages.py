@@ -201,10 +201,12 @@ def compatibility(full: bool) -> Iterator[Job]:
 
 @stage
 def simulation(full: bool) -> Iterator[Job]:
-    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 100, or 500 with --full)"""
+    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 100 and half as many with copies, or 500 with --full)"""
     seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 100))
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
+    yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
+    yield simulate("simulation-copies-twice", 20 if full else 2, "--copies", "--twice")
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The safety rules of docs/internals/replication.md one by one, and then random faults. `scripts/replication-mutants.py`
-//! breaks each rule to show that its test notices.
+//! The safety rules of docs/internals/replication.md one by one. `scripts/replication-mutants.py` breaks each rule to show
+//! that its test notices. Random faults are left to the simulation.
 
 mod disk;
 mod world;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use openraft::{CommittedLeaderId, EntryPayload, LogId};
 
 use super::segments::SEGMENT_BYTES;
 use super::*;
@@ -149,6 +150,31 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
             assert_eq!(verdict.expect("it is decided").is_err(), is_deposed);
         }
     });
+}
+
+#[test]
+fn an_entry_that_was_replaced_and_then_purged_does_not_count() -> std::io::Result<()> {
+    let directory = Directory::new();
+    let mut writer = LogWriter::new(1, ReplicaLog::create(directory.path(), Some(1))?);
+    let entry = writer
+        .append_locally(Bytes::from_static(&[0]))
+        .expect("room");
+    let log_id = LogId::new(CommittedLeaderId::new(2, 2), entry.index());
+    {
+        let mut log = writer.log().lock();
+        log.truncate(entry.index())?;
+        let payload = EntryPayload::Blank;
+        log.append([openraft::Entry { log_id, payload }])?;
+        log.purge(log_id)?;
+    }
+    writer
+        .progress()
+        .send_modify(|progress| progress.committed = entry.index());
+    assert!(matches!(
+        writer.await_commit(entry),
+        Err(WriteError::Deposed)
+    ));
+    Ok(())
 }
 
 #[test]
@@ -368,39 +394,6 @@ fn replicas_move_to_other_zones_and_away_from_a_node_that_leaves() {
             .await;
         world.assert_whole().await;
     });
-}
-
-/// `REPLICATION_SEEDS` names more seeds. A seed fixes the faults and delays, but not the ids or the order of threads.
-#[test]
-fn nothing_acknowledged_is_lost_through_random_faults() {
-    let seeds = std::env::var("REPLICATION_SEEDS").map_or(4, |of| of.parse().expect("a number"));
-    for seed in 0..seeds {
-        let nodes = 3 + seed as usize % 3;
-        println!("seed {seed}");
-        run(nodes, seed, async |world| {
-            let draw = |world: &World, below: usize| world.shared().dice.roll() as usize % below;
-            for _ in 0..2 {
-                // one disk may be lost while the copies are complete
-                let lost = draw(world, 2 * nodes);
-                if lost < nodes {
-                    world.wipe(lost).await;
-                }
-                for _ in 0..20 {
-                    let node = draw(world, nodes + 1) % nodes;
-                    match draw(world, 9) {
-                        0 | 1 => world.kill(node).await,
-                        2..=4 => world.start(node),
-                        5 => world.unlink(node, [draw(world, nodes)]),
-                        6 => _ = world.shared().cut_off.insert(id(node)),
-                        7 => world.shared().cut_off.clear(),
-                        _ => world.shared().unlinked.clear(),
-                    }
-                    world.pass(1 << draw(world, 7)).await;
-                }
-                world.assert_whole().await;
-            }
-        });
-    }
 }
 
 #[test]

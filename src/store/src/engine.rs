@@ -4,10 +4,10 @@
 mod snapshot;
 
 use std::fmt;
-use std::fs::File;
-use std::io::Write;
 use std::ops::ControlFlow;
 use std::path::Path;
+
+use corqtt_port::files::{Open, files};
 
 pub(crate) use snapshot::{Revoker, Snapshot};
 
@@ -419,11 +419,11 @@ const PROBE_BYTES: usize = 1 << 20;
 /// Writes and removes a test file. Fails with `Full` if the file does not fit.
 pub(crate) fn probe(directory: &Path) -> Result<()> {
     let path = directory.join("PROBE");
-    let written = File::create(&path).and_then(|mut file| {
-        file.write_all(&vec![1; PROBE_BYTES])?;
-        file.sync_data()
+    let written = files().open(&path, Open::Truncate).and_then(|file| {
+        file.write_all_at(&vec![1; PROBE_BYTES], 0)?;
+        file.sync()
     });
     // a file that stays is overwritten by the next probe
-    let _ = std::fs::remove_file(&path);
+    let _ = files().remove_file(&path);
     written.map_err(|error| EngineError::of_io(&error))
 }

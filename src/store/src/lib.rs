@@ -53,9 +53,7 @@ mod threads;
 mod tombstones;
 mod writer;
 
-use std::fs::{File, Permissions};
 use std::ops::ControlFlow;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -63,6 +61,7 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 use corqtt_cluster::DEFAULT_REPLICAS;
 use corqtt_port::calendar::Calendar;
+use corqtt_port::files::files;
 use corqtt_port::paging::PagingLimits;
 use corqtt_port::store::Op;
 
@@ -207,6 +206,8 @@ fn open_engine(
     options: EngineOptions,
 ) -> anyhow::Result<Box<dyn Engine>> {
     let opened: Result<Box<dyn Engine>, EngineError> = match way {
+        #[cfg(feature = "doubles")]
+        _ if corqtt_port::simulation::process().is_some() => simulated::open_engine(way, path),
         StorageWay::Redb => redb::Redb::open(path, options.checks, options.budget)
             .map(|engine| Box::new(engine) as _),
         StorageWay::Fjall => fjall::Fjall::open(path, options.synced, options.budget)
@@ -234,7 +235,7 @@ const fn name(way: StorageWay) -> Option<&'static str> {
 
 /// Whether `path` holds an embedded store of this engine.
 fn exists(way: StorageWay, path: &Path) -> bool {
-    name(way).is_some_and(|name| path.join(name).exists())
+    name(way).is_some_and(|name| files().exists(&path.join(name)))
 }
 
 /// Whether there is an embedded store of any kind.
@@ -246,10 +247,10 @@ fn is_store(path: &Path) -> bool {
 fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
     let Some(name) = name(way) else { return Ok(()) };
     let new = path.join(NEW);
-    if new.exists() {
-        std::fs::remove_dir_all(&new)?;
+    if files().exists(&new) {
+        files().remove_dir_all(&new)?;
     }
-    std::fs::create_dir(&new)?;
+    files().create_dir(&new)?;
     let mut engine = open_engine(way, &new, EngineOptions::default())?;
     // `check_format` takes an embedded store without this row for a damaged one
     let format = rows::FORMAT.to_be_bytes();
@@ -259,11 +260,10 @@ fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
     drop(engine);
     let (made, name) = (new.join(name), path.join(name));
     // the store holds clients' messages, so only its owner may read it
-    let mode = if made.is_dir() { 0o700 } else { 0o600 };
-    std::fs::set_permissions(&made, Permissions::from_mode(mode))?;
+    files().make_private(&made)?;
     sync_names(std::slice::from_ref(&new))?;
-    std::fs::rename(made, name)?;
-    std::fs::remove_dir(&new)?;
+    files().rename(&made, &name)?;
+    files().remove_dir(&new)?;
     Ok(())
 }
 
@@ -312,7 +312,7 @@ fn directories(path: &Path) -> Vec<PathBuf> {
     let mut directories: Vec<PathBuf> = Vec::new();
     for above in path.ancestors() {
         directories.push(above.to_owned());
-        if above.is_dir() {
+        if files().is_dir(above) {
             break;
         }
     }
@@ -322,8 +322,8 @@ fn directories(path: &Path) -> Vec<PathBuf> {
 /// Syncs directories. Without that, a power cut can lose a synced file together with its directory entry: see fsync(2).
 fn sync_names(directories: &[PathBuf]) -> anyhow::Result<()> {
     for path in directories {
-        File::open(path)
-            .and_then(|directory| directory.sync_all())
+        files()
+            .sync_directory(path)
             .with_context(|| format!("the directory {} cannot be synced", path.display()))?;
     }
     Ok(())
@@ -332,14 +332,12 @@ fn sync_names(directories: &[PathBuf]) -> anyhow::Result<()> {
 /// Creates the directory of an embedded store if it is missing, and locks it for this process.
 fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
     ensure!(
-        !path.is_file(),
+        !files().is_file(path),
         "{} is a file, and --storage-path names a directory: name another one; comqtt's database is not imported",
         path.display()
     );
     // the store holds clients' messages, so only its owner may read it
-    let mut maker = std::fs::DirBuilder::new();
-    maker.recursive(true).mode(0o700);
-    maker.create(path).with_context(|| {
+    files().create_private_dirs(path).with_context(|| {
         format!(
             "{} cannot be made; name another --storage-path",
             path.display()

@@ -9,14 +9,12 @@
 //!   "always" if each commit is synced before the next one is written, else "later"
 //! ```
 
-use std::fs::{File, OpenOptions};
-use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::fs::{FlockOperation, flock};
+use corqtt_port::files::{File, Open, files};
 
 pub(super) const FILE: &str = "LOCK";
 const TEXT_BYTES: u64 = 39;
@@ -47,14 +45,14 @@ impl PreviousRun {
 /// An exclusive lock on a store's directory, held until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lock {
-    file: File,
+    file: Box<dyn File>,
     pub(super) previous: PreviousRun,
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
         // closing is not enough while a child between fork and exec has a copy of the descriptor
-        let _ = flock(&self.file, FlockOperation::Unlock);
+        let _ = self.file.unlock();
     }
 }
 
@@ -63,25 +61,23 @@ impl Lock {
     /// When another process holds the lock, or the file cannot be opened, locked or written.
     pub(super) fn take(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join(FILE);
-        let mut file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .open(&path)
+        let file = files().open(&path, Open::Create)
             .with_context(|| {
                 format!(
                     "{} cannot be opened; give its directory to the user of this process, or name another --storage-path",
                     path.display()
                 )
             })?;
-        let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
-        let mut text = String::new();
-        // a power cut may have left bytes that are not UTF-8; the text then stays empty
-        let _ = file.read_to_string(&mut text);
+        let locked = file.try_lock();
+        let mut text = vec![0; file.bytes().unwrap_or(0).min(TEXT_BYTES) as usize];
+        let read = file.read_exact_at(&mut text, 0).ok();
+        // a power cut may have left bytes that are not UTF-8
+        let text = read
+            .and_then(|()| String::from_utf8(text).ok())
+            .unwrap_or_default();
         match locked {
             Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let holder = text.lines().next().map(str::trim);
                 let holder = holder.filter(|holder| !holder.is_empty());
                 bail!(
@@ -90,8 +86,8 @@ impl Lock {
                     holder.unwrap_or("that is not known")
                 );
             }
-            Err(errno) => {
-                return Err(errno).with_context(|| format!("{} cannot be locked", path.display()));
+            Err(error) => {
+                return Err(error).with_context(|| format!("{} cannot be locked", path.display()));
             }
         }
         let previous = PreviousRun::read(&text);
@@ -102,7 +98,7 @@ impl Lock {
         Ok(lock)
     }
 
-    fn write(&self, now: PreviousRun) -> std::io::Result<()> {
+    fn write(&self, now: PreviousRun) -> io::Result<()> {
         let sync = if now.synced { "always" } else { "later" };
         let (process, alive_at_ms) = (std::process::id(), now.alive_at_ms);
         let text = format!("{process:<10}\n{alive_at_ms:<20}\n{sync:<6}\n");
@@ -110,12 +106,12 @@ impl Lock {
     }
 
     /// Records durably whether this process syncs each commit.
-    pub(super) fn begin(&self, synced: bool) -> std::io::Result<()> {
+    pub(super) fn begin(&self, synced: bool) -> io::Result<()> {
         self.write(PreviousRun {
             synced,
             ..self.previous
         })?;
-        self.file.sync_all()
+        self.file.sync()
     }
 
     /// Records that the process was alive at `alive_at_ms` (calendar time, the broker's clock for expiry).
@@ -147,7 +143,9 @@ mod tests {
         lock.begin(true).expect("a file");
         lock.write_heartbeat(true, 1234);
         // like the copy that a child process has between fork and exec
-        let _copy = lock.file.try_clone().expect("a descriptor");
+        let file: &dyn std::any::Any = &*lock.file;
+        let file: &std::fs::File = file.downcast_ref().expect("a real file");
+        let _copy = file.try_clone().expect("a descriptor");
         drop(lock);
         let previous = PreviousRun {
             alive_at_ms: 1234,

@@ -32,6 +32,9 @@ pub(super) fn limits(memory_max: u64) -> PagingLimits {
     {
         limits.page_bytes_max = bytes;
     }
+    if let Some(process) = corqtt_port::simulation::process() {
+        limits.page_bytes_max = process.page_bytes();
+    }
     limits
 }
 

@@ -2,11 +2,9 @@
 //! Disk space that an embedded store sets aside and releases when the disk is full. Batches in flight and small changes
 //! can then still be committed while new publishes are refused.
 
-use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use corqtt_port::files::{Kind, Open, files};
 
 use super::engine::EngineError;
 
@@ -42,9 +40,9 @@ impl Reserve {
         if self.does_not_fit(headroom, 0) {
             return false;
         }
-        let allocated = File::create(&self.path).and_then(|file| {
-            fallocate(&file, FallocateFlags::empty(), 0, self.bytes).map_err(io::Error::from)
-        });
+        let allocated = files()
+            .open(&self.path, Open::Truncate)
+            .and_then(|file| file.allocate(0, self.bytes, false));
         if allocated.is_err() {
             self.release();
         }
@@ -64,7 +62,9 @@ impl Reserve {
     }
 
     pub(crate) fn is_allocated(&self) -> bool {
-        std::fs::metadata(&self.path).is_ok_and(|file| file.len() == self.bytes)
+        files()
+            .kind(&self.path)
+            .is_ok_and(|kind| kind == Kind::File { bytes: self.bytes })
     }
 
     /// Whether the disk has fewer than `bytes` free, not counting the reserve file. False if the file system reports no
@@ -75,13 +75,12 @@ impl Reserve {
 
     /// The disk's free space; `None` if the file system does not say.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        let disk = statvfs(self.path.parent()?).ok()?;
-        (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
+        files().free_bytes(self.path.parent()?)
     }
 
     /// Deletes the reserve file. Returns false if there was none, or it could not be deleted.
     pub(crate) fn release(&self) -> bool {
-        std::fs::remove_file(&self.path).is_ok()
+        files().remove_file(&self.path).is_ok()
     }
 }
 

@@ -8,9 +8,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context;
-use corqtt_cluster::{LocalStores, Replication, ReplicationSettings};
-use corqtt_port::mailbox::{self, Sender};
-use corqtt_port::paging::ToPager;
+use corqtt_cluster::{LocalStores, Replication};
+use corqtt_port::mailbox::{self, Receiver, Sender};
+use corqtt_port::paging::{QueueUsage, ToPager};
 use corqtt_port::store::{Op, Store};
 use corqtt_settings::{ExtendedSettings, StorageSync};
 use corqtt_shards::Restored;
@@ -19,7 +19,7 @@ use super::Opened;
 use super::metrics::StoreMetrics;
 use super::paging::{self, Pagers};
 use super::reads::PageReader;
-use super::replicated::{self, Local};
+use super::replicated::Local;
 use super::snapshot::Snapshots;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer, defers_commits};
 use crate::PersistentCounters;
@@ -79,8 +79,7 @@ impl Opened {
                 .spawn(move || reader.run(&requests, || to.push(ToWriter::ReadFailed)))
                 .context("cannot start a thread that reads the store")?;
         }
-        let stored_counters = self.counters;
-        let counters = Arc::new(PersistentCounters::new(stored_counters));
+        let counters = Arc::new(PersistentCounters::new(self.counters));
         let counted = counters.clone();
         let (ends, ended) = mpsc::channel();
         let run = move || {
@@ -99,39 +98,8 @@ impl Opened {
             ] {
                 to.store(value, Ordering::Relaxed);
             }
-            let Self {
-                engine,
-                index,
-                lock,
-                reserve,
-                place,
-                sync,
-                bytes_max,
-                calendar,
-                start,
-                is_of_cluster,
-                ..
-            } = self;
-            let parts = Parts {
-                engine,
-                index,
-                from,
-                answer_senders,
-                sync,
-                bytes_max,
-                calendar,
-                reserve,
-                metrics,
-                counters,
-                stored_counters,
-                place,
-                lock,
-                usage,
-                pagers: senders,
-                start,
-                is_of_cluster,
-            };
-            Writer::new(parts).run();
+            self.into_writer(from, answer_senders, metrics, counters, (senders, usage))
+                .run();
         };
         let thread = std::thread::Builder::new()
             .name("store".to_owned())
@@ -145,6 +113,35 @@ impl Opened {
             counters: counted,
             pagers,
             local,
+        })
+    }
+
+    pub(super) fn into_writer(
+        self,
+        from: Receiver<ToWriter>,
+        answer_senders: Vec<AnswerSender>,
+        metrics: Arc<StoreMetrics>,
+        counters: Arc<PersistentCounters>,
+        (pagers, usage): (Vec<Sender<ToPager>>, Arc<QueueUsage>),
+    ) -> Writer {
+        Writer::new(Parts {
+            engine: self.engine,
+            index: self.index,
+            from,
+            answer_senders,
+            sync: self.sync,
+            bytes_max: self.bytes_max,
+            calendar: self.calendar,
+            reserve: self.reserve,
+            metrics,
+            counters,
+            stored_counters: self.counters,
+            place: self.place,
+            lock: self.lock,
+            usage,
+            pagers,
+            start: self.start,
+            is_of_cluster: self.is_of_cluster,
         })
     }
 
@@ -282,11 +279,7 @@ impl StoreThread {
 
     /// What the cluster needs to replicate this store; `None` for Redis.
     pub fn replication(&self, node: &ExtendedSettings) -> Option<Arc<Replication>> {
-        let (local, mut settings) = (self.local.clone()?, ReplicationSettings::default());
-        settings.directory = node.storage.path.join(replicated::DIRECTORY);
-        (settings.replicas, settings.zone) = (node.replicas, node.zone.clone());
-        settings.was_replicated = local.was_replicated();
-        Some(Replication::new(settings, local))
+        Some(self.local.clone()?.replication(node))
     }
 
     /// Whether the node is stopping, and commits wait for copies of the store that are out of reach.

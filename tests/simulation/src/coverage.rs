@@ -6,6 +6,7 @@ use std::ops::AddAssign;
 
 const FAULTS: &str = " faults fired";
 const ACKNOWLEDGED: &str = " acknowledged before healing";
+const ACKNOWLEDGED_PER_SEED_MIN: u64 = 20;
 
 /// The counts of one seed, or the sum of several. A single seed may draw no fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,11 @@ impl Coverage {
             faults: number_before(FAULTS).unwrap_or(0),
             acknowledged: number_before(ACKNOWLEDGED).unwrap_or(0),
         }
+    }
+
+    /// Whether so many seeds with copies have acknowledged too little to find a loss.
+    pub(super) const fn is_thin(self, seeds: u64) -> bool {
+        (self.acknowledged as u64) < seeds * ACKNOWLEDGED_PER_SEED_MIN
     }
 
     /// Why the run proves nothing, if so.

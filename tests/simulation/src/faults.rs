@@ -1,11 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Plans and injects the faults of nodes and of the network.
 
+use corqtt_port::doubles::Dice;
+
+use super::copies;
+use super::disk::{Crash, Room};
 use super::overload::Crowd;
 use super::world::World;
 
 const OVERLOAD_ONE_IN: u64 = 4;
 const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
+/// The ranges of a killed node's downtime: short or long.
+pub(super) const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
+/// The pause before a start that has failed, or a loss that the copies would not survive, is tried again.
+const AGAIN_MS: u64 = 250;
 
 /// A fault, or the repair of one.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +34,18 @@ pub(super) enum Fault {
     SlowCommits(u64),
     /// A crowd of persistent clients connects at once.
     Storm,
+    /// As `Kill`, and the disk loses or tears what was not synced.
+    PowerCut(usize),
+    /// Ends the process after this many more changes to its files. The node starts again by itself.
+    CrashAtWrite(usize, u64, Crash),
+    /// Another program fills the disk, or with `None` frees it.
+    Fill(usize, Option<Room>),
+    /// The disk answers nothing for this many ms.
+    Stall(usize, u64),
+    /// Kills the node, and starts it this many ms later without its stores. It stays the same member.
+    Wipe(usize, u64),
+    /// As `Wipe`, and without its Raft directory: it comes back as a new member of the same name.
+    Replace(usize, u64),
 }
 
 impl Fault {
@@ -38,6 +58,7 @@ impl Fault {
                 | Self::PacketLoss(0)
                 | Self::SlowCommits(0)
                 | Self::Unlink
+                | Self::Fill(_, None)
         )
     }
 }
@@ -108,47 +129,84 @@ impl Faults {
         let since_ms = world.now_ms;
         world.turn();
         self.crowd.turn(world);
+        let now_ms = world.now_ms;
         for node in 0..world.nodes.len() {
-            if world.nodes[node].is_adopted() {
-                self.planned.push((world.now_ms, Fault::Kill(node)));
-                self.planned.push((world.now_ms, Fault::Start(node)));
-            }
+            let gone_ms = if world.nodes[node].has_crashed() {
+                let range = world.pick(&GONE_MS);
+                world.between(range)
+            } else if world.nodes[node].restarts() {
+                0
+            } else {
+                continue;
+            };
+            self.planned.push((now_ms, Fault::Kill(node)));
+            self.planned.push((now_ms + gone_ms, Fault::Start(node)));
         }
-        let due = self.planned.iter().copied();
-        let due: Vec<_> = due
-            .filter(|(at_ms, _)| *at_ms > since_ms && *at_ms <= world.now_ms)
-            .collect();
-        for (_, fault) in due {
-            log::info!("{fault:?}");
-            self.fired += usize::from(fault.is_counted());
-            match fault {
-                Fault::Kill(node) => Self::kill(world, node),
-                Fault::Lose(node) => {
-                    Self::kill(world, node);
-                    world.nodes[node].is_lost = true;
-                }
-                Fault::Start(node) => world.start(node)?,
-                Fault::Stop(node, for_ms) => {
-                    world.nodes[node].stopped_until_ms = world.now_ms + for_ms;
-                }
-                Fault::Cut(one, other) => world.network.set_cut(one, other, true),
-                Fault::Mend(one, other) => world.network.set_cut(one, other, false),
-                Fault::PacketLoss(percent) => world.network.loss_percent = percent,
-                Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
-                Fault::Storm => self.crowd.arrive(world),
-                Fault::Unlink => {
-                    for (one, other) in world.pairs() {
-                        world.nodes[one].unlink(world.nodes[other].id);
-                    }
-                }
+        for at in 0..self.planned.len() {
+            let (at_ms, fault) = self.planned[at];
+            if at_ms > since_ms && at_ms <= now_ms && !self.inject(fault, world)? {
+                self.planned[at].0 = now_ms + AGAIN_MS;
             }
         }
         Ok(())
     }
 
-    fn kill(world: &mut World, number: usize) {
+    /// Returns false if the fault has to wait.
+    fn inject(&mut self, fault: Fault, world: &mut World) -> anyhow::Result<bool> {
+        let now_ms = world.now_ms;
+        if matches!(fault, Fault::Lose(_) | Fault::Wipe(..) | Fault::Replace(..))
+            && !copies::survive_loss(world)
+        {
+            return Ok(false);
+        }
+        log::info!("{fault:?}");
+        self.fired += usize::from(fault.is_counted());
+        match fault {
+            Fault::Kill(node) => Self::crash(world, node, Crash::Kill),
+            Fault::PowerCut(node) => Self::crash(world, node, Crash::PowerCut),
+            Fault::Lose(node) => {
+                Self::crash(world, node, Crash::Kill);
+                world.nodes[node].is_lost = true;
+            }
+            Fault::Start(node) => {
+                world.start(node)?;
+                return Ok(world.nodes[node].has_process() || world.nodes[node].is_lost);
+            }
+            Fault::Stop(node, for_ms) => world.nodes[node].stopped_until_ms = now_ms + for_ms,
+            Fault::Cut(one, other) => world.network.set_cut(one, other, true),
+            Fault::Mend(one, other) => world.network.set_cut(one, other, false),
+            Fault::PacketLoss(percent) => world.network.loss_percent = percent,
+            Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
+            Fault::Storm => self.crowd.arrive(world),
+            Fault::Unlink => {
+                for (one, other) in world.pairs() {
+                    world.nodes[one].unlink(world.nodes[other].id);
+                }
+            }
+            Fault::CrashAtWrite(node, changes, crash) => {
+                let dice = Dice::new(world.dice.roll());
+                world
+                    .drive(node)
+                    .disk()
+                    .crash_after(Some((changes, crash, dice)));
+            }
+            Fault::Fill(node, room) => world.drive(node).disk().set_room(room),
+            Fault::Stall(node, for_ms) => world.drive(node).stalled_until_ms = now_ms + for_ms,
+            Fault::Wipe(node, for_ms) | Fault::Replace(node, for_ms) => {
+                Self::crash(world, node, Crash::Kill);
+                match fault {
+                    Fault::Wipe(..) => world.drive(node).wipe(),
+                    _ => world.nodes[node].replace()?,
+                }
+                self.planned.push((now_ms + for_ms, Fault::Start(node)));
+            }
+        }
+        Ok(true)
+    }
+
+    fn crash(world: &mut World, number: usize, crash: Crash) {
         let node = &mut world.nodes[number];
-        if node.kill(world.now_ms) {
+        if node.crash(crash, world.now_ms) {
             let kill = (number, node.starts, world.now_ms);
             world.history.kills.push(kill);
         }
@@ -161,6 +219,11 @@ impl Faults {
         world.log.end_stalls();
         for number in 0..world.nodes.len() {
             world.nodes[number].stopped_until_ms = 0;
+            if let Some(drive) = &mut world.nodes[number].drive {
+                drive.stalled_until_ms = 0;
+                drive.disk().set_room(None);
+                drive.disk().crash_after(None);
+            }
             world.start(number)?;
         }
         world.history.healed_ms = world.now_ms;

@@ -13,14 +13,19 @@
 //! A run injects faults, heals them all, and expects the cluster to settle. A failure names its seed, which repeats the
 //! run with the nodes' logs.
 //!
-//! With `--keeping`, stores outlive their nodes and clients have persistent sessions: see `durability/`.
+//! With `--keeping`, stores outlive their nodes and clients have persistent sessions: see `durability/`. With `--copies`, those
+//! stores are replicated by the shipped code, on the disks of `disk.rs`.
 #![cfg(feature = "doubles")]
 
 mod absence;
 mod client;
+mod clock;
 mod consensus;
+mod copies;
 mod coverage;
 mod devices;
+mod disk;
+mod drive;
 mod durability;
 mod faults;
 mod history;
@@ -29,9 +34,13 @@ mod network;
 mod node;
 mod overload;
 mod overtaking;
+mod paths;
 mod placement;
 mod presence;
+mod process;
 mod script;
+mod surroundings;
+mod threads;
 mod trouble;
 mod world;
 
@@ -50,6 +59,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use absence::Absence;
 use coverage::Coverage;
 use durability::Durability;
+use paths::Paths;
 use trouble::Trouble;
 use world::{NODES, Size, World};
 
@@ -70,9 +80,9 @@ struct Options {
     /// this seed alone, with what its nodes log
     #[argh(option)]
     seed: Option<u64>,
-    /// how many nodes, 3 to 32 (default: 3); not with --placement, --absence or --overtaking
-    #[argh(option, default = "NODES")]
-    nodes: usize,
+    /// how many nodes, 3 to 32 (default: 3; with --copies the seed draws 3 to 5); not with --placement, --absence or --overtaking
+    #[argh(option)]
+    nodes: Option<usize>,
     /// how many shards each node has (default: the seed draws 1 or 2)
     #[argh(option)]
     shards: Option<u8>,
@@ -88,6 +98,9 @@ struct Options {
     /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the options below leave open
     #[argh(switch)]
     keeping: bool,
+    /// as --keeping, with three copies of each store on disks that fail
+    #[argh(switch)]
+    copies: bool,
     /// true or false: clients go from node to node
     #[argh(option)]
     hops: Option<bool>,
@@ -115,6 +128,9 @@ struct Options {
     /// true or false: a node is cut off just long enough that sessions move without it
     #[argh(option)]
     bypass: Option<bool>,
+    /// begin no further seed after one has failed
+    #[argh(switch)]
+    fail_fast: bool,
     /// log nothing
     #[argh(switch)]
     quiet: bool,
@@ -125,7 +141,7 @@ struct Options {
 
 impl Options {
     fn size(&self) -> Result<Size, String> {
-        let (nodes, shards) = (self.nodes, self.shards);
+        let (nodes, shards) = (self.nodes.unwrap_or(NODES), self.shards);
         let most = ProtocolLevel::SUPPORTED.members_max();
         if !(NODES..=most).contains(&nodes) {
             Err(format!("--nodes must be from {NODES} to {most}"))
@@ -150,8 +166,9 @@ impl Options {
         words.extend(self.absence.then(|| "--absence".to_owned()));
         words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
-        if self.nodes != NODES {
-            words.extend(["--nodes".to_owned(), self.nodes.to_string()]);
+        words.extend(self.copies.then(|| "--copies".to_owned()));
+        if let Some(nodes) = self.nodes {
+            words.extend(["--nodes".to_owned(), nodes.to_string()]);
         }
         if let Some(shards) = self.shards {
             words.extend(["--shards".to_owned(), shards.to_string()]);
@@ -193,9 +210,24 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn one(seed: u64, size: Size, options: &Options) -> ExitCode {
+fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
+    if options.copies && options.nodes.is_none() {
+        size.nodes = copies::draw_nodes(seed);
+    }
+    // Tokio would catch the panic of a task, where the broker's own hook ends the process
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report_panic(panic);
+        let (node, now_ms) = LOG_SOURCE.get();
+        let why = panic
+            .payload_as_str()
+            .unwrap_or("a fatal error, which the log names");
+        println!("seed {seed}:\n  panic: n{node} at {now_ms} ms: {why}");
+        let _ = std::fs::remove_dir_all(world::directory(seed));
+        std::process::exit(1);
+    }));
     let limit = Rlimit {
-        current: Some(CPU_SECS_PER_NODE_MAX * options.nodes as u64),
+        current: Some(CPU_SECS_PER_NODE_MAX * size.nodes as u64),
         ..getrlimit(Resource::Cpu)
     };
     // best effort: the limit only ends seeds that hang
@@ -208,13 +240,16 @@ fn one(seed: u64, size: Size, options: &Options) -> ExitCode {
         true => world.place(),
         false if options.absence => Absence::new(world).run(),
         false if options.overtaking => overtaking::run(world),
-        false if options.keeping => Durability::new(world, options).run(),
+        false if options.keeping || options.copies => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });
-    let (summary, broken) = match ended {
+    let (summary, mut broken) = match ended {
         Ok(ended) => ended,
         Err(error) => (String::new(), vec![format!("{error:#}")]),
     };
+    let paths = Paths::take();
+    broken.extend(paths.violations());
+    print!("{paths}");
     println!("seed {seed}: {summary}");
     for each in &broken {
         println!("  {each}");
@@ -230,8 +265,9 @@ fn one(seed: u64, size: Size, options: &Options) -> ExitCode {
 fn all(options: &Options) -> ExitCode {
     let next = AtomicU64::new(options.first);
     let end = options.first + options.seeds;
-    let failed = Mutex::new(Vec::new());
+    let (seeds, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let covered = Mutex::new(Coverage::default());
+    let reached = Mutex::new(Paths::default());
     let program = std::env::current_exe().expect("this program");
     let run = |seed: u64| -> Output {
         let mut command = Command::new(&program);
@@ -241,17 +277,20 @@ fn all(options: &Options) -> ExitCode {
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= end {
+            if seed >= end || options.fail_fast && !lock(&failed).is_empty() {
                 return;
             }
+            seeds.fetch_add(1, Ordering::Relaxed);
             let ended = run(seed);
             let mut output = String::from_utf8_lossy(&ended.stdout).into_owned();
             *covered.lock().expect("nobody panics with it") += Coverage::find(&output);
+            *lock(&reached) += Paths::find(&output);
             let is_other = options.twice && run(seed).stdout != ended.stdout;
             if is_other {
                 output.push_str("  a second run of this seed gave another result\n");
             }
             if is_other || !ended.status.success() {
+                let output = &output[output.find("seed ").unwrap_or(0)..];
                 let errors = String::from_utf8_lossy(&ended.stderr);
                 let again = format!("corqtt-simulation {}", options.arguments(seed).join(" "));
                 println!("{output}{errors}  {}; again: {again}", ended.status);
@@ -267,16 +306,26 @@ fn all(options: &Options) -> ExitCode {
     });
     let failed = failed.into_inner().expect("nobody panics with it").len() as u64;
     let covered = covered.into_inner().expect("nobody panics with it");
-    let mut gap = None;
+    let (seeds, mut gap) = (seeds.into_inner(), None);
     // placement has no faults, and checks the delivery of each message itself
     if !options.placement {
-        gap = covered.gap(options.expects_faults());
-        match gap {
+        gap = covered.gap(options.expects_faults()).map(str::to_owned);
+        if options.copies {
+            let reached = lock(&reached);
+            print!("{}, ", reached.report());
+            let thin = covered
+                .is_thin(seeds)
+                .then(|| "acknowledged messages were rare".to_owned());
+            gap = gap
+                .or(thin)
+                .or_else(|| reached.gap(seeds).filter(|_| options.expects_faults()));
+        }
+        match &gap {
             Some(gap) => println!("{covered}: the run proves nothing, because {gap}"),
             None => println!("{covered}"),
         }
     }
-    println!("{} seeds passed, {failed} failed", options.seeds - failed);
+    println!("{} seeds passed, {failed} failed", seeds - failed);
     if failed == 0 && gap.is_none() {
         ExitCode::SUCCESS
     } else {

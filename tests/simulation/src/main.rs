@@ -3,6 +3,9 @@
 
 use std::cell::Cell;
 use std::process::ExitCode;
+use std::time::Duration;
+
+use corqtt_port::kernel::simulated;
 
 thread_local! {
     static DRAWN: Cell<u64> = const { Cell::new(0) };
@@ -22,6 +25,25 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> i
         unsafe { buffer.add(at).write((next >> 56) as u8) };
     }
     length as isize
+}
+
+/// Replaces the C library's `clock_gettime`, so that [`std::time::Instant`] follows the clock of the node whose turn it is.
+///
+/// # Safety
+/// `time` may be written.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> i32 {
+    match simulated::clocks().filter(|_| clock == libc::CLOCK_MONOTONIC) {
+        Some(clocks) => {
+            let now = Duration::from_nanos(clocks.boottime_ns);
+            let (tv_sec, tv_nsec) = (now.as_secs() as _, now.subsec_nanos().into());
+            // SAFETY: the caller provides `time`.
+            unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
+            0
+        }
+        // SAFETY: the arguments are the caller's, and the system call takes the same.
+        None => unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as i32 },
+    }
 }
 
 fn main() -> ExitCode {

@@ -12,10 +12,13 @@ use corqtt_settings::Settings;
 
 use super::client::{self, Connect, Packet, Wire};
 use super::consensus::Log;
+use super::disk::Crash;
+use super::drive::Drive;
 use super::history::{Connection, History, Publish, Received, STATUS, Subscription, What};
 use super::network::Network;
-use super::node::{Node, Shared};
+use super::node::Node;
 use super::presence::Gossip;
+use super::surroundings::Shared;
 
 /// The default number of nodes, which the scripted scenarios are written for.
 pub(super) const NODES: usize = 3;
@@ -109,13 +112,18 @@ pub(super) struct World {
 
 impl Drop for World {
     fn drop(&mut self) {
+        for node in &mut self.nodes {
+            node.drive
+                .iter_mut()
+                .for_each(|drive| drive.end(Crash::Kill, &mut self.dice));
+        }
         self.nodes.clear();
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
 /// The directory for the nodes' files, on a RAM disk if there is one.
-fn directory(seed: u64) -> PathBuf {
+pub(super) fn directory(seed: u64) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     let parent = if memory.is_dir() {
         memory
@@ -230,6 +238,18 @@ impl World {
         let nodes = self.nodes.len();
         let all = (0..nodes).flat_map(move |one| (0..nodes).map(move |other| (one, other)));
         all.filter(|(one, other)| one != other)
+    }
+
+    pub(super) fn drive(&mut self, node: usize) -> &mut Drive {
+        self.nodes[node]
+            .drive
+            .as_mut()
+            .expect("only stores with copies have files")
+    }
+
+    /// Draws one of these.
+    pub(super) fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.dice.roll() as usize % of.len()]
     }
 
     pub(super) fn chance(&mut self, one_in: u64) -> bool {

@@ -9,18 +9,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use corqtt_cluster::{ReplicaLog, SnapshotPage};
+use corqtt_port::simulation::{reached, scaled};
 
-use super::format::{self, APPLIED, REPLICA, is_log_position, is_retained};
+use super::format::{self, APPLIED, REPLICA, is_replicated, is_retained};
 use crate::engine::{Each, Engine, EngineError, Reader, Result, Row, Rows, Span, SpanRows, Table};
 use crate::row_list;
 use crate::stored_number;
 
 /// A checkpoint is due after this many bytes or entries. What is applied again must fit into the store's reserve.
-const CHECKPOINT_BYTES: usize = 8 << 20;
+const CHECKPOINT_BYTES: u64 = 8 << 20;
 const CHECKPOINT_ENTRIES: u64 = 4096;
 /// How much of the log is read at a time, and how much of that goes into one commit.
 const READ_BYTES: u64 = 4 << 20;
-const COMMIT_BYTES: usize = 2 << 20;
+const COMMIT_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 struct Progress {
@@ -73,6 +74,7 @@ impl Applier {
 
     fn write(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
         self.engine.commit(rows, durable).inspect_err(|_| {
+            reached("a replicated engine's commit fails");
             // an engine without a log has nothing to catch up with
             self.progress
                 .is_behind
@@ -101,8 +103,8 @@ impl Applier {
     /// Commits the rows that take the engine to `index`.
     pub(super) fn commit(&mut self, rows: &[Row<'_>], index: u64) -> Result<()> {
         self.unsynced_bytes += rows.iter().map(row_list::size).sum::<usize>();
-        let is_due =
-            self.unsynced_bytes >= CHECKPOINT_BYTES || index >= self.synced() + CHECKPOINT_ENTRIES;
+        let is_due = self.unsynced_bytes as u64 >= scaled(CHECKPOINT_BYTES)
+            || index >= self.synced() + CHECKPOINT_ENTRIES;
         if is_due && index > self.applied || self.engine.always_syncs() {
             return self.checkpoint(rows, self.own, index);
         }
@@ -118,7 +120,7 @@ impl Applier {
         }
         if self.applied < upto {
             let entries = log
-                .read(self.applied + 1..upto + 1, READ_BYTES)
+                .read(self.applied + 1..upto + 1, scaled(READ_BYTES))
                 .map_err(|error| EngineError::of_io(&error))?;
             let mut rows = Vec::new();
             for entry in entries.iter().rev() {
@@ -129,7 +131,7 @@ impl Applier {
             rows.dedup_by_key(|(table, key, _)| (*table, *key));
             let (mut from, mut bytes) = (0, 0);
             for (at, row) in rows.iter().enumerate() {
-                if bytes >= COMMIT_BYTES {
+                if bytes as u64 >= scaled(COMMIT_BYTES) {
                     self.commit(&rows[from..at], self.applied)?;
                     (from, bytes) = (at, 0);
                 }
@@ -211,8 +213,11 @@ impl Source {
             .into_iter()
             .filter(|table| *table != Table::Retained)
             .collect();
-        let is_wanted =
-            |table, key: &[u8]| !is_retained(table, key) && !is_log_position(table, key);
-        Ok(format::read_page(&**reader, cursor, &tables, is_wanted)?)
+        Ok(format::read_page(
+            &**reader,
+            cursor,
+            &tables,
+            is_replicated,
+        )?)
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, ensure};
 use corqtt_cluster::{LogWriter, ReplicaEngine, ReplicaLog, SnapshotPage, SnapshotSource};
+use corqtt_port::files::files;
 use corqtt_port::orphan::OrphanedStore;
 use corqtt_settings::StorageWay;
 
@@ -37,7 +38,7 @@ impl Follower {
         let way = way.context("its engine is missing")?;
         let lock = Lock::take(directory)?;
         ensure!(
-            !directory.join(DETACHED).exists(),
+            !files().exists(&directory.join(DETACHED)),
             "corqtt store has changed it"
         );
         let options = EngineOptions {

@@ -4,13 +4,14 @@
 use std::ops::ControlFlow;
 
 use corqtt_cluster::SnapshotPage;
+use corqtt_port::simulation::scaled;
 
 use crate::engine::{Reader, Result, Table};
 use crate::row_list::{VERSION, put};
 use crate::tombstones;
 
 /// A page ends with the row that takes it to this size.
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: u64 = 1 << 20;
 
 /// Keys in [`Table::Meta`]: the id of the replica whose log belongs to a node's own engine, and the index up to which a log
 /// is synced in an engine.
@@ -27,6 +28,11 @@ pub(super) fn is_retained(table: Table, key: &[u8]) -> bool {
     table == Table::Retained || table == Table::Meta && key.starts_with(tombstones::PREFIX)
 }
 
+/// Whether all copies of a store have this row.
+pub(crate) fn is_replicated(table: Table, key: &[u8]) -> bool {
+    !is_retained(table, key) && !is_log_position(table, key)
+}
+
 /// Reads a page of the rows of `tables` that are wanted. A cursor is a table's number and a key.
 pub(super) fn read_page(
     reader: &dyn Reader,
@@ -39,7 +45,7 @@ pub(super) fn read_page(
     for &table in tables.iter().filter(|table| **table as u8 >= *first) {
         let from = if table as u8 == *first { key } else { &[] };
         reader.scan_from(table, from, &mut |key, value| {
-            if page.len() >= PAGE_BYTES {
+            if page.len() as u64 >= scaled(PAGE_BYTES) {
                 next = Some([&[table as u8], key].concat());
                 return ControlFlow::Break(());
             } else if is_wanted(table, key) {

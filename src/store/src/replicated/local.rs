@@ -5,9 +5,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::{fmt, io};
 
-use corqtt_cluster::{LocalStores, LogWriter, ReplicaEngine, SnapshotPage, SnapshotSource};
+use corqtt_cluster::{
+    LocalStores, LogWriter, ReplicaEngine, Replication, ReplicationSettings, SnapshotPage,
+    SnapshotSource,
+};
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::StorageWay;
+use corqtt_port::simulation;
+use corqtt_settings::{ExtendedSettings, StorageWay};
 
 use super::applier::{Applier, Source};
 use super::follower::Follower;
@@ -15,6 +19,9 @@ use super::logged::{Logged, Order, User};
 use crate::engine::Result;
 use crate::writer::ToWriter;
 use crate::{Location, create};
+
+/// The directory below `storage-path` that has the replicas.
+pub(crate) const DIRECTORY: &str = "replicas";
 
 pub(crate) struct Local {
     way: StorageWay,
@@ -58,6 +65,15 @@ impl Local {
         self.was_replicated
     }
 
+    /// What the cluster needs to replicate this store.
+    pub(crate) fn replication(self: Arc<Self>, node: &ExtendedSettings) -> Arc<Replication> {
+        let mut settings = ReplicationSettings::default();
+        settings.directory = node.storage.path.join(DIRECTORY);
+        (settings.replicas, settings.zone) = (node.replicas, node.zone.clone());
+        settings.was_replicated = self.was_replicated;
+        Replication::new(settings, self)
+    }
+
     /// Names the mailbox that wakes the store thread.
     pub(crate) fn set_store_thread(&self, to: Sender<ToWriter>) {
         self.store_thread.get_or_init(|| to);
@@ -93,9 +109,16 @@ impl LocalStores for Local {
         if let Some(to) = self.store_thread.get() {
             to.push(ToWriter::Wake);
         }
-        is_done
-            .recv()
-            .map_err(|_| io::Error::other("the store has no room"))?;
+        let answer = match simulation::process() {
+            None => is_done.recv().map_err(drop),
+            Some(process) => loop {
+                match is_done.try_recv() {
+                    Err(mpsc::TryRecvError::Empty) => process.park(),
+                    answer => break answer.map_err(drop),
+                }
+            },
+        };
+        answer.map_err(|()| io::Error::other("the store has no room"))?;
         *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = writer;
         Ok(())
     }

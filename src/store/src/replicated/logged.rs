@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
 use corqtt_cluster::{LogWriter, Proposed, WriteError};
+use corqtt_port::simulation::reached;
 
 use super::applier::Applier;
 use crate::engine::{
@@ -123,6 +124,7 @@ impl Engine for Logged {
         let Some(Unfinished::Unapplied(entry)) = self.unfinished else {
             return Ok(has_changed);
         };
+        reached("a commit that is in the log is applied late");
         // the retry finds these rows, and may answer the shards without another commit
         self.await_commit(entry).map(|()| true)
     }
@@ -144,14 +146,20 @@ impl Engine for Logged {
             return self.applier().engine.commit(rows, durable);
         };
         if let Some(Unfinished::Uncommitted(entry)) = self.unfinished {
+            reached("a commit waits again for its majority");
             return self.await_commit(entry);
         }
         let rows: Vec<Row<'_>> = rows.collect();
+        debug_assert!(
+            self.unfinished.is_none(),
+            "rule 5: no entry follows one whose outcome is open"
+        );
         let entry = match self.serves {
             true => writer.propose(row_list::encode(&rows))?,
             false => writer.append_locally(row_list::encode(&rows))?,
         };
         if matches!(self.user, User::Adopter(_)) {
+            reached("an adopter proposes rows");
             self.await_commit(entry)?;
             return self.applier().commit(&rows, entry.index());
         }

@@ -1,34 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Brings an engine up to date with its log when a store is opened. None of this needs the cluster.
 
-use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned};
+use corqtt_port::files::{Open, files};
+use corqtt_port::simulation::reached;
 use corqtt_settings::StorageWay;
 
 use super::applier::Applier;
 use super::follower::DETACHED;
 use super::format::{self, is_retained};
-use super::local::Local;
-use crate::engine::{Engine, EngineError, Table};
+use super::local::{DIRECTORY, Local};
+use crate::engine::{Engine, EngineError, Table, read_all};
 use crate::index::STAMP;
 use crate::row_list;
 use crate::{
     EngineOptions, Location, exists, is_store, name, open_engine, stored_number, sync_names,
 };
 
-/// The directory below `storage-path` that has the replicas.
-pub(crate) const DIRECTORY: &str = "replicas";
 /// Where a replaced engine lies until it is deleted.
 const STALE: &str = "STALE";
 
 /// Whether the engine in `path` may have relied on a log instead of syncing each commit.
 pub(crate) fn has_logs(path: &Path) -> bool {
-    path.join(DIRECTORY).exists()
+    files().exists(&path.join(DIRECTORY))
 }
 
 /// Opens the log of a node's own engine and applies its tail. The error is `Broken` if they do not fit each other.
@@ -62,6 +61,7 @@ pub(crate) fn open(
         match own_log(&mut applier, &location.storage.path, id) {
             Ok(log) => writer = may_replicate.then(|| LogWriter::new(id, log)),
             Err(error) if matches!(error.downcast_ref(), Some(EngineError::Broken(_))) => {
+                reached("a store does not fit its log");
                 log::error!(store = location.place(), error:% = error; "the store may lack its last commits; a node of a cluster replaces it with a copy; check the disk");
             }
             Err(error) => return Err(error),
@@ -88,7 +88,7 @@ pub(crate) fn apply_tail(engine: Box<dyn Engine>, path: &Path) -> anyhow::Result
             log.last_index() > 0,
             "this copy was still being filled; use another one"
         );
-        File::create(path.join(DETACHED))?;
+        files().open(&path.join(DETACHED), Open::Truncate)?;
         sync_names(&[path.to_owned()])?;
         applier.catch_up(&log, log.last_index())?;
     }
@@ -107,6 +107,7 @@ pub(crate) fn take_back(
     else {
         return Ok(());
     };
+    reached("a node takes its store back");
     let (own, stale) = (path.join(name), directory.join(STALE));
     if is_store(&directory) {
         ensure!(
@@ -116,23 +117,28 @@ pub(crate) fn take_back(
         let log = ReplicaLog::open(&directory)?;
         let mut applier = Applier::new(open_engine(way, &directory, options)?)?;
         applier.catch_up(&log, log.last_index())?;
-        if own.exists() {
+        if files().exists(&own) {
             copy_retained(&*open_engine(way, path, options)?, &mut *applier.engine)
                 .context("the retained messages cannot be copied")?;
         }
         applier.checkpoint(&[], Some(id), log.last_index())?;
+        debug_assert!(
+            !files().exists(&own)
+                || has_retained_of(&*applier.engine, &*open_engine(way, path, options)?)?,
+            "rule 9: an owner keeps its retained messages"
+        );
         drop(applier);
-        if own.is_dir() {
-            fs::rename(&own, &stale)?;
+        if files().is_dir(&own) {
+            files().rename(&own, &stale)?;
         }
-        fs::rename(directory.join(name), own)?;
+        files().rename(&directory.join(name), &own)?;
     }
     let names = [path.to_owned(), directory];
     sync_names(&names)?;
-    if stale.exists() {
-        fs::remove_dir_all(stale)?;
+    if files().exists(&stale) {
+        files().remove_dir_all(&stale)?;
     }
-    fs::remove_file(note)?;
+    files().remove_file(&note)?;
     sync_names(&names)
 }
 
@@ -149,4 +155,14 @@ fn copy_retained(from: &dyn Engine, to: &mut dyn Engine) -> anyhow::Result<()> {
         cursor = next;
     }
     Ok(())
+}
+
+/// Whether `engine` has a retained message for each topic that `other` has one for.
+fn has_retained_of(engine: &dyn Engine, other: &dyn Engine) -> Result<bool, EngineError> {
+    let mut has_all = true;
+    read_all(other, Table::Retained, &[], |topic, _| {
+        has_all &= engine.get(Table::Retained, topic)?.is_some();
+        Ok::<(), EngineError>(())
+    })?;
+    Ok(has_all)
 }

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use corqtt_port::simulation::reached;
 use corqtt_topics::ShardId;
 
 use super::{Waiting, Writer};
@@ -77,6 +78,7 @@ impl Writer {
         match &mut self.full {
             Some(full) => (full.retry_at, full.fits) = (now + FULL_RETRY, false),
             None => {
+                reached("a store has no room");
                 log::error!(store = self.place, error = why; "the store has no room: requests that need the store are refused until space is freed");
                 self.engine.revoke_snapshot();
                 let had_reserve = self.reserve.as_ref().is_some_and(Reserve::release);

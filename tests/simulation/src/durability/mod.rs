@@ -6,6 +6,7 @@
 //! ```
 
 mod client;
+mod disk_faults;
 mod invariants;
 mod record;
 mod roles;
@@ -19,11 +20,13 @@ use corqtt_store::simulated::{Disk, Disks};
 
 use super::Options;
 use super::coverage::Coverage;
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, Faults, GONE_MS};
 use super::history::trace;
-use super::overload;
-use super::world::World;
+use super::paths::Paths;
+use super::world::{ConnectOptions, World};
+use super::{copies, overload};
 use client::{Client, Departure};
+use disk_faults::Targeted;
 use record::{Component, Record};
 use roles::{ROLES, TOPICS};
 
@@ -32,6 +35,9 @@ const TROUBLE_MS: (u64, u64) = (3_000, 8_000);
 /// The time within which the cluster must settle when there is no fault, and the interval between checks for that.
 const SETTLE_MS: u64 = 15_000;
 const CHECK_MS: u64 = 250;
+/// With copies: that time, within which stores may also have to go back to their nodes, and how much longer faults go on.
+const COPIES_SETTLE_MS: u64 = 60_000;
+const COPIES_TROUBLE_MS: u64 = 3_000;
 /// How long the run goes on after the last publishes, so that duplicates can arrive.
 const ECHO_MS: u64 = 1_000;
 /// Values of `holder-timeout`: longer than any run, or just below or above `dead-node-timeout`.
@@ -49,8 +55,6 @@ const SLEEP_MS: (u64, u64) = (100, 3_000);
 const RETRY_MS: (u64, u64) = (50, 400);
 /// A kill that targets a hand-over comes within one of these times after the CONNECT.
 const HOP_KILL_WITHIN_MS: [u64; 3] = [30, 120, 400];
-/// The ranges of a killed node's downtime: short or long.
-const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
 
 /// The range of an outage's length. The node is declared dead after six seconds, and adopted soon after.
 const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
@@ -72,6 +76,7 @@ struct Kind {
     outage: bool,
     shared: bool,
     bypass: bool,
+    copies: bool,
 }
 
 impl Kind {
@@ -88,6 +93,8 @@ impl Kind {
             shared,
             bypass,
         ] = [4, 5, 2, 4, 3, 2, 3, 3, 3].map(|one_in| world.chance(one_in));
+        // with copies every store can be adopted, so that draw makes outages more likely instead
+        let outage = outage || shared && options.copies;
         let hops = options.hops.unwrap_or(!stays);
         let faults = options.faults.unwrap_or(!is_calm);
         Self {
@@ -98,7 +105,8 @@ impl Kind {
             short_timeout: options.short_timeout.unwrap_or(is_short),
             wills: options.wills.unwrap_or(wills),
             outage: options.outage.unwrap_or(faults && outage),
-            shared: options.shared.unwrap_or(shared),
+            shared: options.copies || options.shared.unwrap_or(shared),
+            copies: options.copies,
             bypass: options
                 .bypass
                 .unwrap_or(faults && hops && !outage && bypass),
@@ -110,7 +118,9 @@ impl Kind {
 pub(super) struct Durability {
     world: World,
     kind: Kind,
-    disks: Arc<Disks>,
+    /// What the seed has drawn for the stores.
+    stores: String,
+    targeted: Targeted,
     publishes_every_ms: u64,
     leaves_every_ms: u64,
     faults: Faults,
@@ -120,14 +130,10 @@ pub(super) struct Durability {
     record: Record,
 }
 
-fn pick<T: Copy>(world: &mut World, of: &[T]) -> T {
-    of[world.dice.roll() as usize % of.len()]
-}
-
 impl Durability {
     pub(super) fn new(mut world: World, options: &Options) -> Self {
         let kind = Kind::draw(&mut world, options);
-        let short_ms = pick(&mut world, &SHORT_TIMEOUTS_MS);
+        let short_ms = world.pick(&SHORT_TIMEOUTS_MS);
         let holder_timeout_ms = if kind.short_timeout {
             short_ms
         } else {
@@ -135,28 +141,26 @@ impl Durability {
         };
         let client = |number| Client::new(number, world.any_node(), world.chance(2));
         let clients = (0..ROLES.len()).map(client).collect();
-        let (publishes_every_ms, page_bytes) = pick(&mut world, &TRAFFIC);
-        let disks = Arc::new(Disks(
-            world
-                .nodes
-                .iter()
-                .map(|_| Disk::with_pages_of(page_bytes))
-                .collect(),
-        ));
-        for node in &mut world.nodes {
-            node.give_disk(
-                &disks,
-                kind.shared,
-                Duration::from_millis(holder_timeout_ms),
-            );
-        }
+        let (publishes_every_ms, page_bytes) = world.pick(&TRAFFIC);
+        let holder_timeout = Duration::from_millis(holder_timeout_ms);
+        let stores = if kind.copies {
+            copies::equip(&mut world, page_bytes, holder_timeout)
+        } else {
+            let disks = world.nodes.iter().map(|_| Disk::with_pages_of(page_bytes));
+            let disks = Arc::new(Disks(disks.collect()));
+            for node in &mut world.nodes {
+                node.give_disk(&disks, kind.shared, holder_timeout);
+            }
+            format!("pages of {page_bytes} bytes")
+        };
         Self {
             clients,
             publishes_every_ms,
-            leaves_every_ms: pick(&mut world, &LEAVES_EVERY_MS),
+            leaves_every_ms: world.pick(&LEAVES_EVERY_MS),
             world,
             kind,
-            disks,
+            stores,
+            targeted: Targeted::default(),
             faults: Faults::default(),
             hop_kills: Vec::new(),
             record: Record {
@@ -169,9 +173,14 @@ impl Durability {
 
     /// Runs the scenario. Returns a summary and the violations.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
-        log::info!("{:?}", self.kind);
+        log::info!("{:?}, {}", self.kind, self.stores);
         self.world.found()?;
+        if self.kind.copies {
+            self.retain_a_message();
+        }
         if self.rest(0)? {
+            // every cluster has elections and snapshots when it is founded
+            drop(Paths::take());
             let mut end_ms = self.world.now_ms + self.world.between(TROUBLE_MS);
             if self.kind.outage {
                 end_ms += OUTAGE_MS.0;
@@ -179,14 +188,18 @@ impl Durability {
             if self.kind.bypass {
                 end_ms += BYPASS_MS.1;
             }
+            if self.kind.copies {
+                end_ms += COPIES_TROUBLE_MS;
+            }
             self.plan(end_ms);
             while self.world.now_ms < end_ms {
                 self.turn(Self::act)?;
+                self.targeted.turn(&mut self.world, &mut self.faults);
             }
             self.faults.heal(&mut self.world)?;
             self.record.healed_ms = self.world.now_ms;
             if self.rest(0)? {
-                if self.disks.pages_read() == 0 {
+                if self.pages_read() == 0 {
                     self.queue_for_sleepers()?;
                 }
                 self.probe();
@@ -194,6 +207,7 @@ impl Durability {
             }
         }
         let overloaded = self.recover()?;
+        let unsettled = self.await_copies()?.map(|why| format!("copies: {why}"));
         self.record.faults.clone_from(&self.faults.planned);
         self.record.faults.sort_by_key(|(at_ms, _)| *at_ms);
         let closed = self
@@ -203,17 +217,58 @@ impl Durability {
             .filter(|node| !node.is_open() && !node.is_lost);
         let closed = closed.map(|node| format!("nodes: n{} lets nobody in", node.number));
         let broken = closed.chain(invariants::broken(&self.record, &self.clients));
-        let unpaged =
-            (self.disks.pages_read() == 0).then(|| "coverage: no page was read".to_owned());
+        let unpaged = (self.pages_read() == 0).then(|| "coverage: no page was read".to_owned());
         Ok((
             self.summary(),
-            broken.chain(overloaded).chain(unpaged).collect(),
+            broken
+                .chain(overloaded)
+                .chain(unsettled)
+                .chain(unpaged)
+                .collect(),
         ))
+    }
+
+    /// Gives each node a retained message, which it has to keep when its store comes back from an adopter.
+    fn retain_a_message(&mut self) {
+        let client_id = "retainer".to_owned();
+        let options = ConnectOptions {
+            client_id,
+            ..ConnectOptions::default()
+        };
+        if let Some(connection) = self.world.connect(options) {
+            self.world.publish(connection, "r/0", 1, true);
+        }
+    }
+
+    fn pages_read(&self) -> usize {
+        self.world.nodes.iter().map(|node| node.pages_read()).sum()
+    }
+
+    const fn settle_ms(&self) -> u64 {
+        if self.kind.copies {
+            COPIES_SETTLE_MS
+        } else {
+            SETTLE_MS
+        }
+    }
+
+    /// Runs until all stores have equal copies, if they have any. Returns why they do not.
+    fn await_copies(&mut self) -> anyhow::Result<Option<String>> {
+        let end_ms = self.world.now_ms + COPIES_SETTLE_MS;
+        loop {
+            let why = copies::why_unsettled(&self.world);
+            if why.is_none() || self.world.now_ms >= end_ms {
+                return Ok(why);
+            }
+            for _ in 0..CHECK_MS / self.world.step_ms {
+                self.turn(Self::come_back)?;
+            }
+        }
     }
 
     /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation, if any.
     fn recover(&mut self) -> anyhow::Result<Option<String>> {
-        let end_ms = self.world.now_ms + overload::SETTLE_MS;
+        let end_ms = self.world.now_ms + overload::SETTLE_MS.max(self.settle_ms());
         while self.world.now_ms < end_ms && self.faults.crowd.why_unsettled(&self.world).is_some() {
             self.turn(Self::come_back)?;
         }
@@ -234,8 +289,9 @@ impl Durability {
             acknowledged: acknowledged.filter(|ms| *ms < record.healed_ms).count(),
         };
         format!(
-            "{:?}, holder-timeout {} ms, {coverage}, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, {} pages, trace {:016x}",
+            "{:?}, {}, holder-timeout {} ms, {coverage}, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, {} pages, trace {:016x}",
             self.kind,
+            self.stores,
             record.holder_timeout_ms,
             record.healed_ms,
             self.world.now_ms,
@@ -243,7 +299,7 @@ impl Durability {
             record.fresh.len(),
             record.messages.len(),
             arrivals.sum::<usize>(),
-            self.disks.pages_read(),
+            self.pages_read(),
             trace(record)
         )
     }
@@ -270,6 +326,9 @@ impl Durability {
         }
         if self.kind.bypass {
             self.plan_bypass();
+        }
+        if self.kind.copies && self.kind.faults {
+            self.targeted = disk_faults::plan(&mut self.world, &mut self.faults, during);
         }
     }
 
@@ -311,6 +370,10 @@ impl Durability {
                     planned.push((at_ms + for_ms, Fault::Mend(node, other)));
                 }
             }
+            // three nodes would not have complete copies again
+            2 if self.kind.copies && world.nodes.len() == 3 => {
+                planned.push((at_ms, Fault::Replace(node, for_ms)))
+            }
             2 if self.kind.shared => planned.push((at_ms, Fault::Lose(node))),
             _ => planned.extend([
                 (at_ms, Fault::Kill(node)),
@@ -320,7 +383,7 @@ impl Durability {
     }
 
     fn plan_kill(&mut self, node: usize, at_ms: u64) {
-        let gone_ms = pick(&mut self.world, &GONE_MS);
+        let gone_ms = self.world.pick(&GONE_MS);
         let back_ms = at_ms + self.world.between(gone_ms);
         self.faults.planned.push((at_ms, Fault::Kill(node)));
         self.faults.planned.push((back_ms, Fault::Start(node)));
@@ -359,7 +422,7 @@ impl Durability {
             client.comes_ms = began_ms;
         }
         let mut check_ms = began_ms + least_ms;
-        while self.world.now_ms < began_ms + SETTLE_MS {
+        while self.world.now_ms < began_ms + self.settle_ms() {
             self.turn(Self::come_back)?;
             if self.world.now_ms >= check_ms {
                 check_ms += CHECK_MS;
@@ -369,6 +432,7 @@ impl Durability {
                     .iter()
                     .all(|node| node.is_open() || node.is_lost)
                     && invariants::is_complete(&self.record, &self.clients)
+                    && copies::survive_loss(&self.world)
                 {
                     return Ok(true);
                 }
@@ -399,7 +463,7 @@ impl Durability {
         let all = self.clients.iter_mut().zip(&ROLES);
         for (client, _) in all.filter(|(_, role)| role.publishes) {
             for topic in TOPICS {
-                let qos = pick(&mut self.world, &[1, 2]);
+                let qos = self.world.pick(&[1, 2]);
                 client.publish(topic, qos, &mut self.record, self.world.now_ms);
             }
         }
@@ -434,9 +498,9 @@ impl Durability {
         let now_ms = world.now_ms;
         let is_time = |world: &mut World, every_ms: u64| world.chance(every_ms / world.step_ms);
         if role.publishes && is_time(world, self.publishes_every_ms) {
-            let (topic, qos) = (pick(world, &TOPICS), pick(world, &[1, 2, 2]));
+            let (topic, qos) = (world.pick(&TOPICS), world.pick(&[1, 2, 2]));
             // bursts, because only messages that are close together are likely to be reordered
-            for _ in 0..pick(world, &[1, 1, 1, 3]) {
+            for _ in 0..world.pick(&[1, 1, 1, 3]) {
                 client.publish(topic, qos, &mut self.record, now_ms);
             }
         }
@@ -444,10 +508,7 @@ impl Durability {
             client.reads_ms = now_ms + world.between(PAUSE_MS);
         }
         if client.is_connected() && is_time(world, self.leaves_every_ms) {
-            let how = pick(
-                world,
-                &[Departure::Disconnect, Departure::Close, Departure::Silence],
-            );
+            let how = world.pick(&[Departure::Disconnect, Departure::Close, Departure::Silence]);
             client.leave(how, &mut self.record, now_ms);
             client.comes_ms = now_ms;
             if role.sleeps {
@@ -479,8 +540,8 @@ impl Durability {
             && let Some(at) = self.hop_kills.iter().position(|at_ms| *at_ms <= now_ms)
         {
             self.hop_kills.remove(at);
-            let node = pick(&mut self.world, &[from, to]);
-            let within_ms = pick(&mut self.world, &HOP_KILL_WITHIN_MS);
+            let node = self.world.pick(&[from, to]);
+            let within_ms = self.world.pick(&HOP_KILL_WITHIN_MS);
             let at_ms = now_ms + self.world.between((1, within_ms));
             self.plan_kill(node, at_ms);
         }

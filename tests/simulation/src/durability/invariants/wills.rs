@@ -57,7 +57,10 @@ fn may_be_superseded(record: &Record, of: &Connection) -> bool {
     back.any(|back_ms| {
         let window = of.asked_ms.saturating_sub(LEASE_MAX_MS)..back_ms;
         let slows = |(at_ms, fault): &(u64, Fault)| match fault {
-            Fault::PacketLoss(1..) | Fault::SlowCommits(1..) => *at_ms <= back_ms,
+            Fault::PacketLoss(1..)
+            | Fault::SlowCommits(1..)
+            | Fault::Stall(..)
+            | Fault::Fill(_, Some(_)) => *at_ms <= back_ms,
             Fault::Unlink => window.contains(at_ms),
             _ => false,
         };
