@@ -333,6 +333,13 @@ impl HandOvers {
         }
     }
 
+    /// A node that catches up after a bypass declines its lease, but has applied the log. It has to [`Self::tidy`] too, or an
+    /// outbox that a full peer has paused would never deliver the messages that the node waits for.
+    fn has_current_tables(&self) -> bool {
+        self.holder.lease.is_current()
+            || self.is_catching_up() && self.proposer.status().is_current()
+    }
+
     async fn answer(self: &Arc<Self>, peer: NodeId, question: Question) -> Outcome<Response> {
         let answering = async {
             match question {
@@ -374,7 +381,7 @@ impl HandOvers {
                     .map(|()| Response::Done),
                 Question::Pause => {
                     lock(&self.full).insert(peer, Instant::now());
-                    if self.holder.lease.is_current() {
+                    if self.has_current_tables() {
                         self.tidy().await;
                     }
                     Ok(Response::Done)
@@ -425,7 +432,7 @@ impl HandOvers {
             sleep(TIDY_PERIOD).await;
             self.watch_links();
             self.pages.forget_old_waiting();
-            if self.holder.lease.is_current() {
+            if self.has_current_tables() {
                 let left = self.tidy().await;
                 self.forwarding_until.store(left.until, Ordering::Relaxed);
                 if left.is_full {
