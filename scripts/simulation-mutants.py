@@ -114,8 +114,15 @@ OVERTAKING = {
         "lock(&self.bypass.catching_up).len() == usize::MAX",
     ),
 }
-MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING}
-MUTANTS |= KEEPING | ABSENCE | OVERTAKING
+COPIES = {
+    "outbox-stays-paused": (
+        "cluster/src/handover/mod.rs",
+        "self.is_catching_up() && self.proposer.status().is_current()",
+        "self.is_catching_up() && self.holder.lease.is_current()",
+    ),
+}
+MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--copies": COPIES}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING | COPIES
 
 
 def main():

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 import tools
 from job import Job, Load
 from paths import DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
-from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, simulate
+from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
@@ -23,6 +23,8 @@ STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
 FULL_ONLY = ("release", "package", "rust-api", "upgrade", "fuzz", "mutants")
 MUTANTS = ("mutants", "crash-mutants", "simulation-mutants", "replication-mutants")
+# Seeds that have found a fault. 444: a node that was bypassed waited for its own paused outbox.
+FOUND_WITH_COPIES = (444,)
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
@@ -207,6 +209,7 @@ def simulation(full: bool) -> Iterator[Job]:
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
     yield simulate("simulation-copies-twice", 20 if full else 2, "--copies", "--twice")
+    yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")

@@ -84,6 +84,11 @@ def simulate(name: str, seeds: int, *flags: str) -> Job:
     return Job(name, command, Load.BACKGROUND, [tools.BROKER], count=count_seeds)
 
 
+def replay(seed: int, *flags: str) -> Job:
+    command = [TARGET / "ci/corqtt-simulation", *flags, "--quiet", "--seed", str(seed)]
+    return Job(f"simulation-seed-{seed}", command, Load.BACKGROUND, [tools.BROKER])
+
+
 def total(pattern: str, text: str) -> int:
     """The sum of the numbers that the pattern's group matches."""
     return sum(map(int, re.findall(pattern, text, re.MULTILINE)))

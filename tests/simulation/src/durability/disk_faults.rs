@@ -107,6 +107,21 @@ fn fill(world: &mut World, planned: &mut Vec<(u64, Fault)>, node: usize, at_ms: 
     planned.push((at_ms + world.between(FULL_MS), Fault::Fill(node, None)));
 }
 
+/// Fills a disk from now until just after `until_ms`, so that the other nodes hold their messages for it back at that time.
+pub(super) fn fill_before(
+    world: &mut World,
+    planned: &mut Vec<(u64, Fault)>,
+    node: usize,
+    until_ms: u64,
+) {
+    let room = Room {
+        bytes: 0,
+        is_shrinking: false,
+    };
+    planned.push((world.now_ms + 1, Fault::Fill(node, Some(room))));
+    planned.push((until_ms + world.between((1, 500)), Fault::Fill(node, None)));
+}
+
 impl Targeted {
     /// Plans a fault for the next step at each node that has reached a targeted path.
     pub(super) fn turn(&mut self, world: &mut World, faults: &mut Faults) {

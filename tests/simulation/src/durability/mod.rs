@@ -352,6 +352,9 @@ impl Durability {
             planned.push((cut_ms, Fault::Cut(node, other)));
             planned.push((mend_ms, Fault::Mend(node, other)));
         }
+        if self.kind.copies && world.chance(2) {
+            disk_faults::fill_before(world, planned, first, cut_ms);
+        }
         if restarts {
             planned.extend([(back_ms, Fault::Kill(node)), (back_ms, Fault::Start(node))]);
         }

@@ -200,8 +200,14 @@ impl Record {
             })
         };
         let was_in_flight = |fresh: &Fresh| {
+            // an earlier connection can get messages until the CONNECT that caused the fresh start has had its outcome
+            let cause = &self.connections[fresh.connection];
+            let latest_ms = cause.answered.map(|(at_ms, _)| at_ms).or(cause.ended_ms);
             self.connections_of(fresh.client).any(|(at, of)| {
-                let until_ms = of.ended_ms.unwrap_or(u64::MAX).min(fresh.since_ms);
+                let until_ms = of
+                    .ended_ms
+                    .unwrap_or(u64::MAX)
+                    .min(latest_ms.unwrap_or(fresh.since_ms));
                 at < fresh.connection && !of.is_refused() && matched.start <= until_ms + NOTICED_MS
             })
         };
