@@ -209,6 +209,7 @@ def simulation(full: bool) -> Iterator[Job]:
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
     yield simulate("simulation-copies-twice", 20 if full else 2, "--copies", "--twice")
+    yield replay(446, "--keeping")
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")

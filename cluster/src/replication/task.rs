@@ -134,10 +134,10 @@ impl Task {
             reached("a store goes on with one copy");
             replica.log().force_alone(id)?;
         }
-        debug_assert!(
-            !placement.replicas[&id].votes() || replica.log().last().is_some(),
-            "rule 7: a voter is never created empty"
-        );
+        // Rule 7. Not an assertion, because a disk can cut a log back to its start.
+        if placement.replicas[&id].votes() && replica.log().last().is_none() {
+            return Err(io::Error::other("it has a vote, but its log is empty"));
+        }
         let raft = replica.start_raft().await?;
         let next = match placement.leader == id {
             true => self.lead(&raft, view, owner).await?,

@@ -221,11 +221,32 @@ fn a_voter_that_lost_its_copy_does_not_elect_one_that_lacks_commits() {
         world.await_commits(10).await;
         world.kill(OWNER).await;
         world.kill(2).await;
-        fs::remove_dir_all(directory_on(world, 2)).expect("a directory");
+        let directory = directory_on(world, 2);
+        fs::remove_dir_all(&directory).expect("a directory");
+        world.start(2);
+        world.pass(100).await;
+        assert!(!directory.exists(), "a voter is created again");
+        assert_eq!(world.placement().leading_node(), Some(id(OWNER)));
+        world.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_voter_whose_log_is_cut_back_to_its_start_is_replaced() {
+    run(3, 7, async |world| {
+        world.unlink(OWNER, [1]);
+        world.await_commits(10).await;
+        world.kill(OWNER).await;
+        world.kill(2).await;
+        let (before, directory) = (world.replica_on(2), directory_on(world, 2));
+        let segments = segments_of(&directory);
+        fs::remove_dir_all(segments[0].parent().expect("a folder")).expect("a log");
+        ReplicaLog::create(&directory, None).expect("an empty log");
         world.start(2);
         world.pass(100).await;
         assert_eq!(world.placement().leading_node(), Some(id(OWNER)));
         world.assert_whole().await;
+        assert_ne!(world.replica_on(2), before);
     });
 }
 

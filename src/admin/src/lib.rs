@@ -309,7 +309,7 @@ impl AdminThread {
         *self.phase.borrow() == Phase::Serving
     }
 
-    /// Enters the drain phase, in which `/readyz` fails. Waits up to [`ANSWER_MAX`] for the admin thread to update the
+    /// Enters the drain phase, in which `/readyz` fails. Waits up to `ANSWER_MAX` for the admin thread to update the
     /// persistent counters from the shards.
     pub fn drain(&self) {
         self.phase.send_replace(Phase::Draining);

@@ -51,7 +51,7 @@ impl SnapshotRequest {
     }
 }
 
-/// Keeps the store from committing and answering batches, for [`PAUSE_MAX`] at most.
+/// Keeps the store from committing and answering batches, for `PAUSE_MAX` at most.
 pub struct Pause(mpsc::Sender<()>);
 
 impl Pause {

@@ -52,6 +52,7 @@ impl Rule {
     }
 
     /// What the bridge subscribes to.
+    #[inline]
     pub fn source(&self) -> TopicFilter<'_> {
         TopicFilter::trusted(&self.source)
     }
@@ -66,6 +67,7 @@ impl Rule {
     }
 
     /// The two parts of a topic's name at the other broker. As in mosquitto, the first matching rule with a prefix decides.
+    #[inline]
     pub fn map<'a>(rules: &'a [Self], topic: TopicName<'a>) -> Option<[&'a str; 2]> {
         let (name, mut unchanged) = (topic.as_str(), None);
         for rule in rules.iter().filter(|rule| rule.source().matches(topic)) {

@@ -15,7 +15,7 @@ const COMMIT_MS: [u64; 3] = [2, 10, 30];
 const STALL_MS: u64 = 300;
 const STALL_ONE_IN: u64 = 100;
 
-/// A [`Writer`] on a [`Disk`], whose commits take simulated time.
+/// A `Writer` on a [`Disk`], whose commits take simulated time.
 pub struct SteppedWriter {
     writer: Writer,
     disk: Disk,
