@@ -210,11 +210,14 @@ impl Machine {
             match (old.holder(), owner) {
                 (None, _) => {}
                 (former, _) if former == holder => goes_on = !clean_start,
-                (Some(former), Some((node, _))) if !clean_start => {
-                    self.strand(former, node, client_id.clone(), epoch)
+                (Some(former), Some(_)) if !clean_start => {
+                    self.end_held(former, client_id.clone(), epoch, Fate::Stranded)
                 }
                 (Some(former), _) => self.end_held(former, client_id.clone(), epoch, Fate::Ended),
             }
+        }
+        if !clean_start && owner.is_some_and(|(node, _)| node == self.me) {
+            self.expect_stranded(&client_id);
         }
         self.update_due(&client_id, goes_on);
     }

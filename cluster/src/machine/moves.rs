@@ -260,17 +260,16 @@ impl Machine {
         }
     }
 
-    /// Records that the claim at `epoch` began a new session on `node` because `holder` is down. When `holder` returns, it
-    /// forwards the old session's queue.
-    pub(super) fn strand(
-        &mut self,
-        holder: NodeId,
-        node: NodeId,
-        client_id: CompactString,
-        epoch: u64,
-    ) {
-        self.end_held(holder, client_id.clone(), epoch, Fate::Stranded);
-        if node == self.me {
+    /// Tells this node, which a client has claimed without Clean Start, that another node will forward a stranded session of
+    /// that client. The session may have been stranded by an earlier claim, at a node that has failed since.
+    pub(super) fn expect_stranded(&mut self, client_id: &CompactString) {
+        let others = self.state.nodes.iter().filter(|(id, _)| **id != self.me);
+        let stranded = others.filter_map(|(_, row)| match row.ended.get(client_id) {
+            Some(&(epoch, Fate::Stranded)) => Some(epoch),
+            _ => None,
+        });
+        if let Some(epoch) = stranded.max() {
+            let client_id = client_id.clone();
             self.outputs.push(Output::Fresh { client_id, epoch });
         }
     }

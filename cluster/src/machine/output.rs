@@ -99,7 +99,7 @@ pub enum Output {
     /// A client begins a new session on this node, because the holder of its old session is down.
     Fresh {
         client_id: CompactString,
-        /// The log index of the client's claim.
+        /// The log index of the claim that stranded the old session.
         epoch: u64,
     },
     /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce

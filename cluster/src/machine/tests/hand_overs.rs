@@ -139,6 +139,19 @@ fn a_session_begins_anew_only_while_its_holder_is_down() {
 }
 
 #[test]
+fn the_next_holder_hears_of_a_stranded_session_if_the_new_session_is_gone() {
+    let mut cluster = Cluster::holding();
+    cluster.down(A, true);
+    cluster.claim(B, "c", false, 60);
+    let epoch = cluster.index;
+    cluster.start(B, 2, &[], &[]);
+    cluster.outputs();
+    cluster.claim(C, "c", false, 60);
+    let client_id = "c".into();
+    assert_eq!(cluster.outputs(), [(C, Output::Fresh { client_id, epoch })]);
+}
+
+#[test]
 fn a_clean_start_gives_up_what_is_stranded() {
     let mut cluster = Cluster::holding();
     cluster.down(A, true);
