@@ -23,8 +23,8 @@ const FLOOR_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
-    /// The log indexes whose messages have all arrived. The range ends at the horizon. It starts at the latest death of a
-    /// member whose store may still hold messages, because those were matched before that death.
+    /// The log indexes whose messages have all arrived. The range ends at the horizon, and starts above the messages in the
+    /// stores of dead members.
     arrived: Mutex<Range<u64>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
@@ -149,7 +149,8 @@ impl HandOvers {
         let wanted = wanted.max(lagged.unwrap_or(0));
         let died_at = |node: &NodeId| self.proposer.look(|tables| tables.died_at(*node));
         let mut members = self.senders();
-        let from = members.iter().filter_map(died_at).max().unwrap_or(0);
+        let stored_below = |node: &NodeId| self.stored_below(*node);
+        let from = members.iter().filter_map(stored_below).max().unwrap_or(0);
         members.retain(|node| died_at(node).is_none());
         let arrived = self.horizon.arrived();
         if wanted == 0 || arrived.start <= from && wanted <= arrived.end {
@@ -161,6 +162,16 @@ impl HandOvers {
         let floor = floors.map(Option::unwrap_or_default).fold(wanted, u64::min);
         let floor = floor.min(self.floor(None, floor).await);
         *lock(&self.horizon.arrived) = from..floor;
+    }
+
+    /// For a dead member, the log index below which the messages in its store were matched. That is its death, unless an
+    /// adopter can add the messages that it relays.
+    fn stored_below(&self, node: NodeId) -> Option<u64> {
+        self.proposer.look(|tables| {
+            let died_at = tables.died_at(node)?;
+            let is_adoptable = self.holder.estates.is_some() || tables.is_adoptable(node, |_| true);
+            Some(if is_adoptable { u64::MAX } else { died_at })
+        })
     }
 
     /// The log index below which all of a peer's messages for this node have arrived; `None` if the peer does not answer.
