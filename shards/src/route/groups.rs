@@ -281,6 +281,8 @@ impl Shard {
             let mut routed = Routed {
                 needs_commit: true,
                 is_move: true,
+                // the message loses its old place in this commit, so a full store has to take its outbox entry
+                ignores_full_store: !self.persistence.batch().is_overfull(),
                 stays_with_member,
                 skips_full_queues: stays_with_member || move_receipt != Receipt::default(),
                 index: self.fence.applied(),
