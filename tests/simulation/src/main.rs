@@ -9,6 +9,19 @@ use corqtt_port::kernel::simulated;
 
 thread_local! {
     static DRAWN: Cell<u64> = const { Cell::new(0) };
+    static DRAWN_FOR_KEYS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// # Safety
+/// `buffer` has room for `length` bytes.
+unsafe fn draw(state: &Cell<u64>, buffer: *mut u8, length: usize) -> isize {
+    for at in 0..length {
+        // a Weyl sequence; it need not be unpredictable
+        state.set(state.get().wrapping_add(0x9E37_79B9_7F4A_7C15));
+        // SAFETY: `at < length`, and the caller provides `length` bytes.
+        unsafe { buffer.add(at).write((state.get() >> 56) as u8) };
+    }
+    length as isize
 }
 
 /// Replaces the C library's `getrandom`, which seeds hash tables and `select!`, so that a seed always gives the same run.
@@ -17,14 +30,37 @@ thread_local! {
 /// `buffer` has room for `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
-    for at in 0..length {
-        // a Weyl sequence; it need not be unpredictable
-        let next = DRAWN.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
-        DRAWN.set(next);
-        // SAFETY: `at < length`, and the caller provides `length` bytes.
-        unsafe { buffer.add(at).write((next >> 56) as u8) };
+    // SAFETY: the caller provides `length` bytes.
+    DRAWN.with(|state| unsafe { draw(state, buffer, length) })
+}
+
+/// Replaces the C library's `syscall`, through which ring draws its keys. QUIC's reaction to a packet that it cannot decrypt
+/// depends on them.
+///
+/// # Safety
+/// The arguments suit the system call.
+#[cfg(target_env = "gnu")]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn syscall(
+    number: libc::c_long,
+    first: usize,
+    second: usize,
+    third: usize,
+    fourth: usize,
+    fifth: usize,
+    sixth: usize,
+) -> isize {
+    type Syscall = unsafe extern "C" fn(libc::c_long, ...) -> isize;
+    if number == libc::SYS_getrandom {
+        // SAFETY: the first two arguments of that call are a buffer and its length.
+        return DRAWN_FOR_KEYS.with(|state| unsafe { draw(state, first as *mut u8, second) });
     }
-    length as isize
+    // SAFETY: glibc defines the function with this type, and the arguments are the caller's.
+    unsafe {
+        let real = libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr());
+        let real = std::mem::transmute::<*mut libc::c_void, Syscall>(real);
+        real(number, first, second, third, fourth, fifth, sixth)
+    }
 }
 
 /// Replaces the C library's `clock_gettime`, so that [`std::time::Instant`] follows the clock of the node whose turn it is.

@@ -4,8 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use super::super::super::faults::Fault;
 use super::super::record::{Arrival, LEASE_MAX_MS, Message, Record, overlap};
 use super::super::story::Finding;
+
+/// The time within which a store notices that its disk has room again.
+const ROOM_NOTICED_MS: u64 = 500;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
     let mut flows: BTreeMap<_, Vec<(&Message, &Arrival)>> = BTreeMap::new();
@@ -24,6 +28,7 @@ pub(super) fn check(record: &Record) -> Vec<Finding> {
             arrival.position > first.position
                 && was_behind(message, first, other)
                 && !may_be_late(record, other, arrival)
+                && !may_have_been_refused(record, other)
         });
         if let Some((other, _)) = overtaken {
             let what = format!("came behind m{} to", message.number);
@@ -49,6 +54,22 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
             .take(counted)
             .any(|(_, on)| on == connection)
     })
+}
+
+/// Whether a message was sent again after a full store may have refused it, with an answer that its client never read.
+fn may_have_been_refused(record: &Record, message: &Message) -> bool {
+    let is_full = |node: usize, at_ms: u64| {
+        let mut fills = record.faults.iter().filter_map(|(ms, fault)| match fault {
+            Fault::Fill(of, Some(_)) if *of == node => (*ms <= at_ms).then_some(true),
+            Fault::Fill(of, None) if *of == node => {
+                (*ms + ROOM_NOTICED_MS < at_ms).then_some(false)
+            }
+            _ => None,
+        });
+        fills.next_back() == Some(true)
+    };
+    let mut unanswered = message.sent.iter().rev().skip(1);
+    unanswered.any(|(at_ms, on)| is_full(record.connections[*on].node, *at_ms))
 }
 
 /// Whether a message may rightly be late: a fresh start left it in the replaced session, or the session moved and the
