@@ -249,7 +249,7 @@ impl AdminThread {
         let guard = parts.http.as_ref().map(|http| http.guard.clone());
         let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
         let thread = std::thread::Builder::new()
-            .name("edge".to_owned())
+            .name("admin".to_owned())
             .spawn(move || {
                 run(parts, phases, &ready, &counting);
                 // the main thread may have stopped waiting

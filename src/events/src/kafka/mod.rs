@@ -56,7 +56,7 @@ impl KafkaSink {
         let options = Options {
             owner: "the bridge".to_owned(),
             receiver: "Kafka",
-            threads: ["bridge-buffer", "bridge-kafka"],
+            threads: ["kafka-buffer", "kafka-producer"],
             file: config.buffer.directory.join("bridge.redb"),
             needs_format_2: config.has_sequence,
             limits: config.buffer.limits,
