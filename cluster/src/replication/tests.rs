@@ -232,6 +232,29 @@ fn a_voter_that_lost_its_copy_does_not_elect_one_that_lacks_commits() {
 }
 
 #[test]
+fn a_voter_whose_log_is_cut_back_to_its_start_elects_nobody_and_is_replaced() {
+    run(3, 7, async |world| {
+        world.unlink(OWNER, [1]);
+        world.await_commits(10).await;
+        let writer = world.placement().writer;
+        world.kill(OWNER).await;
+        world.kill(2).await;
+        let (before, directory) = (world.replica_on(2), directory_on(world, 2));
+        let segments = segments_of(&directory);
+        fs::remove_dir_all(segments[0].parent().expect("a folder")).expect("a log");
+        ReplicaLog::create(&directory, None).expect("an empty log");
+        world.start(2);
+        // the replica that lags may be named, since only an election compares the logs
+        for _ in 0..300 {
+            world.pass(1).await;
+            assert_eq!((world.placement().writer, adopter(world)), (writer, None));
+        }
+        world.assert_whole().await;
+        assert_ne!(world.replica_on(2), before);
+    });
+}
+
+#[test]
 fn a_node_whose_log_has_lost_its_end_is_repaired_from_the_others() {
     for node in [OWNER, 1] {
         run(3, 7, async |world| {
