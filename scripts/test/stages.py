@@ -24,7 +24,7 @@ STAGES: dict[str, Stage] = {}
 FULL_ONLY = ("release", "package", "rust-api", "upgrade", "fuzz", "mutants")
 MUTANTS = ("mutants", "crash-mutants", "simulation-mutants", "replication-mutants")
 # Seeds that have found a fault. 444: a node that was bypassed waited for its own paused outbox.
-FOUND_WITH_COPIES = (444, 524, 697, 1157, 1178, 1543, 2212)
+FOUND_WITH_COPIES = (444, 524, 697, 1157, 1178, 1543, 2212, 2920)
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]

@@ -13,11 +13,15 @@ impl Exchange {
         let _ = self.tables.set(tables);
     }
 
-    /// Drops the superseded wills (their clients have connected again) from a batch that goes into a dead node's store,
-    /// where no shard checks them. Returns how many were dropped.
+    /// Whether the client of the will with this id has connected again.
+    pub(crate) fn is_superseded(&self, will_id: u64) -> bool {
+        self.replica.superseded_wills().contains(will_id)
+    }
+
+    /// Drops the superseded wills from a batch that goes into a dead node's store, where no shard checks them. Returns how
+    /// many were dropped.
     pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {
-        let superseded = self.replica.superseded_wills();
-        let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|name| superseded.contains(name)));
+        let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|id| self.is_superseded(id)));
         batch.items.extract_if(.., is_late).count()
     }
 

@@ -155,7 +155,7 @@ impl HandOvers {
             reached("one adopter delivers to another");
             adopter.release().await?;
             adopter.receive(dead, entries).await?;
-            adopter.with(|store, targets| store.settle(targets)).await?;
+            adopter.settle().await?;
             return Ok(Response::Done);
         }
         for batch in entries.unpack(self.holder.calendar)? {
@@ -240,6 +240,23 @@ impl Adopter {
         }
     }
 
+    /// Queues the messages that the store has yet to deliver, except superseded wills.
+    async fn settle(&self) -> Outcome<()> {
+        let exchange = self.node.holder.exchange.clone();
+        let settle = self.with(move |store, targets| {
+            let dropped = store.drop_wills(&|id| exchange.is_superseded(id))?;
+            store.settle(targets).map(|()| dropped)
+        });
+        self.count_dropped_wills(settle.await?);
+        Ok(())
+    }
+
+    fn count_dropped_wills(&self, count: usize) {
+        if count > 0 {
+            (self.node.holder.tell)(0, FromCluster::WillsDropped { count });
+        }
+    }
+
     fn goes_on(&self) -> bool {
         let died_at = self.node.proposer.look(|tables| tables.died_at(self.dead));
         self.node.is_adopter_of(self.dead)
@@ -249,7 +266,7 @@ impl Adopter {
 
     async fn adopt_all(&self) -> Outcome<()> {
         let node = self.dead;
-        self.with(|store, targets| store.settle(targets)).await?;
+        self.settle().await?;
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
         // nodes
         self.deliver().await;
@@ -471,7 +488,7 @@ impl Adopter {
             outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
         if unsettled > 0 {
-            self.with(|store, targets| store.settle(targets)).await?;
+            self.settle().await?;
         }
         outcome?;
         Ok(self
@@ -515,7 +532,7 @@ impl Adopter {
         Box::pin(async move {
             self.node.proposer.applied_here(index).await;
             self.release().await?;
-            self.with(|store, targets| store.settle(targets)).await?;
+            self.settle().await?;
             self.deliver_to(to).await
         })
     }
@@ -537,7 +554,7 @@ impl Adopter {
             *unsettled += usize::from(last.is_some());
             self.receive(member, entries).await?;
             if *unsettled >= UNSETTLED_PAGES_MAX {
-                self.with(|store, targets| store.settle(targets)).await?;
+                self.settle().await?;
                 *unsettled = 0;
             }
             (shard, receipt) = (shard + usize::from(last.is_none()), last);
@@ -551,10 +568,7 @@ impl Adopter {
         for mut batch in entries.unpack(self.calendar)? {
             holder.exchange.blank_fenced_wills(sender, &mut batch);
             // outboxes are collected one after the other, so a will could get behind its client's later messages
-            let count = holder.exchange.drop_superseded_wills(&mut batch);
-            if count > 0 {
-                (holder.tell)(0, FromCluster::WillsDropped { count });
-            }
+            self.count_dropped_wills(holder.exchange.drop_superseded_wills(&mut batch));
             self.with(move |store, targets| store.receive(batch, targets))
                 .await?;
         }

@@ -169,7 +169,7 @@ impl HandOvers {
     fn stored_below(&self, node: NodeId) -> Option<u64> {
         self.proposer.look(|tables| {
             let died_at = tables.died_at(node)?;
-            let is_adoptable = self.holder.estates.is_some() || tables.is_adoptable(node, |_| true);
+            let is_adoptable = self.is_adoptable(tables, node);
             Some(if is_adoptable { u64::MAX } else { died_at })
         })
     }

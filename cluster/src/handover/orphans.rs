@@ -15,6 +15,7 @@ use super::adopter::Adopter;
 use super::{HandOvers, TIDY_PERIOD};
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
+use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 
 /// How often the members are looked at.
@@ -55,6 +56,11 @@ impl HandOvers {
             && self.proposer.look(|tables| {
                 !tables.is_finalised(node) && tables.adopter_of(node) == Some(self.proposer.me())
             })
+    }
+
+    /// Whether another node can open the store of `node`: in Redis, or as a replica.
+    pub(super) fn is_adoptable(&self, tables: &Machine, node: NodeId) -> bool {
+        self.holder.estates.is_some() || tables.is_adoptable(node, |_| true)
     }
 
     async fn run_adoption(self: Arc<Self>, dead: NodeId, began: Instant) {

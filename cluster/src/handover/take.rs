@@ -57,8 +57,7 @@ impl HandOvers {
             let holder = tables.node(tables.client(client_id)?.holder()?)?;
             let node = holder.node;
             let is_away = node != self.proposer.me() && (!holder.is_live || !self.is_linked(node));
-            let is_adoptable = self.holder.estates.is_some() || tables.is_adoptable(node, |_| true);
-            Some(is_away && is_adoptable && !tables.is_down(node))
+            Some(is_away && self.is_adoptable(tables, node) && !tables.is_down(node))
         };
         self.holder.lease.is_current() && self.proposer.look(awaits) == Some(true)
     }

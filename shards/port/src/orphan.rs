@@ -75,6 +75,11 @@ pub trait OrphanedStore: Send {
     /// recognised only among messages that have a serial.
     fn receive(&mut self, batch: Batch, targets: &ForwardTargets) -> io::Result<()>;
 
+    /// Keeps [`Self::settle`] from queueing the wills whose ids are superseded. Returns their number.
+    fn drop_wills(&mut self, _is_superseded: &dyn Fn(u64) -> bool) -> io::Result<usize> {
+        Ok(0)
+    }
+
     /// Queues the messages that [`Self::receive`] committed for their sessions, or forwards them to sessions that have
     /// moved.
     fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()>;

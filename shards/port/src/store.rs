@@ -165,7 +165,27 @@ pub struct IntentRecord {
     pub only: Option<Arc<str>>,
 }
 
+/// A stored intent record lists the id of its will among its groups, behind this prefix. No shared filter begins with it, so
+/// a release that does not know the prefix sees a group without members.
+const WILL_ID_PREFIX: &str = "$will/";
+
 impl IntentRecord {
+    /// The record as it is stored: with the id of its message, if that is a will which a later connection can supersede.
+    #[must_use]
+    pub fn with_will_id(mut self, will_id: Option<u64>) -> Self {
+        let entry = |id| (format!("{WILL_ID_PREFIX}{id}").into(), ShardId(0));
+        self.groups.extend(will_id.map(entry));
+        self
+    }
+
+    /// Undoes [`Self::with_will_id`], and returns the id.
+    pub fn take_will_id(&mut self) -> Option<u64> {
+        let id = self.groups.last()?.0.strip_prefix(WILL_ID_PREFIX)?;
+        let id = id.parse().ok();
+        self.groups.pop();
+        id
+    }
+
     /// One bit for each shard whose subscribers are to get the message. Another shard in `shards` may only have to retain
     /// it.
     #[must_use]

@@ -92,6 +92,7 @@ impl Shard {
     pub(crate) fn lease_timer(&mut self) {
         self.fence.replace_timer(false);
         if self.fence.is_current() {
+            self.persistence.forward_restored_wills();
             self.resume_held();
             self.resume_fenced();
         } else {

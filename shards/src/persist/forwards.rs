@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use corqtt_port::routes::Label;
+use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::{IntentRecord, Token};
 use corqtt_topics::{Stamp, StreamSet};
 
@@ -31,6 +31,8 @@ pub(crate) struct Forwards {
     queue: VecDeque<(Token, Forward)>,
     /// For each shard, how many messages in `queue` are for its subscribers. Those that it only retains do not count.
     by_shard: Vec<u32>,
+    /// Wills from before a crash. They wait for the lease, because their clients may have connected again.
+    restored: Vec<Forward>,
 }
 
 impl Forwards {
@@ -38,6 +40,7 @@ impl Forwards {
         Self {
             queue: VecDeque::new(),
             by_shard: vec![0; streams],
+            restored: Vec::new(),
         }
     }
 
@@ -55,7 +58,30 @@ impl Forwards {
 
     /// The indexes of the Raft log at which the messages were matched.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = u64> {
-        self.queue.iter().map(|(_, forward)| forward.intent.index)
+        let queued = self.queue.iter().map(|(_, forward)| forward);
+        queued
+            .chain(&self.restored)
+            .map(|forward| forward.intent.index)
+    }
+
+    /// Takes the stored intent record of a will.
+    pub(super) fn restore(&mut self, mut intent: IntentRecord) {
+        let label = Label {
+            serial: intent.take_will_id().map(Serial::of_will),
+            only: intent.only.clone(),
+            is_accepted: true,
+        };
+        self.restored.push(Forward {
+            waiter: None,
+            recorded: true,
+            retained: intent.retained,
+            label: Some(Arc::new(label)),
+            intent,
+        });
+    }
+
+    pub(super) fn take_restored(&mut self) -> Vec<Forward> {
+        std::mem::take(&mut self.restored)
     }
 
     pub(super) fn push(&mut self, commit: Awaited, forward: Forward) {

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
 use corqtt_port::paging::{QueueOp, Read};
-use corqtt_port::routes::Serial;
-use corqtt_port::store::{self, Op, Store, Token};
+use corqtt_port::routes::{Label, Serial};
+use corqtt_port::store::{self, IntentRecord, Op, Store, Token};
 use corqtt_session::{Effect, Receipt};
 use corqtt_topics::{ShardId, Stamp};
 
@@ -208,6 +208,15 @@ impl Persistence {
         self.push(Op::Will { client_id, will });
     }
 
+    /// Stores the intent record of a message that no client of this node will repeat.
+    pub(crate) fn push_intent(&mut self, intent: &IntentRecord, label: Option<&Label>) {
+        let will_id = label.and_then(Label::will);
+        self.push(Op::Owed {
+            publisher: None,
+            owed: Box::new(intent.clone().with_will_id(will_id)),
+        });
+    }
+
     /// Stores the dedup watermark of a message. All effects of the message must go into the same batch.
     pub(crate) fn push_watermark(&mut self, serial: Serial, at_ms: u64) {
         self.push(Op::Marked { serial, at_ms });
@@ -272,6 +281,13 @@ impl Persistence {
     /// Sends the message to its shards once all operations so far are durable.
     pub(crate) fn forward(&mut self, forward: Forward) {
         self.forwards.push(self.batch.awaited(), forward);
+    }
+
+    /// Forwards the wills whose intent records the restore has left. The node must know by now which are superseded.
+    pub(crate) fn forward_restored_wills(&mut self) {
+        for will in self.forwards.take_restored() {
+            self.forward(will);
+        }
     }
 
     /// Applies a session's effects once all operations so far are durable.

@@ -126,6 +126,7 @@ impl Shard {
                 self.persistence.note_watermark(serial, at_ms);
                 self.cluster.send(ToCluster::Marked(serial));
             }
+            Op::Owed { owed, .. } => self.persistence.forwards_mut().restore(*owed),
             // `restore` handles `Retained`, and a store never sends the others at start
             Op::Retained { .. }
             | Op::SessionEnded { .. }
@@ -133,7 +134,6 @@ impl Shard {
             | Op::Unposted { .. }
             | Op::Unmarked(_)
             | Op::TenureOver { .. }
-            | Op::Owed { .. }
             | Op::Settled { .. } => {
                 debug_assert!(false, "a store does not restore this operation: {op:?}")
             }

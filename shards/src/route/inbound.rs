@@ -3,7 +3,6 @@
 
 use corqtt_codec::{MessageId, MessageRef, Payload, QoS};
 use corqtt_port::routes::{Batch, Item, Publish};
-use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId, StreamSet};
 
@@ -417,11 +416,8 @@ impl Shard {
             self.inbound.expect(from, item);
         }
         if routed.has_watermark {
-            let (publisher, intent) = (None, intent.clone());
-            self.persistence.push(Op::Owed {
-                publisher,
-                owed: intent,
-            });
+            self.persistence
+                .push_intent(&intent, routed.label.as_deref());
         }
         self.persistence.forward(Forward {
             intent: *intent,

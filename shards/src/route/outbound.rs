@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::routes::Label;
-use corqtt_port::store::{IntentRecord, Op};
+use corqtt_port::store::IntentRecord;
 use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp, StreamSet};
 
@@ -240,11 +240,7 @@ impl Shard {
     ) {
         let recorded = !self.persistence.is_full();
         if recorded {
-            let (publisher, intent) = (None, Box::new(intent.clone()));
-            self.persistence.push(Op::Owed {
-                publisher,
-                owed: intent,
-            });
+            self.persistence.push_intent(&intent, label.as_deref());
         }
         self.persistence.forward(Forward {
             intent,

@@ -374,6 +374,8 @@ pub struct Opened {
     /// Only the cluster knows whether the client began a new session elsewhere before the expiry, in which case the queued
     /// messages are forwarded.
     is_of_cluster: bool,
+    /// The number of shards; 0 if the store is opened by a command that has none.
+    shards: u8,
     /// The number of earlier starts on this store. An adoption by another node counts as a start too.
     pub(crate) start: u32,
     /// Seeds the hash that assigns client ids to shards. It never changes, because intent records name shards.
@@ -539,6 +541,7 @@ fn begin(
         alive_at_ms,
         counts: RestoreCounts::default(),
         is_of_cluster: false,
+        shards: 0,
         counters,
         start: u32::try_from(start).context("a store has been started too often")?,
         hash_seed,
@@ -557,6 +560,7 @@ impl Opened {
         config.start = self.start;
         config.calendar = self.calendar;
         self.is_of_cluster = config.nodes > 0;
+        self.shards = config.shards;
     }
 
     /// Sets the limits of the sessions' queues. `replicas` is `cluster.replicas`, if it is set.
@@ -615,7 +619,8 @@ impl Opened {
             engine: &mut *self.engine,
             index: &mut self.index,
         };
-        idle.replay_intents(self.hash_seed, &mut counts)?;
+        let shards = self.is_of_cluster.then_some(self.shards);
+        let wills = idle.replay_intents_but_wills(self.hash_seed, shards, &mut counts)?;
         let (mut sessions, mut retained) = (0_u64, 0_u64);
         let mut each = |op| {
             sessions += u64::from(matches!(op, Op::Session { .. }));
@@ -631,7 +636,13 @@ impl Opened {
         let restore_sessions = |idle: &mut IdleStore<'_>| {
             idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
             idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
-            idle.stream_rest(&mut each)
+            idle.stream_rest(&mut each)?;
+            wills.into_iter().try_for_each(|will| {
+                each(Op::Owed {
+                    publisher: None,
+                    owed: Box::new(will),
+                })
+            })
         };
         counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
         self.left = queues.left;

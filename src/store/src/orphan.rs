@@ -400,7 +400,8 @@ impl OrphanedStore for AdoptedStore {
             }
             if publish.plain {
                 // the intent record treats the dead node as having a single shard
-                let intent = Box::new(IntentRecord {
+                let will_id = publish.will();
+                let intent = IntentRecord {
                     id: self.next_message_id(),
                     message,
                     publisher: publish.publisher,
@@ -411,14 +412,18 @@ impl OrphanedStore for AdoptedStore {
                     retained: None,
                     index: publish.index,
                     only: publish.label.and_then(|label| label.only.clone()),
-                });
+                };
                 ops.push(Op::Owed {
                     publisher: None,
-                    owed: intent,
+                    owed: Box::new(intent.with_will_id(will_id)),
                 });
             }
         }
         Ok(self.commit(ops)?)
+    }
+
+    fn drop_wills(&mut self, is_superseded: &dyn Fn(u64) -> bool) -> io::Result<usize> {
+        Ok(self.idle().drop_wills(is_superseded)?)
     }
 
     fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()> {

@@ -163,9 +163,28 @@ impl IdleStore<'_> {
         hash_seed: u64,
         counts: &mut RestoreCounts,
     ) -> Result<()> {
-        let mut all = Vec::new();
+        self.replay_intents_but_wills(hash_seed, None, counts)
+            .map(drop)
+    }
+
+    /// As [`Self::replay_intents`], but the records of wills that were made with so many `shards` stay, and are returned.
+    /// Those wills are only retained. A shard forwards them once the node knows which clients have connected again.
+    pub(crate) fn replay_intents_but_wills(
+        &mut self,
+        hash_seed: u64,
+        shards: Option<u8>,
+        counts: &mut RestoreCounts,
+    ) -> Result<Vec<IntentRecord>> {
+        let (mut all, mut wills) = (Vec::new(), Vec::new());
         read_all(&*self.engine, Table::Intents, &[], |key, value| {
             let row: IntentRow<'_> = decode(value)?;
+            let mut intent = row.intent(rows::message_id(key)?)?;
+            let will_id = intent.take_will_id();
+            let stays = will_id.is_some() && shards == Some(intent.of);
+            if stays {
+                wills.push(intent.clone().with_will_id(will_id));
+                (intent.plain, intent.groups) = (0, Vec::new());
+            }
             let publisher = row.publisher();
             let received = |(client_id, id): (&str, PacketId)| {
                 client_key(client_id, &id.value().to_be_bytes())
@@ -173,14 +192,15 @@ impl IdleStore<'_> {
             all.push(Replay {
                 publisher: publisher.map(|(client_id, _)| client_id.to_owned()),
                 received: publisher.map(received),
-                intent: row.intent(rows::message_id(key)?)?,
+                intent,
+                stays,
                 plain: BTreeMap::new(),
                 members: BTreeMap::new(),
             });
             Result::Ok(())
         })?;
         if all.is_empty() {
-            return Ok(());
+            return Ok(wills);
         }
         let hasher = NameHasher::new(hash_seed);
         find_receivers(&*self.engine, &mut all, &hasher)?;
@@ -194,7 +214,6 @@ impl IdleStore<'_> {
         self.engine
             .fetch(&mut receivers.map(|id| (Table::Queues, id.as_bytes().into())))?;
         for replay in all {
-            counts.settled += 1;
             let intent = &replay.intent;
             let members = replay.members.into_values();
             let members = members.map(|(_, client_id, delivery)| (client_id, delivery));
@@ -217,6 +236,10 @@ impl IdleStore<'_> {
                 let message = intent.message.clone();
                 edit.apply(&Op::Retained { message, stamp })?;
             }
+            if replay.stays {
+                continue;
+            }
+            counts.settled += 1;
             edit.writes.remove(Table::Intents, &intent.id.to_bytes());
             if let Some(received) = replay.received
                 && self.engine.get(Table::Received, &received)?.is_some()
@@ -225,7 +248,30 @@ impl IdleStore<'_> {
                 edit.writes.set(Table::Received, &received, row);
             }
         }
-        self.commit(writes)
+        self.commit(writes).map(|()| wills)
+    }
+
+    /// Takes the receivers out of the intent records of superseded wills, and returns their number. Its timestamp decides
+    /// whether such a will is still retained.
+    pub(crate) fn drop_wills(&mut self, is_superseded: &dyn Fn(u64) -> bool) -> Result<usize> {
+        let mut count = 0;
+        self.sweep(
+            Table::Intents,
+            |key, value| {
+                let mut intent = decode::<IntentRow<'_>>(value)?.intent(rows::message_id(key)?)?;
+                let is_late = intent.take_will_id().is_some_and(is_superseded);
+                Ok(is_late.then_some(intent))
+            },
+            |edit, mut intent| {
+                count += 1;
+                (intent.plain, intent.groups) = (0, Vec::new());
+                edit.apply(&Op::Owed {
+                    publisher: None,
+                    owed: Box::new(intent),
+                })
+            },
+        )?;
+        Ok(count)
     }
 
     /// Calls `restore_sessions`. Retained messages that have not expired by `now_ms`, and tombstones, go to `retain`, on a
@@ -362,6 +408,8 @@ struct Replay {
     /// The key of the publisher's packet id in [`Table::Received`].
     received: Option<Vec<u8>>,
     intent: IntentRecord,
+    /// The record is left to a shard.
+    stays: bool,
     /// The receivers through non-shared subscriptions, by client id.
     plain: BTreeMap<String, Delivery>,
     /// One receiver per shared group, by position in the record's `groups`. The flag says that the receiver is on the

@@ -872,6 +872,28 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
 }
 
 #[test]
+fn a_will_between_shards_is_not_queued_until_it_is_known_not_to_be_superseded() {
+    let will = |number| intent(number).with_will_id(Some(number));
+    let mut store = Reopened::new(StorageWay::Redb);
+    let mut ops = vec![session("c", u32::MAX), subscribed("c", "a/b")];
+    ops.extend([7, 8].map(|number| Op::Owed {
+        publisher: None,
+        owed: Box::new(will(number)),
+    }));
+    store.keep(ops);
+    let mut counts = RestoreCounts::default();
+    let shards = Some(intent(7).of);
+    let left = store
+        .open()
+        .replay_intents_but_wills(HASH_SEED, shards, &mut counts);
+    assert_eq!(left.expect("a replay"), [will(7), will(8)]);
+    assert_eq!(store.count(Table::Intents), 2);
+
+    assert_eq!(store.open().drop_wills(&|id| id == 7).expect("a scan"), 1);
+    assert_eq!(messages_of(&store.restored(), "c").len(), 1);
+}
+
+#[test]
 fn a_shared_message_for_a_shard_without_members_goes_to_another_one() {
     let mut store = Reopened::new(StorageWay::Redb);
     let hasher = corqtt_shards::NameHasher::new(HASH_SEED);
