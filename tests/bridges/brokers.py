@@ -29,10 +29,10 @@ def rule(topic_filter, direction="out", qos=1, **prefixes):
     }
 
 
-def bridge(port, *rules, version=V5, transport="tcp", **keys):
+def bridge(port, *rules, host=LOOPBACK, version=V5, transport="tcp", **keys):
     block = {
         "name": "hub",
-        "address": f"{SCHEMES[transport]}://{LOOPBACK}:{port}",
+        "address": f"{SCHEMES[transport]}://{host}:{port}",
         "protocol": PROTOCOLS[version],
         "topics": list(rules),
     }

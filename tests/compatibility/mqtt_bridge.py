@@ -32,10 +32,12 @@ QUEUED = [(1, b"first"), (2, b"long " * 2000), (2, b"third")]
 @contextlib.contextmanager
 def running(folder: Path, *, has_session: bool) -> Iterator[tuple[SpawnedBroker, Wire]]:
     """The broker, which is killed at the end, and the remote's end of its bridge."""
-    with socket.create_server((LOOPBACK, 0)) as server:
+    # The session records its subscriptions by address, and the free port may be the one in the fixture.
+    host = "127.0.0.2" if has_session else LOOPBACK
+    with socket.create_server((host, 0)) as server:
         server.settimeout(DEADLINE)
         rules = rule("out/#", qos=2), rule("in/#", "in", 2)
-        conf = {"mqtt": {"bridges": [bridge(server.getsockname()[1], *rules, version=V311, notifications=False)]}}
+        conf = {"mqtt": {"bridges": [bridge(server.getsockname()[1], *rules, host=host, version=V311, notifications=False)]}}
         flags = [*store_flags("fjall", folder / "store"), "--node-name=single"]
         broker = SpawnedBroker(conf=yaml.safe_dump(conf), arguments=flags, shards=2, level="info")
         try:
