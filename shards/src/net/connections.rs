@@ -69,6 +69,11 @@ pub(crate) enum Queue {
     Bulk,
 }
 
+impl Queue {
+    /// In the order in which a turn usually serves them.
+    const ALL: [Self; 4] = [Self::Ordinary, Self::Opening, Self::Handshakes, Self::Bulk];
+}
+
 /// All connections of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
@@ -95,7 +100,8 @@ pub(crate) struct Connections {
     stalled: BTreeSet<(u64, ConnectionSlot)>,
     /// Slots with something to read or decode, by [`Queue`].
     ready: [VecDeque<ConnectionSlot>; 4],
-    is_opening_first: bool,
+    /// The position in [`Queue::ALL`] at which the next turn begins.
+    first_queue: usize,
     /// Connections that are queued for closing, and why.
     closing: VecDeque<(ConnectionKey, Close)>,
     /// The buffer of [`Connections::take_dirty`].
@@ -609,17 +615,15 @@ impl Connections {
         self.ready.iter().any(|queue| !queue.is_empty())
     }
 
-    /// The order in which this turn serves connected clients and new connections.
-    pub(crate) fn take_order(&mut self) -> [Queue; 2] {
-        match std::mem::take(&mut self.is_opening_first) {
-            true => [Queue::Opening, Queue::Ordinary],
-            false => [Queue::Ordinary, Queue::Opening],
-        }
+    /// The order in which this turn serves the ready lists.
+    pub(crate) fn take_order(&mut self) -> [Queue; 4] {
+        let first = std::mem::take(&mut self.first_queue);
+        std::array::from_fn(|at| Queue::ALL[(first + at) % Queue::ALL.len()])
     }
 
     /// Makes `queue` the last of the next [`Self::take_order`].
     pub(crate) const fn put_last(&mut self, queue: Queue) {
-        self.is_opening_first = matches!(queue, Queue::Ordinary);
+        self.first_queue = queue as usize + 1;
     }
 
     /// Whether many connected clients wait to be read or written. Work that adds to them then slows down.

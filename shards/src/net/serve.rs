@@ -14,14 +14,21 @@ const SERVED_NS: u64 = 200_000;
 const BACKLOGGED_CONNECTS: usize = 4;
 
 impl Shard {
-    /// Serves connected clients, and then new connections. If the former fill the streams or the fan-outs, the latter come
-    /// first when there is room again, or nobody could connect under such a load.
+    /// Serves the ready lists, connected clients first. A list that fills the streams or the fan-outs comes last when there
+    /// is room again, or nobody could connect under such a load.
     pub(crate) fn serve_ready(&mut self) {
         if self.is_routing_full() {
             return;
         }
         for queue in self.connections.take_order() {
-            self.with_work(SERVED_WORK, |shard| shard.serve_queue(queue));
+            match queue {
+                _ if self.connections.ready_count(queue) == 0 => continue,
+                Queue::Ordinary | Queue::Opening => {
+                    self.with_work(SERVED_WORK, |shard| shard.serve_queue(queue));
+                }
+                Queue::Handshakes => self.with_work(SERVED_WORK, Self::serve_handshakes),
+                Queue::Bulk => self.serve_bulk(),
+            }
             if self.is_routing_full() {
                 return self.connections.put_last(queue);
             }
@@ -52,8 +59,8 @@ impl Shard {
         }
     }
 
-    /// Serves TLS handshakes. They come after connected clients, but get a small share of every turn.
-    pub(crate) fn serve_handshakes(&mut self) {
+    /// Serves TLS handshakes. They get what is left of the turn, and at least a small share.
+    fn serve_handshakes(&mut self) {
         for _ in 0..self.connections.ready_count(Queue::Handshakes) {
             let had_part = self.connections.handshake_time() >= HANDSHAKES_PART;
             if self.stops_serving() || had_part && self.budget.is_late() {
@@ -67,10 +74,9 @@ impl Shard {
     }
 
     /// Serves connections in the middle of a large packet, which get a small share of every turn.
-    pub(crate) fn serve_bulk(&mut self) {
+    fn serve_bulk(&mut self) {
         let before = self.budget.left();
-        if self.connections.ready_count(Queue::Bulk) == 0 || before < -BULK_WORK {
-            // nothing to serve, or the turn's budget is overdrawn by more than `BULK_WORK` already
+        if before < -BULK_WORK {
             return;
         }
         self.budget.lend(BULK_WORK - before);

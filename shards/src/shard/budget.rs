@@ -8,8 +8,7 @@ use corqtt_port::kernel::boottime_ns;
 /// Units of work for the reading half of a turn. At 50 to 100 ns each, a turn stays below a millisecond.
 pub(crate) const WORK_MAX: i64 = 8_000;
 /// The units of work that even a busy turn grants to each of these steps: resuming held publishers, reading connected
-/// clients, reading CONNECTs, sending retained messages, and paging queues in. TLS handshakes and large packets have their own
-/// shares.
+/// clients, reading CONNECTs, ending TLS handshakes, sending retained messages, and paging queues in.
 pub(crate) const SERVED_WORK: i64 = 500;
 /// Units of work in a turn for connections in the middle of a large packet.
 pub(crate) const BULK_WORK: i64 = 2_000;

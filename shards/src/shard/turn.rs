@@ -9,9 +9,6 @@ use crate::shard::budget::{SERVED_WORK, WORK_MAX};
 use crate::shard::clocks::clocks;
 use crate::shard::poller::Ready;
 
-/// The units of work that even a busy turn grants to packets, such as CONNECT, that arrive as a TLS handshake ends.
-const HANDSHAKES_WORK: i64 = 500;
-
 impl Shard {
     /// The one descriptor to wait for: readable when [`Shard::poll_kernel`] would find something.
     #[must_use]
@@ -115,8 +112,6 @@ impl Shard {
             self.with_work(SERVED_WORK, Self::release_publishers);
         }
         self.serve_ready();
-        self.with_work(HANDSHAKES_WORK, Self::serve_handshakes);
-        self.serve_bulk();
         self.with_work(SERVED_WORK, Self::continue_paging);
         self.watch_queued_bytes();
         if !self.persistence.pager().is_idle() {
