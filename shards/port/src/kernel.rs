@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The kernel's clocks and random numbers. In a simulation each thread has its own instead, see [`simulated`].
 
+use std::time::UNIX_EPOCH;
+
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -23,8 +25,10 @@ pub fn wall_ns() -> u64 {
     if let Some(clocks) = simulated::clocks() {
         return clocks.wall_ns;
     }
-    let now = clock_gettime(ClockId::Realtime);
-    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
+    // through libc, as the broker's other readings are, so that libfaketime moves them all
+    UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |since| since.as_nanos() as u64)
 }
 
 /// As [`wall_ns`], in milliseconds.
