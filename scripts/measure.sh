@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Starts a benchmark or a long test that is written in Python: measure.sh NAME [FLAGS]. Without a name, lists the runs.
-# backlog.sh, cluster.sh and crash.sh are links to this file. A link's name is the first word of NAME.
+# backlog.sh, cluster.sh, crash.sh and soak.sh are links to this file. A link's name is the first word of NAME.
 
 set -euo pipefail
 
@@ -24,7 +24,8 @@ events           | events.figures   | release files memory   | webhook rates, a 
 hostile          | hostile.full     | release files          | hostile input and overload at full size, beside a probe
 kafka            | kafka.figures    | release kafka memory   | the Kafka bridge beside a bare producer
 login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
-restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages"
+restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages
+soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 
 provide() {
@@ -43,6 +44,11 @@ provide() {
       read -ra flags <scripts/cargo-flags
       [ -n "${CORQTT_BIN:-}" ] || cargo build "${flags[@]}" --quiet --bin corqtt --test tidy
       export CORQTT_BIN=${CORQTT_BIN:-$target/ci/corqtt}
+      ;;
+    previous)
+      [ -v CORQTT_PREVIOUS_BIN ] || CORQTT_PREVIOUS_BIN=$target/test-previous/$(<scripts/latest-release)/corqtt
+      [ -z "$CORQTT_PREVIOUS_BIN" ] || scripts/test/install.sh previous "$(<scripts/latest-release)" "$CORQTT_PREVIOUS_BIN"
+      export CORQTT_PREVIOUS_BIN
       ;;
     # Each connection takes a descriptor, in the run and in the broker.
     files) ulimit -n "$(ulimit -Hn)" ;;

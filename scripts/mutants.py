@@ -245,6 +245,7 @@ def judge_all(description, mutants, judge, closing, options=()):
     parser.add_argument("names", nargs="*", metavar="NAME", help="only these: " + ", ".join(mutants))
     parser.add_argument("--check", action="store_true", help="only look whether the line of each is there, once")
     parser.add_argument("--log", type=Path, help="write the lines there too")
+    parser.add_argument("--share", default="1/1", metavar="K/N", help="only every Nth, from the Kth on")
     for flag, settings in options:
         parser.add_argument(flag, **settings)
     asked = parser.parse_args()
@@ -254,7 +255,8 @@ def judge_all(description, mutants, judge, closing, options=()):
         sys.exit(bool(wrong))
     copy()
     survived = not_judged = 0
-    for name in mutants:
+    share, shares = map(int, asked.share.split("/"))
+    for name in list(mutants)[share - 1 :: shares]:
         if asked.names and name not in asked.names:
             continue
         try:

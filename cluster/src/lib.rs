@@ -39,8 +39,8 @@ pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, BackupMember, BackupState, Bootstrap, Change, Core, CoreError,
     CoreEvent, CoreExtensions, CoreMetrics, CoreSettings, CoreStatus, Credentials,
     DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
-    OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Roster, StatisticsAsked,
-    StopMode, Surroundings, begin, begin_with, forget_if_removed, found_offline,
+    OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Redundancy, Roster,
+    StatisticsAsked, StopMode, Surroundings, begin, begin_with, forget_if_removed, found_offline,
     is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};

@@ -13,6 +13,7 @@ import shutil
 import sys
 
 import tools
+from parts import PARTS
 from paths import CERTIFICATES, RESULTS, TARGET, TEMPORARY
 from plan import plan
 from report import Report
@@ -22,19 +23,25 @@ from stages import FULL_ONLY, STAGES
 
 def parse_arguments() -> argparse.Namespace:
     stages = [f"  {name:<14}{stage.__doc__}{' [full tier]' * (name in FULL_ONLY)}" for name, stage in STAGES.items()]
+    parts = [f"  {name:<24}{', '.join(patterns)}" for name, patterns in PARTS.items()]
     parser = argparse.ArgumentParser(
         prog="scripts/test.sh",
         description=__doc__,
-        epilog="\n".join(["stages:", *stages]),
+        epilog="\n".join(["stages:", *stages, "", "parts of the full tier:", *parts]),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("stages", nargs="*", metavar="STAGE", help="run only these stages")
     parser.add_argument("--full", action="store_true", help="the full tier: all combinations and all stages; takes hours")
+    parser.add_argument("--part", help="one part of the full tier; takes at most 30 minutes")
     parser.add_argument("--list", action="store_true", help="print the jobs instead of running them")
     parser.add_argument("--no-build", action="store_true", help="test the broker binaries that are in the target folder")
     arguments = parser.parse_intermixed_args()
     if unknown := [name for name in arguments.stages if name not in STAGES]:
         parser.error(f"unknown stage {unknown[0]}; the stages are {', '.join(STAGES)}")
+    if arguments.part is not None:
+        if arguments.part not in PARTS:
+            parser.error(f"unknown part {arguments.part}; the parts are {', '.join(PARTS)}")
+        arguments.full = True
     arguments.stages = arguments.stages or [name for name in STAGES if arguments.full or name not in FULL_ONLY]
     return arguments
 
@@ -57,7 +64,8 @@ def prepare() -> None:
 
 def main() -> int:
     arguments = parse_arguments()
-    steps = plan(arguments.stages, arguments.full, done=[tools.BROKER.name, tools.RELEASE.name] if arguments.no_build else [])
+    done = [tools.BROKER.name, tools.RELEASE.name] if arguments.no_build else []
+    steps = plan(arguments.stages, arguments.full, arguments.part, done)
     if arguments.list:
         for step in steps:
             print(f"{step.stage:<14}{step.job.load.name.lower():<12}{step.job.name}")

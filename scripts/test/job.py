@@ -62,6 +62,8 @@ class Job:
     skip: str | None = None
     # For set-up that may fail: the reason why the jobs that need it are then skipped.
     optional: str | None = None
+    # The name of a job that goes first if it is in the run, whatever its result.
+    follows: str | None = None
 
     @property
     def log(self) -> Path:

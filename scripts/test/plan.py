@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import tools
 from job import Job, Package
+from parts import is_in
 from stages import STAGES
 
 SETUP = "set-up"
@@ -20,7 +21,7 @@ class Step:
     after: list[str] = field(default_factory=list)
 
 
-def plan(stages: Sequence[str], full: bool, done: Collection[str] = ()) -> list[Step]:
+def plan(stages: Sequence[str], full: bool, part: str | None, done: Collection[str]) -> list[Step]:
     """Each job once, in the order in which they may start. `done` names set-up jobs to leave out."""
     steps: dict[str, Step] = {}
     missing: dict[Package, list[Step]] = {}
@@ -41,7 +42,8 @@ def plan(stages: Sequence[str], full: bool, done: Collection[str] = ()) -> list[
 
     for stage in stages:
         for job in STAGES[stage](full):
-            add(job, stage)
+            if part is None or is_in(part, stage, job.name):
+                add(job, stage)
     if tools.BROKER.name in steps and steps.pop(tools.UNIT_TESTS.name, None):
         steps[tools.BROKER.name].job = tools.BROKER_AND_UNIT_TESTS
         for step in steps.values():

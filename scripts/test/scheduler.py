@@ -63,7 +63,9 @@ class Scheduler:
     def _start_jobs(self) -> None:
         # While an exclusive job waits for the machine, no new job gets ahead of it.
         reserved: list[Load] = []
-        for step in [step for step in self._waiting if self._succeeded.issuperset(step.after)]:
+        unfinished = {step.job.name for step in [*self._waiting, *(step for step, _ in self._running)]}
+        ready = [step for step in self._waiting if self._succeeded.issuperset(step.after) and step.job.follows not in unfinished]
+        for step in ready:
             load = step.job.load
             if step.job.skip:
                 self._waiting.remove(step)

@@ -7,6 +7,7 @@ other combinations.
 """
 
 import dataclasses
+import itertools
 import os
 import re
 import subprocess
@@ -22,7 +23,13 @@ Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
 FULL_ONLY = ("release", "package", "rust-api", "upgrade", "fuzz", "mutants")
-MUTANTS = ("mutants", "crash-mutants", "simulation-mutants", "replication-mutants")
+# The scripts, and into how many jobs each is split.
+MUTANTS = {"mutants": 1, "crash-mutants": 1, "simulation-mutants": 2, "replication-mutants": 1}
+MUTANT_JOBS = {
+    script if count == 1 else f"{script}-{share}": [f"scripts/{script}.py", f"--share={share}/{count}"]
+    for script, count in MUTANTS.items()
+    for share in range(1, count + 1)
+}
 # Seeds that have found a fault. 444: a node that was bypassed waited for its own paused outbox.
 FOUND_WITH_COPIES = (444, 524, 697, 1157, 1178, 1543, 2212, 2920)
 
@@ -61,7 +68,8 @@ def lint(full: bool) -> Iterator[Job]:
 
     yield Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.BACKGROUND)
     no_warnings = ["--", "-D", "warnings"]
-    yield Job("clippy", ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", *no_warnings], Load.COMPILER)
+    # Clippy holds cargo's lock for minutes, and the two jobs of the stage unit need it for their first seconds.
+    yield Job("clippy", ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", *no_warnings], Load.COMPILER, follows="full-disk")
     if full:
         # Without the features that only tests have, so many dependencies are checked a second time.
         as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
@@ -95,6 +103,18 @@ def unit(_full: bool) -> Iterator[Job]:
 
 
 # Suites start in this order, so the long ones come first.
+@stage
+def soak(full: bool) -> Iterator[Job]:
+    """every feature at once, under overlapping faults; with --full for an hour in all"""
+    needs = [tools.MOSQUITTO, tools.FAKETIME, *NAMESPACES]
+    short = pytest("soak", Variant(), needs=needs, without=full_only(full), workers=0)
+    skip = None if os.geteuid() == 0 else "network namespaces and small disks need root"
+    for seed, (store, nodes) in enumerate(itertools.product(("fjall", "redb") * full, (3, 5)), 1):
+        command = ["scripts/soak.sh", "--minutes=15", f"--seed={seed}", f"--nodes={nodes}", f"--store={store}"]
+        yield Job(f"soak-{nodes}-nodes-{store}", command, needs=[*short.needs, tools.PREVIOUS], env=short.env, skip=skip)
+    yield short
+
+
 @stage
 def kafka(full: bool) -> Iterator[Job]:
     """the Kafka bridge against a real Kafka, read back with kcat"""
@@ -316,5 +336,5 @@ def fuzz(_full: bool) -> Iterator[Job]:
 @stage
 def mutants(_full: bool) -> Iterator[Job]:
     """deliberate bugs in protocol, store and cluster, each of which a test must catch"""
-    for script in MUTANTS:
-        yield Job(script, [f"scripts/{script}.py"], Load.EXCLUSIVE, [tools.PYTHON])
+    for name, command in MUTANT_JOBS.items():
+        yield Job(name, command, Load.EXCLUSIVE, [tools.PYTHON])

@@ -24,10 +24,10 @@ Moment = collections.namedtuple("Moment", "at place connection")
 
 
 class Crowd(contextlib.AbstractContextManager):
-    """One loop for all clients. They act only within `serve` and `during`."""
+    """One loop for all clients. They act only within `serve` and `during`. `login` are further settings of each CONNECT."""
 
-    def __init__(self, cluster, random):
-        self.cluster, self.random = cluster, random
+    def __init__(self, cluster, random, login=None):
+        self.cluster, self.random, self.login = cluster, random, login or {}
         self.selector = selectors.DefaultSelector()
         self.clients = []
         # clients leave connections that work, or are silent
@@ -130,7 +130,7 @@ class Visitor(Client):
 
     def greeting(self, **settings):
         session = {} if self.is_clean else persistent(self.version, 86_400)
-        return connect(self.version, self.name, keep_alive=0, **session | settings)
+        return connect(self.version, self.name, keep_alive=0, **self.crowd.login | session | settings)
 
     def send(self, *packets):
         self.unsent += packets
@@ -157,7 +157,7 @@ class Visitor(Client):
         cluster = self.crowd.cluster
         node = cluster.nodes[self.place]
         # the port of a node that has ended may be anybody's
-        if node.process.poll() is None:
+        if node.is_running:
             with cluster.inside(self.place), contextlib.suppress(OSError):
                 self.open(node)
         if self.socket is None:
@@ -181,7 +181,7 @@ class Visitor(Client):
     def retry(self, why=None):
         if why:
             self.remember(why)
-        others = [place for place in range(len(self.crowd.cluster.nodes)) if place != self.place]
+        others = [place for place in self.crowd.cluster.places if place != self.place]
         self.come_to(self.crowd.random.choice(others) if self.roams else self.place, RETRY_SECONDS)
 
     def read(self):
@@ -193,8 +193,8 @@ class Visitor(Client):
 
     def answered(self, connack):
         if connack.reason:
-            # 0x8B: the node is about to stop; 0x8E, 0x9C: another connection, or another node, comes first
-            assert connack.reason in (unavailable(self.version), 0x8B, 0x8E, 0x9C), f"{self.name}: {connack}"
+            # 0x8B: the node is about to stop; 0x8E, 0x9C, 0x9D: another connection, or another node, comes first
+            assert connack.reason in (unavailable(self.version), 0x8B, 0x8E, 0x9C, 0x9D), f"{self.name}: {connack}"
             return
         self.connections += 1
         self.admitted_at = time.monotonic()

@@ -9,6 +9,8 @@ for CONNACK when the fault began, `pause` the longest wait in seconds of a clien
 With `--store redis` the nodes share one redis, which no fault hits. With `--for-good`, a killed node loses its disk and never
 returns: another adopts its sessions, and all its clients go elsewhere. `resumed` is the time in seconds until the last of them
 has its session again. With `--replicas 1` that counts what is lost.
+
+For stores with copies, `scripts/soak.sh` overlaps these faults and others.
 """
 
 import argparse
@@ -29,7 +31,7 @@ from pathlib import Path
 from cluster.crowd import Crowd, Mortal, Receiver, Sender
 from cluster.faults import PLACES, cut_off, follower, killed, leader, stopped
 from cluster.figures import running
-from cluster.losses import killed_for_good, replaced_in_turn, replicas_on_and_off, restart_in_turn, two_killed_for_good
+from cluster.losses import killed_for_good, replicas_on_and_off, restart_in_turn
 from cluster.tally import LEASE_SECONDS, Tally
 from cluster.upgrade import REPLICAS, level_of, upgraded_in_turn
 from crash.power import Power
@@ -238,12 +240,6 @@ def plain(fault, *arguments):
     return play
 
 
-def kill_two_of_five(scene):
-    scene.begin()
-    scene.let_roam(PLACES)
-    scene.endure(two_killed_for_good(scene.cluster, scene.place))
-
-
 def kill_one(scene):
     scene.begin()
     scene.endure_kill()
@@ -330,7 +326,7 @@ def anyone(_cluster):
 
 
 # `hits`: the nodes whose clients do not count for the longest pause, from the chosen one on
-Fault = collections.namedtuple("Fault", "choose play seconds hits needs_network nodes", defaults=((0,), False, 3))
+Fault = collections.namedtuple("Fault", "choose play seconds hits needs_network", defaults=((0,), False))
 DIRECTIONS = list(itertools.permutations(PLACES, 2))
 ROLES = ("leader", "follower1", "follower2")
 
@@ -340,11 +336,7 @@ KILLS_OF_ONE = {
     "kill-old-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=True), 15),
     "kill-new-holder": Fault(anyone, functools.partial(kill_during_handovers, gives=False), 15),
 }
-OF_REPLICAS = {
-    "replace-all": Fault(anyone, plain(replaced_in_turn), 0, PLACES),
-    "two-of-five": Fault(anyone, kill_two_of_five, 0, PLACES, nodes=5),
-    "replicas-on-off": Fault(anyone, plain(replicas_on_and_off), 4, PLACES),
-}
+OF_REPLICAS = {"replicas-on-off": Fault(anyone, plain(replicas_on_and_off), 4, PLACES)}
 FAULTS = {
     **KILLS_OF_ONE,
     "kill-all": Fault(anyone, plain(all_killed), 2, PLACES),
@@ -386,7 +378,7 @@ def run(plan, network=None, parent=TARGET):
     settings = {"store": plan.store, "cluster": keys, "program": plan.previous, "shards": plan.shards}
     with (
         redis_for(plan, network) as redis,
-        running(parent, fault.nodes, network=network, redis=redis, **settings) as cluster,
+        running(parent, network=network, redis=redis, **settings) as cluster,
         Crowd(cluster, random.Random()) as crowd,
     ):
         cluster.await_ready()
@@ -411,7 +403,7 @@ def run(plan, network=None, parent=TARGET):
 def run_apart(plan):
     """In networks of its own, where no other run takes its ports; an error ends this run alone."""
     try:
-        with contextlib.closing(Namespaces(FAULTS[plan.fault].nodes + 1)) as network:
+        with contextlib.closing(Namespaces(REDIS_PLACE + 1)) as network:
             return run(plan, network)
     except Exception:
         return {"verdict": "ERROR"}, traceback.format_exc()

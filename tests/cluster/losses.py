@@ -32,27 +32,6 @@ def replace(cluster, place):
     cluster.nodes[place] = cluster.spawn(place, start_seconds=ADOPTION_SECONDS)
 
 
-@contextlib.contextmanager
-def replaced_in_turn(cluster, place):
-    for at in range(place, place + 3):
-        destroy(cluster, at % 3)
-        replace(cluster, at % 3)
-        cluster.await_votes()
-    yield
-
-
-@contextlib.contextmanager
-def two_killed_for_good(cluster, place):
-    """Of five nodes. The second is the adopter of the first, and dies once the copies are complete."""
-    destroy(cluster, place)
-    await_adoption(cluster, place)
-    witness = (place + 1) % 3
-    cluster.await_copies(witness, ADOPTION_SECONDS)
-    adopter = int(cluster.stores(witness)[f"node{place + 1}"]["leader"].removeprefix("node")) - 1
-    with killed_for_good(cluster, adopter):
-        yield
-
-
 def restart_in_turn(cluster, first=0):
     """Each node comes back as the binary under test."""
     cluster.settings["program"] = None

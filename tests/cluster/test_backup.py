@@ -103,16 +103,27 @@ def test_a_backup_needs_a_dead_node_back_or_adopted_and_has_its_outbox(own_clust
     first, _, third = old.nodes
     name, (publisher, _) = sleeper(third, "load/#"), admitted(first, V5, "publisher")
     third.kill()
-    assert b"node3" in operator.back_up(first, tmp_path / "backup", status=1)
+    assert b"node3" in operator.back_up(first, tmp_path / "backup", "--wait=0", status=1)
     assert not list(tmp_path.glob("backup*"))
     count = 300 * WINDOW
     for number in range(0, count, WINDOW):
         send_window(publisher, "load/0/2", 2, number)
     if replicas == 1:
+        assert b"lack the 1 sessions and the outboxes of node3" in operator.back_up(first, status=1)
         old.bring_back(2)
-    with operator.download(first) as response:
-        broker = restored_broker(spawn, tmp_path / "new", response.read())
+        old.await_ready()
+    broker = restored_broker(spawn, tmp_path / "new", operator.back_up(first))
     check_numbers(queued(broker, name), {"load/0/2": count})
+
+
+def test_a_backup_waits_for_the_adoption_of_a_node_that_has_just_died(own_cluster, operator, spawn, tmp_path):
+    old = own_cluster(cluster=dict(HASTY), more=operator.settings)
+    first, second, _ = old.nodes
+    name = sleeper(first, "load/#")
+    send_window(admitted(first, V5, "publisher")[0], "load/0/2", 2, 0)
+    first.kill()
+    broker = restored_broker(spawn, tmp_path / "new", operator.back_up(second))
+    check_numbers(queued(broker, name), {"load/0/2": WINDOW})
 
 
 @pytest.mark.full

@@ -1,48 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One short run for each kind of fault; `scripts/cluster.sh keeping` does them in full."""
+"""Short runs of the faults that the soak does not draw; `scripts/cluster.sh keeping` does them in full."""
 
 import pytest
 
-from cluster.keeping import FAULTS, Plan, run
-from cluster.sessions import namespaces
+from cluster.keeping import Plan, run
 
-# fault -> seconds; 4 are more than a lease and than `link-stall`
-SHORT = {
-    "kill-follower": 4,
-    "kill-leader": 1,
-    "kill-old-holder": 0,
-    "kill-new-holder": 0,
-    "kill-all": 0,
-    "power-cut": 0,
-    "power-cut-all": 0,
-    "stop-2s": 2,
-    "stop-15s": 15,
-    "partition-10s": 4,
-    "link-cut": 2,
-    "one-way-leader-follower1": 2,
-    "loss-30-percent": 2,
-    "rolling-restart": 0,
-    "replace-all": 0,
-    "two-of-five": 0,
-    "replicas-on-off": 2,
-}
-IN_DEFAULT_TIER = ("kill-leader", "kill-old-holder", "partition-10s")
+# fault -> seconds
+SHORT = {"kill-old-holder": 0, "kill-new-holder": 0, "replicas-on-off": 2}
+IN_DEFAULT_TIER = ("kill-old-holder",)
 # seconds; long enough that some messages are durably acknowledged before the fault, and must not come again
 MARGIN = 1.5
 
 
-@pytest.fixture
-def network(fault):
-    if not FAULTS[fault].needs_network:
-        yield None
-        return
-    with namespaces(3) as made:
-        yield made
-
-
 @pytest.mark.parametrize("fault", [pytest.param(name, marks=[pytest.mark.full] * (name not in IN_DEFAULT_TIER)) for name in SHORT])
-def test_nothing_acknowledged_is_lost(tmp_path, fault, network):
-    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=MARGIN, rate=20, store="redb"), network, tmp_path)
+def test_nothing_acknowledged_is_lost(tmp_path, fault):
+    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=MARGIN, rate=20, store="redb"), parent=tmp_path)
     print(details)
     assert figures["verdict"] == "ok", figures
     assert figures["acked"] > 0

@@ -4,7 +4,9 @@
 import json
 import shutil
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 
 import pytest
 
@@ -15,7 +17,8 @@ from cluster.losses import destroy, fill, replace, small_disks
 from cluster.sessions import HASTY, admitted, await_adoption, is_logged, leave, payloads_so_far, resumed, sleeper
 from harness import DEADLINE, V5, Deadline, unique
 from harness.broker import binary
-from harness.cluster import get
+from harness.cluster import Cluster, get
+from harness.http import Api
 from harness.redis import store_flags
 
 NO_SUBSCRIBERS, QUOTA_EXCEEDED = 0x10, 0x97
@@ -121,6 +124,50 @@ def test_the_store_commands_know_of_copies_and_a_missing_store_comes_back_from_t
     assert "has copies" in refused.stderr
     cluster.bring_back(0, 1, 2)
     assert_whole(cluster.nodes[2], name, topic)
+
+
+@pytest.mark.parametrize("settings", [{"cluster": {"replicas": 1}}, {"store": "memory"}], ids=["one-copy", "memory"])
+def test_the_next_node_may_not_stop_while_the_majority_needs_it(tmp_path, settings):
+    cluster = Cluster(2, directory=tmp_path, level="info", at_once=True, **settings)
+    try:
+        cluster.nodes.append(cluster.spawn(2))
+        cluster.await_copies(2)
+        assert get(cluster.nodes[2], "/readyz")[1]["voters"] == 3
+        with stopped(cluster, 1, 0):
+            assert get(cluster.nodes[2], "/readyz?copies=complete")[0] == 503
+            deadline = Deadline("a probe does not wait for a node that is down")
+            while get(cluster.nodes[2], "/readyz?rollout")[0] != 200:
+                deadline.pause()
+            status, answer = get(cluster.nodes[2], "/readyz?copies=complete")
+            assert (status, answer["detail"].split(";")[0]) == (503, "the cluster cannot spare a voter")
+    finally:
+        cluster.kill()
+
+
+def test_the_operator_adopts_from_the_last_copy_and_is_told_what_may_be_missing(own_cluster):
+    cluster = own_cluster(count=5, cluster=HASTY | {"holder-timeout": "300s"})
+    _, follower, last = (int(copy["node"].removeprefix("node")) - 1 for copy in cluster.stores()["node1"]["copies"])
+    api = Api(cluster.nodes[max({1, 2, 3, 4} - {follower, last})])
+    assert "is not dead" in api.request("POST", "/api/v1/node/node1/adopt").expect(409)["detail"]
+    # without the follower, the last copy has every commit
+    destroy(cluster, follower)
+    session = queued_at(cluster.nodes[0], cluster.nodes[0])
+    destroy(cluster, 0)
+    deadline = Deadline("both nodes are dead", READY_SECONDS)
+    while f"the copy on node{last + 1} may lack what node1 stored after" not in (
+        detail := api.request("POST", "/api/v1/node/node1/adopt").json["detail"]
+    ):
+        deadline.what = f"a warning instead of: {detail}"
+        deadline.pause()
+    assert "/api/v1/node/node1/adopt" in api.request("DELETE", "/api/v1/node/node1").expect(409)["detail"]
+    assert not is_logged(cluster, "all sessions of a dead node are adopted node=node1")
+    answer = api.post("/api/v1/node/node1/adopt", force="true")
+    assert answer["adopter"] == f"node{last + 1}"
+    assert abs(datetime.fromisoformat(answer["complete_until"]).timestamp() - time.time()) < READY_SECONDS
+    # the follower's own store may have had its other copy on node1
+    api.request("POST", f"/api/v1/node/node{follower + 1}/adopt", force="true")
+    await_adoption(cluster, 0)
+    assert_whole(api.broker, *session)
 
 
 @pytest.mark.full

@@ -35,8 +35,8 @@ RETAINED_TOPICS = 500
 
 def key_of(message):
     """(publisher, QoS, number), as its payload says."""
-    name, qos, number = message.payload.decode().split()
-    return name, int(qos), int(number)
+    name, qos, number = message.payload.split(b" ", 3)[:3]
+    return name.decode(), int(qos), int(number)
 
 
 class Client:
@@ -123,9 +123,11 @@ class Publisher(Client):
     def topic_of(self, qos, number):
         return self.topic
 
+    def payload_of(self, qos, number):
+        return f"{self.name} {qos} {number}".encode()
+
     def message(self, pid, qos, number, dup=False):
-        payload = f"{self.name} {qos} {number}".encode()
-        return publish(self.version, self.topic_of(qos, number), payload, qos=qos, pid=pid, dup=dup)
+        return publish(self.version, self.topic_of(qos, number), self.payload_of(qos, number), qos=qos, pid=pid, dup=dup)
 
     def opened(self, resumed):
         # [MQTT-4.4.0-1] in the order in which they were sent

@@ -18,6 +18,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <pthread.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -62,6 +63,8 @@ static int opened(const char *path, int flags)
 	return real(path, flags | O_CLOEXEC, 0644);
 }
 
+static void resume(const char *path);
+
 __attribute__((constructor)) static void begin(void)
 {
 	char path[4096];
@@ -76,6 +79,7 @@ __attribute__((constructor)) static void begin(void)
 	ids = opened(path, O_WRONLY | O_APPEND | O_CREAT);
 	if (ids < 0)
 		fail(path);
+	resume(path);
 }
 
 /* Whether a path is that of the root or below it. */
@@ -124,9 +128,38 @@ static struct file *enter(ino_t inode, int is_new)
 			dprintf(ids, "%lu %s\n", (unsigned long)inode, (*at)->id);
 		} else {
 			snprintf((*at)->id, sizeof (*at)->id, "%lu", (unsigned long)inode);
+			/* the program that ran before an exec may have written anywhere */
+			(*at)->ranges = malloc(sizeof(struct range));
+			if (!(*at)->ranges)
+				fail("malloc");
+			(*at)->ranges[0] = (struct range){0, LONG_MAX};
+			(*at)->count = (*at)->room = 1;
 		}
 	}
 	return *at;
+}
+
+/* After an exec, the files keep the ids that the earlier program gave them. */
+static void resume(const char *path)
+{
+	FILE *list = fopen(path, "re");
+	unsigned long inode;
+	char id[48];
+
+	if (!list)
+		fail(path);
+	while (fscanf(list, "%lu %47s", &inode, id) == 2) {
+		struct file *file = enter(inode, 0);
+
+		created++;
+		strcpy(file->id, id);
+		if (!strcmp(id, "-")) {
+			*place(inode) = file->next;
+			free(file->ranges);
+			free(file);
+		}
+	}
+	fclose(list);
 }
 
 /* A name has gone; with the last one the file, or a directory. */
@@ -214,7 +247,16 @@ static void copy(int from, int to, struct range range)
 	}
 }
 
-static void sync_file(const struct stat *now, const char *from)
+/* Another descriptor of the same file, for reading. Its path may lead nowhere by now. */
+static int reopened(int fd)
+{
+	char link[64];
+
+	snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+	return opened(link, O_RDONLY);
+}
+
+static void sync_file(int fd, const struct stat *now)
 {
 	char path[4096];
 	struct file *file;
@@ -225,7 +267,7 @@ static void sync_file(const struct stat *now, const char *from)
 		REAL(ftruncate64);
 		struct stat size;
 		/* the caller's descriptor may be for writing only */
-		int source = opened(from, O_RDONLY), to;
+		int source = reopened(fd), to;
 
 		snprintf(path, sizeof path, "%s/data/%s", mirror, file->id);
 		to = opened(path, O_WRONLY | O_CREAT);
@@ -242,7 +284,7 @@ static void sync_file(const struct stat *now, const char *from)
 	pthread_mutex_unlock(&lock);
 }
 
-static void sync_directory(int fd, const char *path, const struct stat *of)
+static void sync_directory(int fd, const struct stat *of)
 {
 	char new[4096], final[4096];
 	struct dirent *entry;
@@ -253,9 +295,9 @@ static void sync_directory(int fd, const char *path, const struct stat *of)
 	pthread_mutex_lock(&lock);
 	snprintf(new, sizeof new, "%s/names.new", mirror);
 	out = opened(new, O_WRONLY | O_CREAT | O_TRUNC);
-	directory = opendir(path);
+	directory = fdopendir(reopened(fd));
 	if (out < 0 || !directory)
-		fail(path);
+		fail(new);
 	while ((entry = readdir(directory))) {
 		struct stat now;
 
@@ -270,16 +312,40 @@ static void sync_directory(int fd, const char *path, const struct stat *of)
 	pthread_mutex_unlock(&lock);
 }
 
+/*
+ * fjall never syncs the directory of its blob files. It relies on ext4, XFS and Btrfs, which store the name of a new file
+ * when the file is synced. Every other directory has to be synced, as POSIX says.
+ */
+static void sync_blob_name(char *path)
+{
+	struct stat now;
+	int directory;
+
+	*strrchr(path, '/') = 0;
+	if (strcmp(strrchr(path, '/'), "/blobs"))
+		return;
+	directory = opened(path, O_RDONLY | O_DIRECTORY);
+	/* a copy that is being deleted */
+	if (directory < 0 && errno == ENOENT)
+		return;
+	if (directory < 0 || fstat(directory, &now))
+		fail(path);
+	sync_directory(directory, &now);
+	close(directory);
+}
+
 static int synced(int fd, int result)
 {
 	char path[4096];
 	struct stat now;
 
 	if (!result && !lies && path_of(fd, path, sizeof path) && !fstat(fd, &now)) {
-		if (S_ISREG(now.st_mode))
-			sync_file(&now, path);
-		else if (S_ISDIR(now.st_mode))
-			sync_directory(fd, path, &now);
+		if (S_ISREG(now.st_mode)) {
+			sync_file(fd, &now);
+			sync_blob_name(path);
+		} else if (S_ISDIR(now.st_mode)) {
+			sync_directory(fd, &now);
+		}
 	}
 	return result;
 }

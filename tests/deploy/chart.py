@@ -59,11 +59,12 @@ class Release:
         data = self.find("Secret", volume["secret"]["secretName"])["data"]
         return {name: base64.b64decode(value).decode() for name, value in data.items()}
 
-    def start(self, site, ordinal=0, *, place=None, claim=None):
+    def start(self, site, ordinal=0, *, place=None, claim=None, zone=""):
         """`place` gives the pod another address, and `claim` another volume than its own."""
         place = ordinal if place is None else place
         name = f"{self.workload['metadata']['name']}-{ordinal}"
         fields = {"metadata.name": name, "status.podIP": site.network.host(place)}
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = zone
         env = {each["name"]: fields[each["valueFrom"]["fieldRef"]["fieldPath"]] for each in self.container.get("env", [])}
         volumes = {"data": site.volume(claim or f"data-{ordinal}")}
         for volume in self.pod["volumes"]:

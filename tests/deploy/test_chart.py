@@ -56,7 +56,9 @@ def test_every_option_has_its_effect():
     assert ports == {"mqtt": "TCP", "dashboard": "TCP", "mqtt-tls": "TCP", "mqtt-quic": "UDP"}
     assert "httpGet" not in release.container["livenessProbe"]
     assert release.container["startupProbe"]["httpGet"]["path"] == "/healthz"
-    assert release.container["readinessProbe"]["httpGet"]["path"] == "/readyz"
+    assert release.container["readinessProbe"]["httpGet"]["path"] == "/readyz?rollout"
+    assert [spread["topologyKey"] for spread in release.pod["topologySpreadConstraints"]] == ["topology.kubernetes.io/zone"]
+    assert "topologySpreadConstraints" not in Release({"mode": "cluster", "cluster": {"zoneLabel": ""}}).pod
     pods = [settings(release, f"mq-corqtt-{ordinal}.yml") for ordinal in range(3)]
     assert [pod["cluster"]["raft-bootstrap"] for pod in pods] == [True, False, False]
     assert pods[0]["redis"]["prefix"] == "mq"

@@ -9,7 +9,7 @@ import urllib.request
 import pytest
 
 from deploy.chart import Release
-from deploy.nodes import ask, await_one_cluster, foundings
+from deploy.nodes import ask, await_one_cluster, foundings, voters
 from harness.broker import binary
 from harness.certificates import Authority
 
@@ -46,6 +46,21 @@ def test_pods_form_one_cluster_and_again_after_pod_0_is_wiped(site, order):
     pods[0].stop(signal.SIGKILL)
     pods[0] = release.start(site, 0, place=3, claim="empty")
     assert_replaced(site, pods, before)
+
+
+def test_a_pod_has_its_zone_and_is_ready_only_when_the_next_one_may_stop(site):
+    release = Release(CLUSTER)
+    probe = release.container["readinessProbe"]["httpGet"]["path"]
+    pods = [release.start(site, ordinal, zone=f"zone-{ordinal}") for ordinal in range(3)]
+    for pod in pods:
+        pod.until(lambda pod=pod: ask(pod, probe)[0] == 200, "the pod is ready")
+    assert ask(pods[2], "/cluster/conf")[1]["cluster"]["zone"] == "zone-2"
+    pods[2].stop(signal.SIGKILL)
+    pods[2] = release.start(site, 2, claim="empty")
+    assert [ask(pod, probe)[0] for pod in pods[:2]] == [200, 200], "a pod that was ready stays in the Service"
+    pods[2].until(lambda: ask(pods[2], probe)[0] == 200, "the empty pod is ready")
+    assert ask(pods[2], "/readyz?copies=complete")[1].get("copies") == "complete"
+    assert len(voters(pods[2])) == 3
 
 
 def test_a_single_broker_is_closed_until_its_secret_has_a_user(site, tmp_path):

@@ -35,7 +35,7 @@ def unbuilt(tmp_path):
 def test_a_run_answers_help_without_a_build(name, unbuilt):
     first, *rest = name.split()
     # a run that has a link is called through it
-    command = [f"{first}.sh", *rest] if first in ("backlog", "cluster", "crash") else ["measure.sh", name]
+    command = [f"{first}.sh", *rest] if first in ("backlog", "cluster", "crash", "soak") else ["measure.sh", name]
     result = run(*command, "--help", env=unbuilt)
     assert result.returncode == 0, result.stderr
     assert result.stdout.startswith(f"usage: scripts/{' '.join(command)} ")

@@ -39,8 +39,8 @@ class Operator:
         self.token_file.write_text(f"{self.token}\n")
         self.settings = {"dashboard": {"tokens-file": str(directory / "tokens")}}
 
-    def back_up(self, broker: Broker, file: Path | str = "-", status: int = 0) -> bytes:
-        return corqtt("backup", file, url(broker), "--token-file", self.token_file, status=status)
+    def back_up(self, broker: Broker, file: Path | str = "-", *flags: str, status: int = 0) -> bytes:
+        return corqtt("backup", file, *flags, url(broker), "--token-file", self.token_file, status=status)
 
     @contextlib.contextmanager
     def download(self, broker: Broker) -> Iterator[http.client.HTTPResponse]:

@@ -44,6 +44,10 @@ class Broker:
     def port(self):
         return self.endpoint.port
 
+    @property
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
+
     def metrics_page(self):
         """The text of `/metrics`. Asks again after the 503 that a shard causes when a loaded machine stalls it for a second."""
         host, port = self.http

@@ -92,6 +92,10 @@ class Cluster:
             self.kill()
             raise
 
+    @property
+    def places(self):
+        return range(len(self.nodes))
+
     def host(self, place):
         return self.network.host(place) if self.network else LOOPBACK
 

@@ -34,9 +34,10 @@ class Receiver:
     """Refuses connections until `open`. `answer` maps a request to a status, to a status and a header, or to None, which
     leaves the request without an answer."""
 
-    def __init__(self, tls=None, delay=0.0):
+    def __init__(self, tls=None, delay=0.0, host=LOOPBACK):
+        self._host = host
         (self._port,) = free_ports(1)
-        self.url = f"{'https' if tls else 'http'}://{LOOPBACK}:{self._port}/hook"
+        self.url = f"{'https' if tls else 'http'}://{host}:{self._port}/hook"
         self.answer = lambda _request: 200
         self.requests, self.accepted = [], []
         self._tls, self._delay, self._events, self._parsed = tls, delay, [], 0
@@ -76,7 +77,7 @@ class Receiver:
     async def _listen(self, listens):
         loop, stopped = asyncio.get_running_loop(), asyncio.Event()
         self._stop = lambda: loop.call_soon_threadsafe(stopped.set)
-        server = await asyncio.start_server(self._serve, LOOPBACK, self._port, ssl=self._tls, backlog=1024)
+        server = await asyncio.start_server(self._serve, self._host, self._port, ssl=self._tls, backlog=1024)
         listens.set()
         await stopped.wait()
         server.close()

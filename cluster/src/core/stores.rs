@@ -19,7 +19,7 @@ use super::requests::REPLICA;
 use super::shared::{RETRY, Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::level::ProtocolLevel;
-use crate::machine::{Machine, Role};
+use crate::machine::{Answer, Machine, NodeRow, Role};
 use crate::raft::{Peers, RaftFailure, RaftNode, network};
 use crate::replication::{MainRaft, Readiness, Replication, View};
 
@@ -272,6 +272,35 @@ impl Proposer {
     #[must_use]
     pub fn awaits_adoption(&self, node: NodeId) -> bool {
         self.look(|tables| tables.awaits_adoption(node))
+    }
+
+    /// Whether the running nodes have enough copies of a node's store to adopt it by themselves.
+    #[must_use]
+    pub fn is_adoptable(&self, node: NodeId) -> bool {
+        self.look(|tables| tables.is_adoptable_now(node))
+    }
+
+    /// The member with the last copy of a dead node's store, if that copy cannot prove that it is complete.
+    #[must_use]
+    pub fn last_copy(&self, node: NodeId) -> Option<NodeRow> {
+        self.look(|tables| tables.node(tables.last_copy(node)?.1))
+    }
+
+    /// Gives up all copies of a dead node's store but the [last](Self::last_copy), whose node then adopts it. Returns false
+    /// if there is no such copy any more, or the node has returned.
+    ///
+    /// # Errors
+    /// The proposal fails, for example by a timeout. It may still be committed later.
+    pub async fn adopt_from_last_copy(&self, node: NodeId) -> Result<bool, RaftFailure> {
+        let entry = self.look(|tables| {
+            let (mut placement, version) = tables.placement(node);
+            placement.lead_alone(tables.last_copy(node)?.0);
+            Some(placement.entry(node, version))
+        });
+        match entry {
+            Some(entry) => Ok(self.propose(&entry, TRY_MAX).await?.answer == Answer::Done),
+            None => Ok(false),
+        }
     }
 
     /// If this node is leaving for good, waits until the other nodes' stores no longer count on its replicas.

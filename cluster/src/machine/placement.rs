@@ -218,6 +218,24 @@ impl Machine {
             && self.is_adoptable(node, |_| true)
     }
 
+    /// Whether the members that are not dead can adopt a node's store.
+    pub(crate) fn is_adoptable_now(&self, owner: NodeId) -> bool {
+        self.is_adoptable(owner, |node| self.died_at(node).is_none())
+    }
+
+    /// The voter of a dead node's store that is left on a running node, if it cannot prove that it has all commits.
+    pub(crate) fn last_copy(&self, owner: NodeId) -> Option<(ReplicaId, NodeId)> {
+        self.died_at(owner)?;
+        if self.is_finalised(owner) || self.is_adoptable_now(owner) {
+            return None;
+        }
+        let is_up = |node| self.node(node).is_some_and(|row| !row.is_dead);
+        let replicas = self.placement(owner).0.replicas.into_iter();
+        let left = replicas.filter(|(_, of)| of.votes() && is_up(of.node));
+        left.max_by_key(|(_, of)| of.role == Role::Voter)
+            .map(|(id, of)| (id, of.node))
+    }
+
     /// Refuses a placement whose owner is no member, or that takes the store from a running owner. Other records pass.
     pub(super) fn check_placement(&self, key: &str, value: &[u8]) -> Result<(), Refusal> {
         let owner = key.strip_prefix(PREFIX);

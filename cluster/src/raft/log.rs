@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Range, RangeBounds};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 
@@ -19,6 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
+use super::full_disk::WaitingFile;
 use super::{Types, any, indexes};
 use crate::threads::lock;
 
@@ -177,11 +179,13 @@ pub(crate) struct LogStore {
 struct Writer {
     ops: Option<mpsc::Sender<Op>>,
     thread: Option<JoinHandle<()>>,
+    is_closing: Arc<AtomicBool>,
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
         self.ops = None;
+        self.is_closing.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // the thread finishes its queued operations first; if it panicked, that has been reported already
             drop(thread.join());
@@ -201,10 +205,11 @@ impl LogStore {
             cause,
         };
         std::fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
+        let is_closing = Arc::<AtomicBool>::default();
         let prepare = || -> Result<Database, redb::Error> {
             let database = Database::builder()
                 .set_cache_size(CACHE_BYTES)
-                .create(&path)?;
+                .create_with_backend(WaitingFile::open(&path, is_closing.clone())?)?;
             let begun = database.begin_write()?;
             begun.open_table(LOG)?;
             begun.open_table(META)?;
@@ -245,6 +250,7 @@ impl LogStore {
         let writer = Writer {
             ops: Some(ops),
             thread: Some(thread),
+            is_closing,
         };
         Ok(Self {
             shared,

@@ -5,6 +5,7 @@
 mod batcher;
 mod compaction;
 mod consensus;
+mod full_disk;
 mod log;
 pub(crate) mod network;
 mod node;

@@ -165,13 +165,16 @@ impl Files {
         }
         let path = self.path();
         let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
-        atomic_file::replace(
-            &path,
-            &[&head, bytes],
-            Ownership::Process,
-            Durability::Synced,
-        )
-        .map_err(|error| named(&path, error))?;
+        let replace = || {
+            atomic_file::replace(
+                &path,
+                &[&head, bytes],
+                Ownership::Process,
+                Durability::Synced,
+            )
+        };
+        super::full_disk::with_room(&path, || true, replace)
+            .map_err(|error| named(&path, error))?;
         *written = meta.last_log_id;
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_port::simulation::{reached, scaled};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::log::{RECORD_BYTES, index_of};
 use super::protocol::{Answer, Request, Response, rows_of};
@@ -105,8 +105,13 @@ impl LocalReplica {
                     *slot = (size <= rows.len()).then(|| rows.split_to(size))?;
                 }
                 self.following().leader_purged = purged;
+                let (arrived_at, committed) = (Instant::now(), request.leader_commit);
                 let response = raft.append_entries(request).await;
                 self.log().drop_cached();
+                let has_all = self.log().last() >= committed;
+                if has_all && response.as_ref().is_ok_and(|of| of.is_success()) {
+                    self.following().current_at = Some(arrived_at);
+                }
                 response.ok().map(Answer::Append)
             }
             Request::Page(index) => {

@@ -67,6 +67,8 @@ pub(super) struct Following {
     pub(super) applied: u64,
     /// The engine has no room for the next entries.
     pub(super) is_full: bool,
+    /// When the log last had all that the leader had committed.
+    pub(super) current_at: Option<Instant>,
 }
 
 pub(super) struct LocalReplica {

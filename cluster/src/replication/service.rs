@@ -171,6 +171,18 @@ impl Replication {
         engine.adopt(writer.for_adopter().map_err(io::Error::other)?, name)
     }
 
+    /// How long ago this node's copy of a store last had all commits. `None` if it has not since this process began.
+    #[must_use]
+    pub fn copy_age(&self, owner: NodeId) -> Option<Duration> {
+        let registry = lock(&self.registry);
+        let mut replicas = registry.values().filter_map(|(of, _)| of.upgrade());
+        let current_at = replicas
+            .find(|of| of.owner == owner)?
+            .following()
+            .current_at;
+        current_at.map(|at| at.elapsed())
+    }
+
     fn reports(&self) -> Reports {
         let mut reports = Reports::new();
         for replica in self.led() {

@@ -61,6 +61,8 @@ pub struct StoreStatus {
     pub is_complete: bool,
     /// Any one node may be lost now.
     pub survives_loss: bool,
+    /// The nodes that are up are making a copy, or bringing one up to date.
+    pub is_recovering: bool,
 }
 
 impl StoreStatus {
@@ -95,16 +97,21 @@ impl StoreStatus {
         replicas.sort_by(|one, other| one.node.cmp(&other.node));
         let current = replicas.iter().filter(|of| of.state == "current").count();
         let is_adopted = owner.is_finalised;
+        let is_complete = is_adopted && !owner.is_linked()
+            || current.max(1) >= view.replicas.min(view.nodes.len())
+                && !placement.is_led_elsewhere(owner.row.node);
+        let leader = placement.leading_node().unwrap_or(owner.row.node);
+        let linked = view.nodes.values().filter(|of| of.is_linked()).count();
+        let is_catching_up = |of: &ReplicaStatus| matches!(of.state, "filling" | "behind");
+        let has_work = replicas.iter().any(is_catching_up)
+            || replicas.len().max(1) < view.replicas.min(linked);
         Self {
             node: owner.row.name.to_string(),
-            leader: view
-                .name_of(placement.leading_node().unwrap_or(owner.row.node))
-                .to_owned(),
+            leader: view.name_of(leader).to_owned(),
             replicas,
             is_adopted,
-            is_complete: is_adopted && !owner.is_linked()
-                || current.max(1) >= view.replicas.min(view.nodes.len())
-                    && !placement.is_led_elsewhere(owner.row.node),
+            is_complete,
+            is_recovering: !is_complete && view.is_linked(leader) && has_work,
             survives_loss: is_adopted || current >= SAFE_VOTERS,
         }
     }

@@ -52,7 +52,7 @@ priorityClassName: ""
 # Raise both if a pod needs more than 20 s to hand over its sessions.
 terminationGracePeriodSeconds: 45
 
-# A probe without a handler of its own asks /healthz, or /readyz for readiness.
+# A probe without a handler of its own asks /healthz, or /readyz for readiness; in a cluster /readyz?rollout.
 startupProbe:
   enabled: true
   periodSeconds: 2
@@ -144,6 +144,9 @@ cluster:
   domain: cluster.local
   # Never two nodes on one machine, instead of preferably not.
   hardAntiAffinity: false
+  # Pods are spread by this label of the machines, and the copies of a store by the same label of the pods. Kubernetes 1.35 and
+  # later copy the default label to each pod. Empty: no zones.
+  zoneLabel: topology.kubernetes.io/zone
   podDisruptionBudget:
     enabled: true
   # Accepted without effect, as are discoveryWay, grpcEnable, raftImpl and the pool settings.

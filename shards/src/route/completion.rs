@@ -15,8 +15,7 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The logged reason for closing a client before 5.0 whose message is refused. Its acknowledgements have no reason code.
-pub(crate) const REFUSED: &str =
-    "a message that a full queue (queue-full: reject) or a limit on retained messages refused";
+pub(crate) const REFUSED: &str = "a message that a full queue (queue-full: reject), a full store or a limit on retained messages refused";
 /// Resolving this many waiters costs one unit of the turn's work budget.
 const RESOLVED_PER_WORK: usize = 4;
 

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A blocking client of a broker's HTTP API.
 
+use std::fmt;
 use std::io::{self, Read};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use bytes::{Buf, Bytes};
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, RequestBuilder, Response, Url, redirect};
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -16,6 +17,20 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// Longer than a broker waits for a silent peer, so that its own error arrives first.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const JSON_BYTES_MAX: u64 = 64 << 10;
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+
+/// An answer with a status other than 2xx.
+#[derive(Debug)]
+struct Refusal {
+    text: String,
+    is_transient: bool,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
 
 pub(super) struct ApiClient {
     client: Client,
@@ -60,12 +75,26 @@ impl ApiClient {
             .context("the answer to the login has no token; check --url")
     }
 
-    pub(super) fn get(&self, path: &str, token: &str) -> anyhow::Result<impl Read> {
-        self.send(
-            self.client
-                .get(format!("{}{path}", self.url))
-                .bearer_auth(token),
-        )
+    /// Asks again for up to `wait` while the broker says that the cause of its refusal will pass.
+    pub(super) fn get(&self, path: &str, token: &str, wait: Duration) -> anyhow::Result<impl Read> {
+        let (began, mut shown) = (Instant::now(), String::new());
+        loop {
+            let request = self.client.get(format!("{}{path}", self.url));
+            let outcome = self.send(request.bearer_auth(token));
+            match outcome.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+                Some(Refusal {
+                    text,
+                    is_transient: true,
+                }) if began.elapsed() < wait => {
+                    if shown != *text {
+                        eprintln!("waiting, since {text}");
+                        shown.clone_from(text);
+                    }
+                    std::thread::sleep(RETRY_PERIOD);
+                }
+                _ => return outcome,
+            }
+        }
     }
 
     fn send(&self, request: RequestBuilder) -> anyhow::Result<Body<'_>> {
@@ -78,6 +107,8 @@ impl ApiClient {
                 format!("no broker answers at {url}; check --url, and for HTTPS --ca-cert")
             })?;
         let status = response.status();
+        let is_transient = status == StatusCode::SERVICE_UNAVAILABLE
+            && response.headers().contains_key(RETRY_AFTER);
         let body = Body {
             runtime,
             response,
@@ -85,10 +116,9 @@ impl ApiClient {
         };
         if !status.is_success() {
             let detail = body.field("detail");
-            bail!(
-                "{url} answers {status}: {}",
-                detail.as_deref().unwrap_or("check --url")
-            );
+            let detail = detail.as_deref().unwrap_or("check --url");
+            let text = format!("{url} answers {status}: {detail}");
+            bail!(Refusal { text, is_transient });
         }
         Ok(body)
     }

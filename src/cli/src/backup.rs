@@ -20,13 +20,14 @@ use super::outcome::{self, STANDARD};
 use super::progress::{Progress, size};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 /// The end of the year 9999. A later time cannot be printed.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 const HELP: &str = "\
 corqtt backup, for a broker or a cluster that is running
 
-usage: corqtt backup FILE --token-file=FILE|--user=NAME [--url=URL] [--ca-cert=FILE]
+usage: corqtt backup FILE --token-file=FILE|--user=NAME [--url=URL] [--ca-cert=FILE] [--wait=DURATION]
 
 Writes the sessions, retained messages, bans and dashboard users to a new FILE with mode 0600; - is standard output.
 FILE appears only if the backup is whole. corqtt restore reads it.
@@ -39,6 +40,8 @@ FILE appears only if the backup is whole. corqtt restore reads it.
         the HTTP interface of the broker, or of any node (default http://127.0.0.1:8080)
   --ca-cert FILE
         the authority of the broker's HTTPS certificate (default: those of the system)
+  --wait DURATION
+        how long to wait for an election, a node that starts, or the adoption of a dead one (default 5m)
 
 example: corqtt backup monday.backup --user=admin";
 
@@ -56,6 +59,15 @@ struct Command {
     url: String,
     #[argh(option)]
     ca_cert: Option<PathBuf>,
+    #[argh(option, default = "DEFAULT_WAIT", from_str_fn(parse_wait))]
+    wait: Duration,
+}
+
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().map(Duration::from_secs);
+    seconds
+        .or_else(|_| humantime::parse_duration(text))
+        .map_err(|_| "it takes a duration such as 0, 90s or 10m".to_owned())
 }
 
 /// Runs the command. `words` are the arguments after `backup`.
@@ -135,7 +147,7 @@ impl Command {
             Some(path) => read_token(path)?,
             None => client.log_in(self.user.as_deref().unwrap_or_default(), &ask_password()?)?,
         };
-        let from = client.get("/api/v1/backup", &token)?;
+        let from = client.get("/api/v1/backup", &token, self.wait)?;
         let summary = verify(Tee { from, to: &mut to }, "copying")?;
         to.flush()?;
         Ok(summary)

@@ -4,6 +4,8 @@
 {{- define "corqtt.pod" -}}
 {{- $name := include "corqtt.fullname" . }}
 {{- $isCluster := eq .Values.mode "cluster" }}
+{{- /* --reuse-values leaves out the defaults of a newer chart. */}}
+{{- $zoneLabel := $isCluster | ternary (dig "zoneLabel" "topology.kubernetes.io/zone" .Values.cluster) "" }}
 {{- $ports := (include "corqtt.ports" . | fromYaml).ports }}
 {{- $names := list }}
 {{- range $ports }}{{ $names = append $names .name }}{{ end }}
@@ -44,6 +46,14 @@ spec:
     {{- $apart := $affinity.podAntiAffinity | default dict }}
     {{- $_ := set $affinity "podAntiAffinity" (set $apart $key (append (get $apart $key | default list) $rule)) }}
   {{- end }}
+  {{- with $zoneLabel }}
+  topologySpreadConstraints:
+    - topologyKey: {{ quote . }}
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels: {{- include "corqtt.selector" $ | nindent 10 }}
+  {{- end }}
   {{- range $key, $value := dict "affinity" $affinity "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "priorityClassName" .Values.priorityClassName "securityContext" .Values.podSecurityContext "tolerations" .Values.tolerations }}
   {{- with $value }}{{ dict $key . | toYaml | nindent 2 }}{{ end }}
   {{- end }}
@@ -55,6 +65,9 @@ spec:
         {{- if $isCluster }}
         - --conf=/etc/comqtt/$(POD_NAME).yml
         - --bind-ip=$(POD_IP)
+        {{- if $zoneLabel }}
+        - --zone=$(POD_ZONE)
+        {{- end }}
         {{- else }}
         - --conf=/etc/comqtt/config.yml
         {{- /* The store is found by the node's name, and a Deployment's host name changes. */}}
@@ -67,6 +80,9 @@ spec:
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        {{- with $zoneLabel }}
+        - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" . | quote }}}}}
+        {{- end }}
       {{- end }}
       ports:
         {{- range $ports }}
@@ -77,7 +93,7 @@ spec:
         - {name: gossip-udp, containerPort: {{ int .Values.cluster.gossipPort }}, protocol: UDP}
         - {name: links, containerPort: {{ int .Values.cluster.grpcPort }}, protocol: UDP}
         {{- end }}
-      {{- range $kind, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" "/readyz" }}
+      {{- range $kind, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" ($isCluster | ternary "/readyz?rollout" "/readyz") }}
       {{- $probe := get $.Values $kind | default dict }}
       {{- if $probe.enabled }}
       {{- $probe = omit $probe "enabled" }}

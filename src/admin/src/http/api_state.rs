@@ -2,6 +2,7 @@
 //! What the API's handlers keep between requests.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use corqtt_events as events;
 use corqtt_port::mailbox::Sender;
@@ -27,6 +28,8 @@ pub struct ApiState {
     pub(super) traces: TraceTable,
     pub(super) listeners: Vec<ListenerInfo>,
     pub(super) events: Arc<events::Status>,
+    /// `/readyz?rollout` has answered 200.
+    pub(super) has_recovered: AtomicBool,
 }
 
 impl ApiState {
@@ -43,6 +46,7 @@ impl ApiState {
             probes: ShardProbes(probes),
             traces: TraceTable::default(),
             listeners,
+            has_recovered: AtomicBool::new(false),
             events,
         }
     }

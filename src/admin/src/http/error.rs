@@ -3,6 +3,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -19,6 +20,9 @@ pub(crate) struct Failure {
     pub(crate) error: &'static str,
     /// The cause and the next step.
     pub(crate) detail: String,
+    /// The cause ends without an operator, which the header `Retry-After` says.
+    #[serde(skip)]
+    pub(crate) is_transient: bool,
 }
 
 impl Failure {
@@ -27,7 +31,13 @@ impl Failure {
             status,
             error,
             detail: detail.into(),
+            is_transient: false,
         }
+    }
+
+    pub(crate) const fn transient(mut self, is_transient: bool) -> Self {
+        self.is_transient = is_transient;
+        self
     }
 
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
@@ -50,7 +60,8 @@ impl Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        (self.status, Json(self)).into_response()
+        let retry = self.is_transient.then_some([(RETRY_AFTER, "1")]);
+        (self.status, retry, Json(self)).into_response()
     }
 }
 

@@ -2,10 +2,11 @@
 //! The health checks for load balancers and orchestrators.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::Json;
 use axum::extract::{RawQuery, State};
-use corqtt_cluster::{CoreStatus, Proposer};
+use corqtt_cluster::{CoreStatus, Proposer, Redundancy};
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -34,8 +35,9 @@ async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Fail
     Ok(Json(json!({"status": "ok"})))
 }
 
-/// Whether this node accepts clients. With `copies=complete`, also whether all stores of its cluster have their copies.
-#[utoipa::path(get, path = "/readyz", tag = "health", params(("copies" = Option<String>, Query)), responses((status = OK, body = Object)))]
+/// Whether this node accepts clients. With `copies=complete`, also whether the next node of its cluster may stop. With
+/// `rollout`, also whether the cluster has recovered once since this node started.
+#[utoipa::path(get, path = "/readyz", tag = "health", params(("copies" = Option<String>, Query), ("rollout" = Option<String>, Query)), responses((status = OK, body = Object)))]
 async fn ready(
     State(sources): State<Arc<Sources>>,
     RawQuery(query): RawQuery,
@@ -66,37 +68,47 @@ async fn ready(
     if let Some(store) = &sources.store {
         body["store"] = store.state().into();
     }
-    // only on request, because this asks the other nodes; any value counts, so that a mistyped one does not skip the check
-    let asks_for_copies = query.is_some_and(|query| {
-        query
-            .split('&')
-            .any(|pair| pair.split('=').next() == Some("copies"))
-    });
-    if let Some(replication) = sources
-        .cluster
-        .as_ref()
-        .and_then(Proposer::replication)
-        .filter(|_| asks_for_copies)
-    {
-        let stores = replication.status().await.into_iter();
-        let lacking: Vec<_> = stores
-            .filter(|store| !store.is_complete)
-            .map(|store| store.node)
-            .collect();
-        if !lacking.is_empty() {
-            let why = format!(
-                "the stores of {} lack a current copy; wait before you stop a node, or see /api/v1/cluster/stores",
-                lacking.join(", ")
-            );
-            return Err(Failure::unavailable("not ready", why));
+    // any value counts, so that a mistyped one does not skip a check
+    let has = |name| {
+        let mut pairs = query.iter().flat_map(|query| query.split('&'));
+        pairs.any(|pair| pair.split('=').next() == Some(name))
+    };
+    if let Some(cluster) = &sources.cluster {
+        let has_recovered = &sources.api.has_recovered;
+        if has("copies") {
+            check_redundancy(&cluster.redundancy().await)?;
+            if cluster.replication().is_some() {
+                body["copies"] = "complete".into();
+            }
+        } else if has("rollout") && !has_recovered.load(Ordering::Relaxed) {
+            let redundancy = cluster.redundancy().await;
+            if redundancy.is_recovering {
+                check_redundancy(&redundancy)?;
+            }
+            has_recovered.store(true, Ordering::Relaxed);
         }
-        body["copies"] = "complete".into();
     }
     // clients are served while records wait for Kafka, so the node stays ready
     if let Some(bridge) = &sources.bridge {
         body["bridge"] = if bridge.is_up() { "ok" } else { "failing" }.into();
     }
     Ok(Json(body))
+}
+
+/// Fails unless the cluster can spare a node.
+fn check_redundancy(redundancy: &Redundancy) -> Result<(), Failure> {
+    let why = if !redundancy.lacking_copies.is_empty() {
+        format!(
+            "the stores of {} lack a current copy; wait before you stop a node, or see /api/v1/cluster/stores",
+            redundancy.lacking_copies.join(", ")
+        )
+    } else if redundancy.lacks_voter {
+        "the cluster cannot spare a voter; wait before you stop a node, or see /cluster/ms"
+            .to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::unavailable("not ready", why))
 }
 
 /// The `/readyz` message for a node that has not joined its cluster yet.

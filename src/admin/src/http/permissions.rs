@@ -115,6 +115,7 @@ const ROWS: &[Row] = {
         ("DELETE",      "/api/v1/node/{}",                     Admin,      Released),
         ("POST",        "/api/v1/node/{}/drain",               Admin,      Released),
         ("POST",        "/api/v1/node/{}/undrain",             Admin,      Released),
+        ("POST",        "/api/v1/node/{}/adopt",               Admin,      Api),
         ("GET",         "/api/v1/cluster/nodes",               Read,       Released),
         ("POST",        "/api/v1/cluster/nodes",               Admin,      Api),
         ("POST",        "/api/v1/cluster/peers",               Admin,      Api),

@@ -20,6 +20,7 @@ pub(super) mod webhooks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corqtt_cluster::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -97,6 +98,8 @@ pub(crate) enum NodeRequest {
         after: BTreeMap<String, u64>,
     },
     System,
+    /// The Raft id of a store's node.
+    CopyAge(u64),
 }
 
 impl NodeRequest {
@@ -121,6 +124,7 @@ impl NodeRequest {
                 | Self::StopTrace { .. }
                 | Self::TraceEvents { .. }
                 | Self::System
+                | Self::CopyAge(_)
         )
     }
 
@@ -175,6 +179,10 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Bridges => json!(sources.bridge_reports().await),
         NodeRequest::Links => json!(membership::links(sources)?),
         NodeRequest::Backup { id, step } => json!(backup::step(sources, *id, *step).await?),
+        NodeRequest::CopyAge(node) => {
+            let copies = sources.proposer()?.replication().zip(NodeId::new(*node));
+            json!(copies.and_then(|(copies, node)| copies.copy_age(node)))
+        }
         NodeRequest::Leave => json!(membership::leave(sources)?),
         NodeRequest::Clients(window) => json!(clients::find(sources, window.clone()).await?),
         NodeRequest::ClientsFrom { search, cursor } => {

@@ -7,6 +7,7 @@
     reason = "utoipa's `params` expands to qualified paths"
 )]
 
+mod adoption;
 mod backup;
 mod bans;
 mod blacklist;
@@ -62,5 +63,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(backup::routes())
         .merge(joining::routes())
         .merge(drain::routes())
+        .merge(adoption::routes())
         .merge(webhooks::routes())
 }

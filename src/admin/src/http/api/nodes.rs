@@ -216,7 +216,12 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
     let status = proposer.status();
     let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
-    if !force && proposer.awaits_adoption(row.node) {
+    if !force && proposer.last_copy(row.node).is_some() {
+        return Err(Failure::conflict(format!(
+            "one copy of the store of {name} is left, with {sessions} sessions; save them with POST /api/v1/node/{name}/adopt, \
+             or give them up with ?force=true"
+        )));
+    } else if !force && proposer.awaits_adoption(row.node) {
         return Err(Failure::conflict(format!(
             "the store of {name} is not adopted yet, and has {sessions} sessions left; wait until /api/v1/cluster/stores shows \
              it as adopted, or give it up with ?force=true"

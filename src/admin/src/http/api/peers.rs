@@ -35,6 +35,9 @@ pub(crate) struct Missing {
     /// The status of the node's own answer; `None` if it gave none.
     pub(crate) status: Option<u16>,
     pub(crate) why: String,
+    /// The node has no link, or did not answer in time.
+    #[serde(skip)]
+    pub(crate) is_unreachable: bool,
 }
 
 impl Missing {
@@ -42,6 +45,7 @@ impl Missing {
         Self {
             status: None,
             why: why.to_string(),
+            is_unreachable: false,
         }
     }
 
@@ -66,6 +70,7 @@ impl From<Failure> for Missing {
         Self {
             status: Some(failure.status.as_u16()),
             why: failure.detail,
+            is_unreachable: false,
         }
     }
 }
@@ -177,7 +182,10 @@ pub(super) async fn ask<T: DeserializeOwned>(
     let response = proposer
         .ask_admin(member.node, &request, limit)
         .await
-        .map_err(Missing::silent)?;
+        .map_err(|error| Missing {
+            is_unreachable: true,
+            ..Missing::silent(error)
+        })?;
     let too_old = || Missing::silent("it runs a release without this API; upgrade it");
     serde_json::from_slice(&response.ok_or_else(too_old)?).map_err(unreadable)?
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use corqtt_cluster::{BackupState, NodeRow};
+use corqtt_cluster::{BackupState, NodeRow, Proposer, RecordError};
 use corqtt_port::kernel::wall_ms;
 use corqtt_store::backup::{Manifest, StaleSession, StoreInfo};
 use futures_util::future::join_all;
@@ -35,10 +35,10 @@ impl Coordinator {
             .into_iter()
             .flat_map(|state| state.members);
         let members: Vec<_> = members.map(|member| member.row).collect();
-        if let Some(NodeRow { name, .. }) = members.iter().find(|row| !row.is_live) {
-            return Err(failed(format!(
-                "{name} is down or starting, and its store is not adopted; wait for the node or its adoption, or remove the node"
-            )));
+        let absent = members.iter().filter(|row| !row.is_live);
+        let failures = absent.flat_map(|row| Some(lacks_store(sources.cluster.as_ref()?, row)));
+        if let Some(failure) = failures.min_by_key(|failure| failure.is_transient) {
+            return Err(failure);
         }
         let id = corqtt_platform::random::draw().map_err(|error| failed(format!("{error:#}")))?;
         Ok(Self {
@@ -81,7 +81,7 @@ impl Coordinator {
         let (members, cluster_bans) = state.map(|state| (state.members, state.bans)).unzip();
         let members = members.unwrap_or_default();
         if !members.iter().map(|member| &member.row).eq(&self.members) {
-            return Err(failed("a node has just started or stopped; try again"));
+            return Err(failed("a node has just started or stopped; try again").transient(true));
         }
         let (mut members, mut stores) = (members.into_iter(), Vec::new());
         for reply in paused {
@@ -155,10 +155,10 @@ impl Coordinator {
             false => peers::ask(sources, member, &NodeRequest::Backup { id: *id, step }).await,
         };
         let name = &member.name;
-        reply.map_err(|Missing { status, why }| match status {
+        reply.map_err(|Missing { status, why, is_unreachable }| match status {
             Some(409) => Failure::conflict(format!("{name}: {why}")),
             Some(_) => failed(format!("{name}: {why}")),
-            None => failed(format!("{name} does not answer: {why}; try again when the node is back or its store is adopted")),
+            None => failed(format!("{name} does not answer: {why}; try again when the node is back or its store is adopted")).transient(is_unreachable),
         })
     }
 }
@@ -171,8 +171,40 @@ async fn cluster_state(sources: &Sources) -> Result<Option<BackupState>, Failure
     cluster
         .catch_up()
         .await
-        .map_err(|error| failed(error.to_string()))?;
+        .map_err(|error| failed(error.to_string()).transient(error == RecordError::NoMajority))?;
     Ok(Some(cluster.backup_state()))
+}
+
+/// Why the store of a member that is not live cannot be read.
+fn lacks_store(cluster: &Proposer, member: &NodeRow) -> Failure {
+    let NodeRow { name, node, .. } = member;
+    // a store in Redis needs no copies
+    let is_adoptable = cluster.replication().is_none() || cluster.is_adoptable(*node);
+    let (is_transient, why) = if !member.is_dead {
+        (true, "which is starting; try again in a moment".to_owned())
+    } else if is_adoptable {
+        (
+            true,
+            "which is down; try again when it is adopted".to_owned(),
+        )
+    } else if cluster.last_copy(*node).is_some() {
+        (
+            false,
+            format!(
+                "which is down, and only one copy is left; start a node with another one, or POST /api/v1/node/{name}/adopt"
+            ),
+        )
+    } else {
+        (
+            false,
+            "which is down, and no running node has a copy; start or remove the node".to_owned(),
+        )
+    };
+    let sessions = cluster.sessions_held_by(*node);
+    failed(format!(
+        "a backup would lack the {sessions} sessions and the outboxes of {name}, {why}"
+    ))
+    .transient(is_transient)
 }
 
 fn unexpected() -> Failure {

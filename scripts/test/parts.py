@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The full tier in parts, each of which takes at most 30 minutes on two cores once its builds are made."""
+
+from fnmatch import fnmatchcase
+
+from stages import MUTANT_JOBS
+
+# By name, the patterns of a part's jobs, as STAGE or STAGE/JOB.
+PARTS = {
+    "checks": ("lint", "unit", "rust-api", "fuzz", "docs"),
+    "protocol": ("behaviour", "wire", "transports"),
+    "clients": ("mqttjs", "go", "mosquitto", "browser", "dashboard", "inputs", "api"),
+    "services": ("auth", "kafka", "bridges", "events"),
+    "stores": ("stores", "crash", "hostile", "compatibility"),
+    "cluster": ("cluster", "upgrade", "deploy"),
+    "simulation": ("simulation",),
+    "soak-fjall": ("soak/soak-2", "soak/*-fjall"),
+    "soak-redb": ("soak/*-redb",),
+    "release": ("release",),
+    "package": ("package",),
+    **{name: (f"mutants/{name}",) for name in MUTANT_JOBS},
+}
+
+
+def is_in(part: str, stage: str, job: str) -> bool:
+    return any(pattern == stage or fnmatchcase(f"{stage}/{job}", pattern) for pattern in PARTS[part])

@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The adoption of a dead node from the last copy of its store, which only an operator may order.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::Json;
+use axum::extract::State;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::nodes::no_member;
+use super::peers;
+use crate::http::error::Failure;
+use crate::http::extract::{Params, PathParts};
+use crate::http::health::cluster_readiness;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(adopt))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Confirmation {
+    /// Gives up the copies on dead nodes. Without it the answer is 409, and says what may be missing.
+    #[serde(default)]
+    #[param(required = false)]
+    force: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct Adoption {
+    node: String,
+    /// The node that has the last copy.
+    adopter: String,
+    /// The copy has all that was acknowledged before this time. Null if its node has restarted since, or does not answer.
+    complete_until: Option<String>,
+    may_be_missing: String,
+}
+
+/// Adopts a dead node's sessions from the last copy of its store, although that copy may not be complete.
+#[utoipa::path(post, path = "/api/v1/node/{name}/adopt", tag = "nodes", params(("name" = String, Path), Confirmation), responses((status = OK, body = Adoption)))]
+async fn adopt(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+    Params(confirmation): Params<Confirmation>,
+) -> Result<Json<Adoption>, Failure> {
+    let proposer = sources.proposer()?;
+    let status = proposer.status();
+    cluster_readiness(&status)?;
+    let found = status.members.iter().find(|member| member.row.name == name);
+    let row = &found.ok_or_else(|| no_member(&status, &name))?.row;
+    let Some(holder) = proposer.last_copy(row.node) else {
+        return Err(Failure::conflict(if !row.is_dead {
+            format!("{name} is not dead; wait until /cluster/ms says so")
+        } else if proposer.is_adopted(row.node) || proposer.is_adoptable(row.node) {
+            format!(
+                "the store of {name} is adopted without this request; see /api/v1/cluster/stores"
+            )
+        } else {
+            format!(
+                "no running node has a copy of the store of {name}; start such a node, or remove {name}"
+            )
+        }));
+    };
+    let request = NodeRequest::CopyAge(row.node.0.get());
+    let age: Option<Duration> = peers::ask(&sources, &holder, &request)
+        .await
+        .unwrap_or(None);
+    let complete_until = age
+        .and_then(|age| SystemTime::now().checked_sub(age))
+        .map(|time| humantime::format_rfc3339_seconds(time).to_string());
+    let (adopter, sessions) = (holder.name, proposer.sessions_held_by(row.node));
+    let since = match &complete_until {
+        Some(time) => format!("after {time}"),
+        None => format!("while {adopter} was down or behind"),
+    };
+    let may_be_missing = format!(
+        "the copy on {adopter} may lack what {name} stored {since}, for its {sessions} sessions and its outboxes: \
+         such messages are lost, and those that were delivered then come again"
+    );
+    if !confirmation.force {
+        return Err(Failure::conflict(format!(
+            "{may_be_missing}; start a node with another copy to lose nothing, or confirm with ?force=true"
+        )));
+    }
+    let is_ordered = proposer.adopt_from_last_copy(row.node).await;
+    let is_ordered = is_ordered
+        .map_err(|error| Failure::unavailable("the cluster did not agree", error.to_string()))?;
+    if !is_ordered {
+        return Err(Failure::conflict(format!(
+            "the copies of the store of {name} have just changed; see /api/v1/cluster/stores, and try again"
+        )));
+    }
+    log::warn!(node = name, adopter = adopter.as_str(); "a dead node is adopted from the last copy of its store, which may not be complete");
+    Ok(Json(Adoption {
+        node: name,
+        adopter: adopter.into(),
+        complete_until,
+        may_be_missing,
+    }))
+}

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Publishers and subscribers of numbered messages, for the features of a soak."""
+
+import hashlib
+import time
+
+from cluster.crowd import Receiver, Sender
+from crash.clients import key_of
+from harness import V5, V311
+
+QUOTA_EXCEEDED = 0x97
+
+
+class Source(Sender):
+    """Publishes `rate` messages a second on ROOT/NAME/QOS, each with `padding` bytes that follow from its number."""
+
+    # a write to a paused node must not block
+    window = 50
+
+    def __init__(self, soak, place, root, name, rate, *, version=None, padding=16, **habits):
+        super().__init__(soak.crowd, place, name, version or soak.random.choice((V5, V311)), **habits)
+        self.soak, self.root, self.padding, self.usual_rate = soak, root, padding, rate
+        soak.sources.append(self)
+
+    @property
+    def topics(self):
+        return f"{self.root}/{self.name}/+"
+
+    def topic_of(self, qos, number):
+        return f"{self.root}/{self.name}/{qos}"
+
+    def payload_of(self, qos, number):
+        head = super().payload_of(qos, number)
+        return head + b" " + hashlib.shake_128(head).digest(self.padding)
+
+    def handle(self, found):
+        refused = self.refused
+        super().handle(found)
+        if self.refused > refused and not (found.reason == QUOTA_EXCEEDED and self.soak.testbed.was_full(time.monotonic())):
+            self.soak.find(f"{self.name} got {found.reason:#x} although no disk was full")
+
+
+class Sink(Receiver):
+    """Subscribes to a filter that matches the messages of these `sources` with these QoS."""
+
+    def __init__(self, soak, place, name, topic_filter, sources, *, qos=(1, 2), version=None, **habits):
+        super().__init__(soak.crowd, place, name, version or soak.random.choice((V5, V311)), topic_filter, **habits)
+        self.soak, self.sources, self.qos = soak, {each.name: each for each in sources}, qos
+
+    def wants(self, key):
+        return key[0] in self.sources and key[1] in self.qos
+
+    def note(self, found):
+        name, *number = key = key_of(found)
+        if not self.wants(key) or found.payload != self.sources[name].payload_of(*number):
+            self.soak.find(f"{self.name} got a message that nobody sent to it: {found.topic} {found.payload[:40]}")
+        else:
+            super().note(found)

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Short soaks; `scripts/soak.sh` runs long ones."""
+
+import itertools
+import os
+import re
+
+import pytest
+
+from soak.faults import FAULTS, Trait
+from soak.run import Plan, Soak
+from soak.schedule import rounds
+
+# begins with a lost disk, a partition and power cuts
+DEFAULT_SEED = 3
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and small disks need root")
+
+
+def findings_of(plan, directory):
+    soak = Soak(plan, directory)
+    print(soak.run(), f"the schedule and the logs are in {directory}")
+    return soak.findings
+
+
+@needs_root
+def test_a_soak_keeps_every_promise(tmp_path):
+    findings = findings_of(Plan(seed=DEFAULT_SEED, seconds=45, has_long_faults=False), tmp_path)
+    assert findings == []
+
+
+@needs_root
+@pytest.mark.full
+def test_a_lost_disk_fails_a_soak_without_copies(tmp_path):
+    findings = findings_of(Plan(seed=1, seconds=30, replicas=1, faults=("lose-disk",), patience=15), tmp_path)
+    assert re.search(r"the session of \S+ is gone|lost at ", "\n".join(findings))
+    assert "lose-disk begins" in (tmp_path / "schedule.txt").read_text()
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_seed_gives_one_schedule_with_every_fault_and_one_destroyed_copy_at_a_time(nodes):
+    plan = Plan(seed=1, seconds=0, nodes=nodes, previous="release")
+    drawn = list(itertools.islice(rounds(plan), 60))
+    assert drawn == list(itertools.islice(rounds(plan), 60))
+    assert {strike.name for each in drawn for strike in each.strikes} == FAULTS.keys()
+    assert sum(len(each.strikes) > 1 for each in drawn) > len(drawn) / 2
+    assert max(sum(Trait.DESTROYS in strike.traits for strike in each.strikes) for each in drawn) == 1

@@ -1,0 +1,238 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The machines of a soak. Each has its own network namespace, small disk and clock, and logs to a file. Needs root."""
+
+import contextlib
+import http.client
+import os
+import random
+import shutil
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import yaml
+
+from cluster.faults import FAKETIME
+from crash.power import Power
+from harness import Deadline
+from harness.backup import Operator
+from harness.broker import Broker, binary
+from harness.login import bearer
+from harness.namespaces import Namespaces
+from harness.transport import LOOPBACK, Endpoint
+
+MQTT_PORT, HTTP_PORT, GOSSIP_PORT = 1883, 8080, 7946
+DISK_BYTES = 512 << 20
+# for the cluster to get over any fault
+RECOVERY_SECONDS = 120
+# the longest time for which faults that overlap a full disk hold up a will
+ROUND_SECONDS = 20
+LOGIN = {"username": "fleet", "password": b"secret"}
+USERS = {"password-hash": 0, "users": {"fleet": {"password": "secret", "acl": {"#": 3, "$SYS/#": 1}}}}
+
+
+def merged(one, other):
+    """Two blocks of settings as one. Lists are joined."""
+    if isinstance(one, dict):
+        return one | {key: merged(one[key], value) if key in one else value for key, value in other.items()}
+    return one + other if isinstance(one, list) else other
+
+
+class Node(Broker):
+    """A machine, which may have no broker at the moment."""
+
+    def __init__(self, testbed, place):
+        super().__init__(Endpoint("tcp", LOOPBACK, MQTT_PORT))
+        self.http = (LOOPBACK, HTTP_PORT)
+        self.testbed, self.place, self.name = testbed, place, f"node{place + 1}"
+        self.program = testbed.plan.previous or binary()
+        self.is_member = False
+        # a fault has not ended the process, so its end is a finding
+        self.should_run = False
+        self.log = testbed.directory / f"{self.name}.log"
+        self.home = testbed.directory / self.name
+        self.disk = self.home / "disk"
+        self.data = self.disk / "data"
+        self.disk.mkdir(parents=True)
+        self._power = Power(self.data, self.home, random.Random(f"{testbed.plan.seed} {place}"))
+        self.set_clock(0)
+
+    def inside(self):
+        return self.testbed.inside(self.place)
+
+    def write_settings(self):
+        written = self.home / "corqtt.new"
+        written.write_text(yaml.safe_dump(self.testbed.settings_of(self)))
+        written.rename(self.home / "corqtt.yml")
+
+    def start(self):
+        """Returns at once. A node may have to wait for others before it serves."""
+        self.write_settings()
+        self.data.mkdir(exist_ok=True)
+        self._power.prepare()
+        env = {name: value for name, value in os.environ.items() if not name.startswith("CORQTT_")} | self._power.env
+        env["LD_PRELOAD"] += f" {FAKETIME}"
+        env |= {"FAKETIME_TIMESTAMP_FILE": str(self.home / "clock"), "FAKETIME_CACHE_DURATION": "1"}
+        env |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+        with self.inside(), self.log.open("ab") as log:
+            command = [self.program, "--conf=corqtt.yml"]
+            self.process = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.is_member = self.should_run = True
+
+    def kill(self):
+        self.should_run = False
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+            # libfaketime deletes these only at a clean exit
+            for name in ("faketime_shm", "sem.faketime_sem"):
+                Path(f"/dev/shm/{name}_{self.process.pid}").unlink(missing_ok=True)
+
+    def stop(self):
+        """SIGTERM. Returns the exit status."""
+        self.should_run = False
+        self.process.terminate()
+        return self.await_exit()
+
+    def await_exit(self):
+        self.testbed.until(lambda: not self.is_running, f"{self.name} exits")
+        self.kill()
+        return self.process.returncode
+
+    def cut_power(self):
+        self.kill()
+        self._power.cut()
+
+    def wipe(self):
+        self.kill()
+        shutil.rmtree(self.data)
+
+    def set_clock(self, seconds):
+        """The wall clock is so far ahead within a second."""
+        (self.home / "clock.new").write_text(f"{seconds:+d}\n")
+        (self.home / "clock.new").rename(self.home / "clock")
+
+    def ask(self, path, method="GET", **query):
+        """Status and JSON, or None twice if the node does not answer."""
+        with self.inside(), contextlib.suppress(OSError, http.client.HTTPException):
+            answer = bearer(self, self.testbed.operator.token).request(method, path, **query)
+            return answer.status, answer.json
+        return None, None
+
+    def metric(self, name, **labels):
+        with self.inside():
+            return super().metric(name, **labels)
+
+    def log_tail(self, count=15):
+        return "".join(self.log.read_text(errors="replace").splitlines(keepends=True)[-count:])
+
+
+class Testbed(contextlib.ExitStack):
+    """A cluster, a spare machine, and a place for the services that the nodes connect to. A `Crowd` takes it as its cluster."""
+
+    def __init__(self, plan, directory):
+        super().__init__()
+        self.plan, self.directory = plan, directory
+        self.services_place = plan.nodes + 1
+        self.services_host = self.network = None
+        self.nodes = []
+        # functions that return further settings; they are called for each start and reload
+        self.more_settings = []
+        # when a disk was full, in monotonic time
+        self.full_spans = []
+        # ends the waits of all threads
+        self.is_over = threading.Event()
+        self.began = time.monotonic()
+        self._is_founded = False
+        self.operator = Operator(directory)
+        (directory / "secret").write_text("a secret of sixteen characters or more\n")
+        (directory / "users.yml").write_text(yaml.safe_dump(USERS))
+        self.auth_settings = {"auth": {"way": 1, "datasource": 5, "conf-path": str(directory / "users.yml")}}
+
+    def build(self):
+        self.network = self.enter_context(contextlib.closing(Namespaces(self.services_place + 1)))
+        self.services_host = self.network.host(self.services_place)
+        for place in range(self.services_place):
+            self.nodes.append(node := Node(self, place))
+            self.callback(shutil.rmtree, node.home)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", node.disk], check=True)
+            self.callback(subprocess.run, ["umount", node.disk], check=True)
+            self.callback(node.kill)
+        # a feature may put a broker here that clients connect to
+        self.nodes.append(Broker())
+
+    def found(self):
+        first, *others = self.nodes[: self.plan.nodes]
+        first.start()
+        self._is_founded = True
+        for node in others:
+            node.start()
+        self.await_complete()
+
+    @property
+    def members(self):
+        return [node for node in self.nodes[: self.services_place] if node.is_member]
+
+    @property
+    def places(self):
+        return [node.place for node in self.members]
+
+    def inside(self, place):
+        return self.network.inside(place)
+
+    def settings_of(self, node):
+        plan = self.plan
+        cluster = {
+            "node-name": node.name,
+            "raft-dir": str(node.data / "raft"),
+            "raft-bootstrap": False if self._is_founded else "force",
+            "bind-addr": self.network.host(node.place),
+            "members": [f"{self.network.host(at)}:{GOSSIP_PORT}" for at in range(self.services_place) if at != node.place],
+            "secret-file": str(self.directory / "secret"),
+            "dead-node-timeout": f"{plan.dead_node_timeout}s",
+            "replace-dead": True,
+            "replicas": plan.replicas,
+        }
+        mqtt = {"tcp": f"{LOOPBACK}:{MQTT_PORT}", "ws": "off", "http": f"{LOOPBACK}:{HTTP_PORT}"}
+        mqtt["limits"] = {"memory-max": "256MiB", "drain-timeout": "20s"}
+        settings = {"shards": plan.shards, "storage-way": plan.store, "storage-path": str(node.data / "store")}
+        settings |= {"cluster": cluster, "mqtt": mqtt, **self.auth_settings, **self.operator.settings}
+        for more in self.more_settings:
+            settings = merged(settings, more())
+        return settings
+
+    def note(self, text):
+        """Adds a line to the schedule. Its clock time is for finding the place in the logs."""
+        with (self.directory / "schedule.txt").open("a") as schedule:
+            print(f"{time.monotonic() - self.began:8.2f}", time.strftime("%T", time.gmtime()), text, file=schedule)
+
+    def sleep(self, seconds):
+        assert not self.is_over.wait(seconds), "the soak has ended"
+
+    def until(self, fact, what):
+        deadline = Deadline(what, RECOVERY_SECONDS)
+        while not fact():
+            self.sleep(min(0.2, deadline.left()))
+
+    def await_ready(self, path="/readyz"):
+        """Returns once each member has answered 200."""
+        for node in self.members:
+            deadline = Deadline("", RECOVERY_SECONDS)
+            while (answer := node.ask(path))[0] != 200:
+                deadline.what = f"{node.name} answers {path} with 200, instead of {answer}"
+                self.sleep(min(0.2, deadline.left()))
+
+    def await_complete(self):
+        self.await_ready("/readyz?copies=complete")
+
+    def was_full(self, moment):
+        return any(began <= moment <= ended for began, ended in self.full_spans)
+
+    def may_have_dropped(self, moment):
+        """Whether a full store may have dropped what the broker published of its own about an event at this moment."""
+        return any(began - ROUND_SECONDS <= moment <= ended for began, ended in self.full_spans)
+
+    def ended(self):
+        """The nodes whose processes have ended without a fault."""
+        return [node for node in self.members if not node.is_running and node.should_run]
