@@ -916,39 +916,74 @@ fn a_secret_is_changed_while_nodes_run() {
     assert_eq!(late.proposer().status().cluster, None);
 }
 
-/// Makes all further writes to a file that this process has open fail as on a full disk.
-fn fill(path: &Path) {
-    let full = File::options().read(true).write(true).open("/dev/full");
-    let full = full.expect("Linux has it");
-    let open = std::fs::read_dir("/proc/self/fd").expect("Linux has it");
-    let is_its = |open: &DirEntry| std::fs::read_link(open.path()).is_ok_and(|of| of == path);
-    let its = open.flatten().find(is_its).expect("it is open");
-    let number = its.file_name().into_string().expect("a number");
-    // SAFETY: the descriptor stays owned by the code that opened the file, and is not closed here.
-    let its = unsafe { OwnedFd::from_raw_fd(number.parse().expect("a number")) };
-    rustix::io::dup2(full, &mut ManuallyDrop::new(its)).expect("both are open");
+/// A descriptor of this process that points to another file for a while.
+struct Diverted {
+    descriptor: ManuallyDrop<OwnedFd>,
+    original: OwnedFd,
 }
 
-#[test]
-fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
+impl Diverted {
+    /// Sends all further writes to the open file `path` to `other`.
+    fn to(other: File, path: &Path) -> Self {
+        let open = std::fs::read_dir("/proc/self/fd").expect("Linux has it");
+        let is_its = |open: &DirEntry| std::fs::read_link(open.path()).is_ok_and(|of| of == path);
+        let its = open.flatten().find(is_its).expect("it is open");
+        let number = its.file_name().into_string().expect("a number");
+        // SAFETY: the descriptor stays owned by the code that opened the file, and is not closed here.
+        let its = unsafe { OwnedFd::from_raw_fd(number.parse().expect("a number")) };
+        let mut descriptor = ManuallyDrop::new(its);
+        let original = descriptor.try_clone().expect("it is open");
+        rustix::io::dup2(other, &mut descriptor).expect("both are open");
+        Self {
+            descriptor,
+            original,
+        }
+    }
+
+    fn undo(mut self) {
+        rustix::io::dup2(self.original, &mut self.descriptor).expect("both are open");
+    }
+}
+
+/// Starts a cluster of one, diverts its Raft log to `other`, and proposes an entry, as an idle node writes nothing.
+/// The receiver hears when the proposal has ended.
+fn writing_its_log_to(other: File) -> (Node, Diverted, std::sync::mpsc::Receiver<bool>) {
     let mut node = Node::new("one", &[], Bootstrap::Force);
     node.start();
-    node.state()
-        .wait_for(|reported| !reported.announced.is_empty());
-    fill(&node.settings.directory.join("log.redb"));
-    // an idle node writes nothing and would not notice the full disk, so propose an entry
+    node.state().wait_for(|reported| reported.has_lease);
+    let diverted = Diverted::to(other, &node.settings.directory.join("log.redb"));
     let proposer = node.proposer();
+    let (ended, has_ended) = std::sync::mpsc::channel();
     node.proposer().spawn(async move {
         let ban = Entry::Ban {
             client_id: "c".into(),
             is_banned: true,
         };
-        let _ = proposer.propose(&ban, LIMIT).await;
+        let _ = ended.send(proposer.propose(&ban, LIMIT).await.is_ok());
     });
+    (node, diverted, has_ended)
+}
+
+#[test]
+fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
+    let read_only = File::open("/dev/null").expect("Linux has it");
+    let (node, _, _) = writing_its_log_to(read_only);
     node.state().wait_for(|reported| {
         let out = reported.out.as_ref();
-        out.is_some_and(|out| out.contains("raft has ended") && out.contains("No space left"))
+        out.is_some_and(|out| out.contains("raft has ended") && out.contains("Bad file descriptor"))
     });
+}
+
+#[test]
+fn a_node_whose_disk_is_full_waits_for_room_and_then_writes_its_log() {
+    let full = File::options().read(true).write(true).open("/dev/full");
+    let (node, diverted, has_ended) = writing_its_log_to(full.expect("Linux has it"));
+    let early = has_ended.recv_timeout(Duration::from_secs(1));
+    assert!(early.is_err(), "it ended without room: {early:?}");
+    diverted.undo();
+    assert_eq!(has_ended.recv_timeout(LIMIT), Ok(true));
+    node.state()
+        .wait_for(|reported| reported.has_lease && reported.out.is_none());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! Collects the shards' metrics for HTTP, `$SYS`, the watchdog and other nodes, and passes `$SYS` messages to the shards.
 //!
 //! A shard has at most one outstanding metrics query and one outstanding batch of `$SYS` messages, so neither piles up at a
-//! stuck shard. Every wait has a deadline. Concurrent callers share one metrics result, which is cached for [`FRESH`], even
+//! stuck shard. Every wait has a deadline. Concurrent callers share one metrics result, which is cached for `FRESH`, even
 //! if it is a timeout.
 
 use std::collections::VecDeque;

@@ -9,7 +9,7 @@ use super::{Location, open_as, queues, tombstones};
 /// The most rows that one commit deletes.
 const ROWS_AT_ONCE: usize = 10_000;
 
-/// Deletes every row, except that [`Table::Meta`] loses only its tombstones: its counters must keep their values. Returns the
+/// Deletes every row, except that `Table::Meta` loses only its tombstones: its counters must keep their values. Returns the
 /// number of deleted sessions.
 ///
 /// # Errors

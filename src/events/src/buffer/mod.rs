@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps events until a [`Sink`] has delivered them. The Kafka bridge, each webhook and the presence topics have a buffer.
+//! Keeps events until a `Sink` has delivered them. The Kafka bridge, each webhook and the presence topics have a buffer.
 //!
 //! ```text
 //!           batches            loans
