@@ -36,8 +36,11 @@ class Source(Sender):
     def handle(self, found):
         refused = self.refused
         super().handle(found)
-        if self.refused > refused and not (found.reason == QUOTA_EXCEEDED and self.soak.testbed.was_full(time.monotonic())):
-            self.soak.find(f"{self.name} got {found.reason:#x} although no disk was full")
+        if self.refused > refused and not (found.reason == QUOTA_EXCEEDED and self._may_be_refused()):
+            self.soak.find(f"{self.name} got {found.reason:#x} although every store had room and a majority")
+
+    def _may_be_refused(self):
+        return self.soak.testbed.was_full(time.monotonic()) or self.soak.testbed.had_long_outage()
 
 
 class Sink(Receiver):

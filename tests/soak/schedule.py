@@ -87,7 +87,7 @@ def play(testbed, counts: collections.Counter):
     for number, drawn in enumerate(itertools.takewhile(lambda _: time.monotonic() < end, rounds(testbed.plan)), 1):
         if any(each.traits & Trait.DESTROYS or each.seconds >= LONG[0] for each in drawn.strikes):
             testbed.await_complete()
-        testbed.note(f"round {number}")
+        testbed.begin_round(number)
         victims = victims_of(testbed, drawn)
         with ThreadPoolExecutor(len(drawn.strikes)) as pool:
             running = [pool.submit(strike_at, testbed, each, victims[each.victim]) for each in drawn.strikes]

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The machines of a soak. Each has its own network namespace, small disk and clock, and logs to a file. Needs root."""
 
+import collections
 import contextlib
 import http.client
 import os
 import random
+import re
 import shutil
 import subprocess
 import threading
@@ -28,6 +30,8 @@ DISK_BYTES = 512 << 20
 RECOVERY_SECONDS = 120
 # the longest time for which faults that overlap a full disk hold up a will
 ROUND_SECONDS = 20
+# after which a store without a majority refuses messages
+OUTAGE_MS = 10_000
 LOGIN = {"username": "fleet", "password": b"secret"}
 USERS = {"password-hash": 0, "users": {"fleet": {"password": "secret", "acl": {"#": 3, "$SYS/#": 1}}}}
 
@@ -133,6 +137,7 @@ class Testbed(contextlib.ExitStack):
 
     def __init__(self, plan, directory):
         super().__init__()
+        self._log_starts = collections.deque([{}], maxlen=2)
         self.plan, self.directory = plan, directory
         self.services_place = plan.nodes + 1
         self.services_host = self.network = None
@@ -225,6 +230,21 @@ class Testbed(contextlib.ExitStack):
 
     def await_complete(self):
         self.await_ready("/readyz?copies=complete")
+
+    def begin_round(self, number):
+        self.note(f"round {number}")
+        self._log_starts.append({node: node.log.stat().st_size for node in self.nodes if node.log.exists()})
+
+    def had_long_outage(self):
+        """Whether a store has no majority of its copies, or had none for 10 s in this round or the last. It then counts as full."""
+        for node in filter(lambda node: node.log.exists(), self.nodes):
+            with node.log.open(errors="replace") as log:
+                log.seek(self._log_starts[0].get(node, 0))
+                text = log.read()
+            ended = re.findall(r"the store is reached again .* away_ms=(\d+)", text)
+            if text.count("the store cannot be reached") > len(ended) or any(int(each) >= OUTAGE_MS for each in ended):
+                return True
+        return False
 
     def was_full(self, moment):
         return any(began <= moment <= ended for began, ended in self.full_spans)
