@@ -231,13 +231,16 @@ class Testbed(contextlib.ExitStack):
     def await_complete(self):
         self.await_ready("/readyz?copies=complete")
 
+    def _logging(self):
+        return [node for node in self.nodes[: self.services_place] if node.log.exists()]
+
     def begin_round(self, number):
         self.note(f"round {number}")
-        self._log_starts.append({node: node.log.stat().st_size for node in self.nodes if node.log.exists()})
+        self._log_starts.append({node: node.log.stat().st_size for node in self._logging()})
 
     def had_long_outage(self):
         """Whether a store has no majority of its copies, or had none for 10 s in this round or the last. It then counts as full."""
-        for node in filter(lambda node: node.log.exists(), self.nodes):
+        for node in self._logging():
             with node.log.open(errors="replace") as log:
                 log.seek(self._log_starts[0].get(node, 0))
                 text = log.read()
