@@ -40,7 +40,7 @@ impl Exchange {
         let void = tables.look(|tables| tables.fenced_copies(peer, &copies));
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
-                && fenceable(publish).is_some_and(|name| void.contains(&name))
+                && fenceable(publish).is_some_and(|name| void.contains(&(name, publish.index)))
             {
                 publish.blank();
             }

@@ -80,23 +80,21 @@ impl Bypasses {
 }
 
 impl Machine {
-    /// Given a peer's copies of wills as (will id, log index of the match), returns the ids of the fenced ones. Those must
-    /// be dropped, because another copy follows. Scans all wills if a copy was matched before the peer was bypassed.
-    pub(crate) fn fenced_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<u64> {
+    /// Given a peer's copies of wills as (will id, log index of the match), returns the fenced ones. Those must be dropped,
+    /// because another copy follows, which may be among these. Scans all wills if a copy was matched before the peer was bypassed.
+    pub(crate) fn fenced_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<(u64, u64)> {
         let bypasses = &self.state.bypasses;
         let bypassed_at = bypasses.last_of(peer);
         let late = copies.iter().filter(|(_, index)| *index < bypassed_at);
-        let late: BTreeMap<u64, u64> = late.copied().collect();
+        let late: BTreeSet<(u64, u64)> = late.copied().collect();
         if late.is_empty() {
             return BTreeSet::new();
         }
         let rows = self.fences(peer).map(|(_, fence)| fence);
         let fences = rows.chain(bypasses.reissued.iter().copied());
-        let is_void = |fence: &Fence| {
-            let index = late.get(&fence.name);
-            fence.node == peer && index.is_some_and(|index| *index < fence.below)
-        };
-        fences.filter(is_void).map(|fence| fence.name).collect()
+        let void = |fence: Fence| late.range((fence.name, 0)..(fence.name, fence.below));
+        let fences = fences.filter(|fence| fence.node == peer);
+        fences.flat_map(void).copied().collect()
     }
 
     /// A member's fenced will rows, each with its client id. `is_wanted` selects by the id that the copies carry. Scans all

@@ -122,7 +122,7 @@ fn a_stored_snapshot_of_version_4_opens_whole_or_not_at_all() {
     assert!(machine.is_banned("b"));
     assert_eq!(machine.record("k").expect("a record").value, b"v");
     assert_eq!((machine.will_stamp_ns(), machine.last_death()), (6, 5));
-    assert_eq!(machine.fenced_copies(A, &[(3, 2)]), [3].into());
+    assert_eq!(machine.fenced_copies(A, &[(3, 2)]), [(3, 2)].into());
     assert_eq!(machine.snapshot(), SNAPSHOT_4);
     for length in 0..SNAPSHOT_4.len() {
         let cut = Machine::restore(A, &SNAPSHOT_4[..length], None);

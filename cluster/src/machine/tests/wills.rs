@@ -49,8 +49,11 @@ impl Cluster {
     }
 
     fn is_void(&self, peer: NodeId, index: u64) -> bool {
-        let void = self.restored(C).fenced_copies(peer, &[(NAME, index)]);
-        void.contains(&NAME)
+        // a page of an outbox can have the second copy too
+        let (first, second) = ((NAME, index), (NAME, u64::MAX));
+        let void = self.restored(C).fenced_copies(peer, &[first, second]);
+        assert!(!void.contains(&second));
+        void.contains(&first)
     }
 
     /// The nodes that were told to publish a will.
