@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a cluster without load is at rest: ready, idle, quiet, and about as large as it was before the faults."""
 
-import os
 import shutil
 import time
 from dataclasses import dataclass
+from pathlib import Path
 
 from cluster.figures import TABLES
 from harness.broker import cpu_ns, resident_bytes
@@ -20,7 +20,7 @@ class Usage:
     # the share of a core
     cpu: float
     memory: int
-    # without those of clients, who may have gathered at one node
+    # without those of clients, who may have gathered at one node, and those in fjall's bounded cache of open files
     descriptors: int
     disk: int
 
@@ -34,6 +34,12 @@ class Usage:
         return Usage(1.5 * self.cpu + 0.05, self.memory + 128 * MIB, self.descriptors + 40, self.disk + 256 * MIB)
 
 
+def descriptors_of(pid):
+    # resolving a descriptor that has just been closed gives its own path
+    files = [each.resolve() for each in Path(f"/proc/{pid}/fd").iterdir()]
+    return sum(each.parent.name not in ("tables", "blobs") for each in files)
+
+
 def measure(testbed):
     """The highest usage of the members during a window, and the first line that each of them has logged in it."""
     nodes, began = testbed.members, time.monotonic()
@@ -43,7 +49,7 @@ def measure(testbed):
     for node, (cpu_before, log_before) in zip(nodes, before, strict=True):
         pid = node.process.pid
         cpu = (cpu_ns(pid) - cpu_before) / 1e9 / (time.monotonic() - began)
-        descriptors = len(os.listdir(f"/proc/{pid}/fd")) - node.metric("clients_connected")
+        descriptors = descriptors_of(pid) - node.metric("clients_connected")
         usages.append((cpu, resident_bytes(pid, "RssAnon"), descriptors, shutil.disk_usage(node.disk).used))
         with node.log.open(errors="replace") as log:
             log.seek(log_before)
