@@ -74,6 +74,29 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost messages in damaged rows; its log names the clients"
+      - alert: CorqttDiskNearlyFull
+        expr: corqtt_store_disk_low == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of the store of {{ $labels.instance }} is nearly full"
+      - alert: CorqttDamageFound
+        expr: time() - corqtt_damage_last_finding_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data; GET /api/v1/scrub says what it has cost"
+      - alert: CorqttDamageNotReplaced
+        expr: corqtt_damage_kept_copies > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged copy of a store that is not replaced; sessions may be waiting"
+      - alert: CorqttScrubOverdue
+        expr: time() - (corqtt_scrub_last_pass_timestamp_seconds > 0) > 3 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not verified its stored data for three days"
       - alert: CorqttAuthSourceDown
         expr: corqtt_auth_source_up == 0
         for: 1m

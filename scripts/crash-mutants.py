@@ -109,7 +109,7 @@ MUTANTS = {
         "lost",
     ),
     "not-synced": (
-        "src/store/src/fjall.rs",
+        "src/store/src/fjall/mod.rs",
         "let mode = if durable {",
         "let mode = if false && durable {",
         "--store=fjall --power=cut",

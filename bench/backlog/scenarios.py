@@ -19,7 +19,7 @@ KILLS = 3
 # How long the whole fleet stays connected at least.
 RETURN_SECONDS = 10
 # The longest waits for the store to shrink, and for /metrics to catch up.
-SHRINK_SECONDS, GAUGE_SECONDS = 60, 5
+SHRINK_SECONDS, ROOM_SECONDS, GAUGE_SECONDS = 60, 120, 5
 POLL_SECONDS = 0.25
 # A store that reuses nothing is twice as large after the second fill.
 REFILL_GROWTH_MAX = 1.5
@@ -118,6 +118,27 @@ def clean_start(bed: Testbed) -> None:
     drain(bed, new, broker)
 
 
+def room(bed: Testbed) -> None:
+    sessions, kept = 2000, 10
+    generator = bed.generator(sessions=sessions, messages=min(5, bed.asked.gigabytes) * GB / KB, payload_bytes=KB)
+    broker = bed.broker()
+    subscribe(generator, broker)
+    session_bytes = publish(bed, generator, broker)["acknowledged"] * KB / sessions
+    require(generator.step("drain", broker, sessions // 2))
+    await_room(bed, "Size with half drained", session_bytes * sessions / 2)
+    for session in range(sessions - kept):
+        opened(broker, V5, f"backlog-{session}", clean=True)[0].close()
+    await_room(bed, "Size with ten sessions left", session_bytes * kept)
+
+
+def await_room(bed: Testbed, what: str, live_bytes: float) -> None:
+    began, goal = time.monotonic(), 1.5 * live_bytes + 200 * MB
+    while (size := bed.store_bytes()) > goal and time.monotonic() < began + ROOM_SECONDS:
+        time.sleep(POLL_SECONDS)
+    figure = f"{size / MB:,.0f} MB for {live_bytes / MB:,.0f} MB after {time.monotonic() - began:.0f} s"
+    bed.table.goal(what, figure, f"at most {goal / MB:,.0f} MB within {ROOM_SECONDS} s", size <= goal)
+
+
 def move(bed: Testbed) -> None:
     generator = bed.generator(sessions=1, messages=(1 << 30) / KB, payload_bytes=KB)
     nodes = bed.cluster().nodes
@@ -153,7 +174,7 @@ def outbox(bed: Testbed) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Testbed], None]] = {
-    scenario.__name__.replace("_", "-"): scenario for scenario in (fleet, fill, single, broadcast, clean_start, move, outbox)
+    scenario.__name__.replace("_", "-"): scenario for scenario in (fleet, fill, single, broadcast, clean_start, room, move, outbox)
 }
 
 

@@ -41,7 +41,7 @@ pub use core::{
     DEFAULT_REPLICAS, GossipMetrics, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
     OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Redundancy, Roster,
     StatisticsAsked, StopMode, Surroundings, begin, begin_with, forget_if_removed, found_offline,
-    is_member_directory,
+    is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
@@ -70,5 +70,5 @@ pub use raft::{
 pub use replication::{
     LocalStores, LogWriter, Proposed, ReplicaEngine, ReplicaLog, ReplicaStatus, Replication,
     ReplicationSettings, SnapshotPage, SnapshotSource, StoreStatus, WriteError, find_replica,
-    find_returned,
+    find_returned, replica_damage,
 };

@@ -13,6 +13,7 @@ PARTS = {
     "services": ("auth", "kafka", "bridges", "events"),
     "stores": ("stores", "crash", "hostile", "compatibility"),
     "cluster": ("cluster", "upgrade", "deploy"),
+    "damage": ("damage",),
     "simulation": ("simulation",),
     "soak-fjall": ("soak/soak-2", "soak/*-fjall"),
     "soak-redb": ("soak/*-redb",),

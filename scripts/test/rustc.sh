@@ -6,7 +6,7 @@
 
 shopt -s extglob
 case "${CARGO_PKG_NAME:-} $* " in
-  corqtt-@(bench|codec|port|quic|session|topics|transport|wire)\ *) exec "$@" ;;
+  corqtt-@(bench|codec|port|quic|redb|session|topics|transport|wire)\ *) exec "$@" ;;
   corqtt*\ --test\ *) exec "$@" -C opt-level=0 ;;
   *) exec "$@" ;;
 esac

@@ -200,6 +200,12 @@ def crash(full: bool) -> Iterator[Job]:
 
 
 @stage
+def damage(full: bool) -> Iterator[Job]:
+    """damaged files on a single broker and on one node of three; the disk's room"""
+    yield pytest("damage", Variant(1, "epoll"), without=full_only(full), workers=6 if full else 4)
+
+
+@stage
 def cluster(full: bool) -> Iterator[Job]:
     """clusters of real brokers, with kills and network faults"""
     common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE}

@@ -12,7 +12,9 @@ use corqtt_admin::shard_queries::Phase;
 use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
 use corqtt_auth::{self as auth, Authority};
 use corqtt_bridges::{self as bridges, Host, MqttBridges};
-use corqtt_cluster::{forget_if_removed, is_member_directory};
+use corqtt_cluster::{
+    forget_if_removed, is_member_directory, set_raft_files_aside, verify_raft_directory,
+};
 use corqtt_events::kafka::{self, KafkaSink};
 use corqtt_events::{self as events, Events};
 use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
@@ -85,6 +87,9 @@ impl Broker {
             anyhow::Ok(())
         })
         .context("the data of this removed node cannot be deleted")?;
+        if let Some(cluster) = &settings.cluster {
+            replace_damaged_raft(settings, cluster.replace_dead)?;
+        }
         // the startup server answers health checks while the store loads; without a store the start is fast
         let has_store = settings.storage.way != StorageWay::Memory;
         let startup_server = http.as_ref().filter(|_| has_store);
@@ -163,6 +168,24 @@ impl Broker {
             leave: settings.leave,
         })
     }
+}
+
+/// Lets a node whose Raft directory is damaged begin as a new member, if it `may_replace` its former self.
+fn replace_damaged_raft(settings: &ExtendedSettings, may_replace: bool) -> anyhow::Result<()> {
+    // the cluster's start reports any other error
+    let verified = verify_raft_directory(&settings.raft_dir).err();
+    let Some(damage) = verified.filter(|of| of.kind() == std::io::ErrorKind::InvalidData) else {
+        return Ok(());
+    };
+    anyhow::ensure!(
+        may_replace,
+        "{damage}; start this node with --replace-dead, and it joins its cluster anew"
+    );
+    store::retire(&settings.base, &damage.to_string())?;
+    let aside = set_raft_files_aside(&settings.raft_dir)
+        .context("the damaged files of the raft directory cannot be moved")?;
+    log::warn!(damage:% = damage, files:% = aside.display(); "the raft directory is damaged: this node joins its cluster anew");
+    Ok(())
 }
 
 type Mailboxes<T> = (Vec<Sender<T>>, Vec<Receiver<T>>);

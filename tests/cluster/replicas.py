@@ -21,13 +21,16 @@ from backlog.scenarios import require
 from cluster.figures import running
 from cluster.fleet import highest
 from cluster.losses import destroy, fill, replace, small_disks
+from cluster.sessions import resumed
 from cluster.speed import bench, medians
 from cluster.storm import Figure, Figures, fleet
+from harness import V5
 from harness.broker import TARGET
-from harness.cluster import Cluster
+from harness.cluster import Cluster, get
 from harness.slow_disk import slow_disk
 
 MEMORY_MAX_MIB = 256
+SESSIONS = 2000
 STEADY = ("--away", "--pairs=20", "--rate=2000")
 
 
@@ -98,17 +101,47 @@ def follower(asked: argparse.Namespace) -> Figures:
         yield Figure(f"{state}: PUBACK p99 is {p99:.1f} ms, and {healthy:.1f} ms if healthy; ratio", p99 / healthy, "<", 1.5)
 
 
+def first_message(cluster: Cluster) -> float:
+    """Destroys the first node. Returns how long the client of one of its sessions then takes to get a message at the second."""
+    cluster.nodes[0].kill()
+    began = time.monotonic()
+    destroy(cluster, 0)
+    # without an acknowledgement, the message stays in the queue
+    with contextlib.closing(resumed(cluster.nodes[1], V5, f"backlog-{SESSIONS - 1}")) as wire:
+        wire.expect_message(acknowledge=False)
+    return time.monotonic() - began
+
+
+def scrubber(asked: argparse.Namespace) -> Figures:
+    """20,000 stored messages per second, with and without a pass of the scrubber over 1 GB in each copy."""
+    sizes = ("--sessions=1000", "--messages=1000000", "--payload=1000")
+    with running(store=asked.store) as cluster, contextlib.closing(Generator(*sizes)) as generator:
+        require(generator.step("subscribe", cluster.nodes[0]))
+        require(generator.step("fill", cluster.nodes[0]))
+        found: dict[bool, list[float]] = {False: [], True: []}
+        for scrubs in (False, True) * asked.rounds:
+            get(cluster.nodes[0], "/api/v1/scrub", method="POST" if scrubs else "GET")
+            found[scrubs].append(p2p(cluster, "--away", "--pairs=20", "--rate=20000", "--duration=10")["ack_p99_us"] / 1000)
+            assert highest(cluster, "corqtt_scrub_running") == scrubs
+            while highest(cluster, "corqtt_scrub_running"):
+                time.sleep(0.5)
+    idle, busy = map(statistics.median, found.values())
+    yield Figure(f"PUBACK p99 is {busy:.1f} ms, and {idle:.1f} ms without the scrubber; ratio", busy / idle, "<", 1.2)
+
+
 def voter(asked: argparse.Namespace) -> Figures:
     """An empty node gets a copy of a large store."""
     limits = {"memory-max": f"{MEMORY_MAX_MIB}MiB", "queued-bytes": 0}
-    sizes = ("--sessions=1000", f"--messages={round(asked.gigabytes * 1e6)}", "--payload=1000", "--stall=600")
+    sizes = (f"--sessions={SESSIONS}", f"--messages={round(asked.gigabytes * 1e6)}", "--payload=1000", "--stall=600")
     with running(store=asked.store, mqtt={"limits": limits}) as cluster, contextlib.closing(Generator(*sizes)) as generator:
 
         @contextlib.contextmanager
-        def phase(name: str) -> Iterator[list[Figure]]:
+        def phase(name: str, rate_min: float = 0) -> Iterator[list[Figure]]:
             sampler, began, figures = Sampler(), time.monotonic(), []
             yield figures
-            figures.append(Figure(f"{name}: seconds", time.monotonic() - began))
+            figures.append(Figure(f"{name}: seconds", seconds := time.monotonic() - began))
+            if rate_min:
+                figures.append(Figure(f"{name}: MB/s", 1000 * asked.gigabytes / seconds, ">", rate_min))
             figures.append(Figure(f"{name}: peak RssAnon of any node, MiB", sampler.stop(), "<", MEMORY_MAX_MIB))
 
         def get_copies() -> None:
@@ -121,7 +154,7 @@ def voter(asked: argparse.Namespace) -> Figures:
         yield from figures
         term, waits = highest(cluster, "corqtt_raft_term"), []
         destroy(cluster, 2)
-        with phase("new voter") as figures, ThreadPoolExecutor() as pool:
+        with phase("new voter", 50) as figures, ThreadPoolExecutor() as pool:
             copying = pool.submit(get_copies)
             while not copying.done():
                 waits.append(p2p(cluster, *STEADY)["ack_p99_us"] / 1000)
@@ -131,8 +164,8 @@ def voter(asked: argparse.Namespace) -> Figures:
         yield Figure("new voter: PUBACK p99 of the worst 3 s, ms", max(waits))
         yield Figure("new voter: elections", highest(cluster, "corqtt_raft_term") - term, "=")
         if asked.adopt:
-            with phase("adoption") as figures:
-                destroy(cluster, 0)
+            with phase("adoption", 35) as figures:
+                figures.append(Figure("adoption: first message of a returning client, seconds", first_message(cluster), "<", 15))
                 while not (store := cluster.stores(1)["node1"])["adopted"]:
                     time.sleep(1)
             yield from figures
@@ -142,7 +175,7 @@ def voter(asked: argparse.Namespace) -> Figures:
 
 
 def main() -> None:
-    scenarios = {each.__name__: each for each in (online, offline, storm, follower, voter)}
+    scenarios = {each.__name__: each for each in (online, offline, storm, follower, scrubber, voter)}
     parser = argparse.ArgumentParser(prog="scripts/cluster.sh replicas", description=__doc__.splitlines()[0])
     parser.add_argument("--only", nargs="+", choices=scenarios, default=scenarios, help="these scenarios instead of all")
     parser.add_argument("--store", choices=("redb", "fjall"), default="fjall", help="the nodes' store (fjall)")

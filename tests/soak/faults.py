@@ -6,6 +6,7 @@ import enum
 import itertools
 import math
 import os
+import re
 import shutil
 import signal
 import time
@@ -13,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from harness.broker import binary
+from harness.damage import HARMS, harm
 
 # a store takes messages again within this time after its disk has room
 FULL_LINGERS_SECONDS = 10
@@ -128,6 +130,30 @@ def roll_back(testbed, node, seconds, _random):
     node.start()
 
 
+def damage(testbed, node, _seconds, random):
+    """Damages one file of the node's store, copies or Raft directory, and has the scrubber find it."""
+    # the buffers of events have no copies, and people edit the dashboard's users
+    is_copied = re.compile(r"raft/|store/(fjall/|corqtt\.redb|replicas/)").match
+    passes = set()
+
+    def is_done():
+        files = sorted(str(path.relative_to(node.data)) for path in node.data.rglob("*") if path.is_file())
+        # the broker may have deleted the file meanwhile
+        with contextlib.suppress(FileNotFoundError):
+            testbed.note("  " + harm(node.data / random.choice([*filter(is_copied, files)]), random.choice([*HARMS]), random))
+            return True
+        return False
+
+    def is_scrubbed():
+        status, scrubs = node.ask("/api/v1/scrub", "POST")
+        passes.update(str(each["last_pass"]) for each in (scrubs if status == 200 else ()) if each["node"] == node.name)
+        # the first pass to end may have begun before the damage
+        return len(passes) > 2
+
+    testbed.until(is_done, f"a file of {node.name} is damaged")
+    testbed.until(is_scrubbed, f"{node.name} has scrubbed its data")
+
+
 def fill_disk(testbed, node, seconds, random):
     """Takes all free space. Half of the time it also goes on taking what the broker frees."""
     span = [time.monotonic(), math.inf]
@@ -218,6 +244,7 @@ FAULTS = {
     "lose-disk": Fault(lose_disk, Trait.PROCESS | Trait.DISK | Trait.DESTROYS),
     "lose-node": Fault(lose_node, Trait.PROCESS | Trait.DISK | Trait.DESTROYS),
     "roll-back": Fault(roll_back, Trait.PROCESS | Trait.DISK | Trait.DESTROYS | Trait.NEEDS_ALL),
+    "damage": Fault(damage, Trait.PROCESS | Trait.DISK | Trait.DESTROYS | Trait.NEEDS_ALL),
     "full-disk": Fault(fill_disk, Trait.DISK | Trait.MAY_LAST),
     "clock-jump": Fault(jump_clock, Trait.CLOCK | Trait.HARMLESS),
     "add-node": Fault(add_node, Trait(0)),

@@ -9,7 +9,7 @@
 //! subscribe HOST:PORT          creates the sessions, and leaves them offline
 //! fill HOST:PORT               publishes all messages
 //! resume HOST:PORT SECONDS     connects all sessions at once, for that long and until each has a message
-//! drain HOST:PORT              receives the remaining messages
+//! drain HOST:PORT [COUNT]      receives the remaining messages, of all sessions or of the first COUNT
 //! ```
 
 mod ledger;
@@ -74,6 +74,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             }
             ["drain", node] => {
                 subscribers::run(&dial(node)?, ledger, Goal::Drain, connections, stall_ns)
+            }
+            ["drain", node, count] => {
+                let goal = Goal::DrainFirst(count.parse().context("drain wants a count")?);
+                subscribers::run(&dial(node)?, ledger, goal, connections, stall_ns)
             }
             _ => bail!("there is no step {line:?}; see backlog --help"),
         };

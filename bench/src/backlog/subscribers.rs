@@ -30,6 +30,8 @@ pub(super) enum Goal {
         for_ns: u64,
     },
     Drain,
+    /// Drain the first so many sessions, and leave the others alone.
+    DrainFirst(usize),
 }
 
 /// Connects at most `connections` sessions at a time, until all have reached the goal.
@@ -121,7 +123,11 @@ struct Subscribers<'a> {
 impl<'a> Subscribers<'a> {
     fn new(node: &'a Dial, ledger: &'a mut Ledger, goal: Goal, connections: usize) -> Result<Self> {
         let sessions = 0..ledger.plan().sessions;
-        let is_due = |&session: &usize| goal == Goal::Subscribe || !ledger.is_finished(session);
+        let is_due = |&session: &usize| match goal {
+            Goal::Subscribe => true,
+            Goal::DrainFirst(count) if session >= count => false,
+            _ => !ledger.is_finished(session),
+        };
         let due = sessions.clone().filter(is_due).map(|session| (0, session));
         let due: VecDeque<_> = due.collect();
         Ok(Self {
@@ -145,7 +151,7 @@ impl<'a> Subscribers<'a> {
         match self.goal {
             _ if self.unfinished == 0 => true,
             Goal::Resume { for_ns } => self.without_message == 0 && elapsed_ns >= for_ns,
-            Goal::Subscribe | Goal::Drain => false,
+            Goal::Subscribe | Goal::Drain | Goal::DrainFirst(_) => false,
         }
     }
 

@@ -86,7 +86,13 @@ impl Announcer {
         };
         let cause = match out {
             None => return,
-            Some(Exclusion::Other(cause)) => cause,
+            Some(Exclusion::Other(cause)) => {
+                let flag = corqtt_port::integrity::DamageFlag::of(&shared.settings.directory);
+                if flag.reason().is_some() && !shared.is_stopping() {
+                    shared.emit(CoreEvent::Rejoin);
+                }
+                cause
+            }
             Some(Exclusion::Removed) => {
                 if shared.prepare_rejoin().await {
                     shared.emit(CoreEvent::Rejoin);

@@ -41,8 +41,8 @@ pub enum CoreEvent {
     Settled(u64),
     /// This node cannot take part in the cluster, for this reason: for example it was removed, or its Raft has failed.
     Out(String),
-    /// This node was removed, but its [`crate::Roster`] (the intended members) lists it. The process is to restart, and to
-    /// call [`crate::forget_if_removed`].
+    /// This node was removed, but its [`crate::Roster`] (the intended members) lists it; or its Raft directory is damaged.
+    /// The process is to restart, and to call [`crate::forget_if_removed`] and [`crate::verify_raft_directory`].
     Rejoin,
     /// Whether the shards are to redirect their clients, and to which servers.
     Directions(Directions),

@@ -2,7 +2,8 @@
 //! This node's identity, stored as one line in the file `node` of its Raft directory: the Raft id, the incarnation, and the
 //! cluster id once that is known.
 //!
-//! An incarnation's number is written before it is used, so no two incarnations share a number.
+//! An incarnation's number is written before it is used, so no two incarnations share a number. The line has no room for a
+//! checksum, so the file `node.json` repeats it with one.
 
 use std::fs;
 use std::io;
@@ -10,9 +11,12 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_port::integrity::{damaged, matches_checksum, unreadable, with_checksum};
 use corqtt_port::kernel;
 
 use crate::entry::{Incarnation, NodeId};
+
+pub(super) const COPY: &str = "node.json";
 
 /// This node's Raft id, current incarnation and cluster id.
 #[derive(Debug)]
@@ -82,8 +86,40 @@ impl LocalNode {
             &[line.as_bytes()],
             Ownership::Process,
             Durability::Synced,
+        )?;
+        // a copy that is older, torn or missing proves nothing
+        let copy = with_checksum(&format!(r#"{{"format":1,"node":"{}"}}"#, line.trim_end()));
+        atomic_file::replace(
+            &self.directory.join(COPY),
+            &[copy.as_bytes()],
+            Ownership::Process,
+            Durability::Unsynced,
         )
     }
+}
+
+/// Holds the file `node` against its copy. Returns whether the node has joined a cluster; `None` if the file is missing.
+pub(super) fn verify(directory: &Path) -> io::Result<Option<bool>> {
+    let copy = fs::read_to_string(directory.join(COPY)).unwrap_or_default();
+    let line = copy
+        .rsplit_once(r#""node":""#)
+        .and_then(|of| of.1.strip_suffix("\"}"));
+    let copy = line
+        .filter(|_| matches_checksum(copy.as_bytes()))
+        .and_then(parse);
+    let path = directory.join("node");
+    let text = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| unreadable(&path, error))?,
+    };
+    let found = str::from_utf8(&text).ok().and_then(parse);
+    let found = found.filter(|(node, incarnation, cluster)| {
+        copy.is_none_or(|copy| {
+            copy.0 == *node && copy.1 <= *incarnation && copy.2.or(*cluster) == *cluster
+        })
+    });
+    let (.., cluster) = found.ok_or_else(|| damaged(&path, "it is not what was written"))?;
+    Ok(Some(cluster.is_some()))
 }
 
 fn parse(text: &str) -> Option<(NodeId, Incarnation, Option<NonZeroU64>)> {
@@ -144,6 +180,12 @@ mod tests {
             (third.incarnation, third.cluster),
             (Incarnation(4), Some(NonZeroU64::MAX))
         );
+        assert_eq!(verify(&path).ok(), Some(Some(true)));
+        let line = fs::read_to_string(path.join("node")).expect("a file");
+        for wrong in [line.replace(" 4 ", " 0 "), line.replace("f\n", "e\n")] {
+            fs::write(path.join("node"), wrong).expect("a file");
+            assert!(verify(&path).is_err());
+        }
         fs::write(path.join("node"), "0000000000000000 1 0\n").expect("a file");
         let error = LocalNode::begin(&path).expect_err("0 is nobody");
         assert!(

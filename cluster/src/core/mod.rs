@@ -14,6 +14,7 @@ mod admin;
 mod announce;
 mod backup;
 mod comparison;
+mod damage;
 mod deaths;
 mod dial;
 mod discovery;
@@ -55,6 +56,7 @@ mod voters;
 
 pub use admin::{ADMIN_REQUEST_MAX, AdminRequest};
 pub use backup::{BackupMember, BackupState};
+pub use damage::{set_raft_files_aside, verify_raft_directory};
 pub use event::{CoreEvent, OwnRows};
 pub use handle::Proposer;
 pub use local_node::is_member_directory;

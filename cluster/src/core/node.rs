@@ -111,7 +111,7 @@ pub async fn begin(
 /// An address, the credentials or the Raft directory cannot be used.
 #[doc(hidden)]
 pub async fn begin_with(
-    settings: CoreSettings,
+    mut settings: CoreSettings,
     extensions: CoreExtensions,
     rows: impl FnMut() -> OwnRows + Send + 'static,
     on_event: impl FnMut(CoreEvent) + Send + 'static,
@@ -128,6 +128,9 @@ pub async fn begin_with(
     let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
     recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
     let local_node = LocalNode::begin(&settings.directory).map_err(|error| failed(&error))?;
+    if local_node.cluster.is_none() && super::damage::has_files_aside(&settings.directory) {
+        settings.bootstrap = Bootstrap::No;
+    }
     let me = local_node.node;
     let identity = settings.credentials.identity();
     let identity = identity.map_err(|error| failed(&error))?;

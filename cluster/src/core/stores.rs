@@ -199,7 +199,7 @@ impl Shared {
                 placement
                     .replicas
                     .get(&placement.leader)
-                    .filter(|of| of.role == Role::Lost)?;
+                    .filter(|of| of.role == Role::Lost || replication.is_own_damaged())?;
                 let boot = tables.node(self.me).filter(|row| !row.is_dead)?.boot?;
                 Some(Entry::NodeDead {
                     node: self.me,

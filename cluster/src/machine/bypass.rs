@@ -82,7 +82,11 @@ impl Bypasses {
 impl Machine {
     /// Given a peer's copies of wills as (will id, log index of the match), returns the fenced ones. Those must be dropped,
     /// because another copy follows, which may be among these. Scans all wills if a copy was matched before the peer was bypassed.
-    pub(crate) fn fenced_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<(u64, u64)> {
+    pub(crate) fn fenced_copies(
+        &self,
+        peer: NodeId,
+        copies: &[(u64, u64)],
+    ) -> BTreeSet<(u64, u64)> {
         let bypasses = &self.state.bypasses;
         let bypassed_at = bypasses.last_of(peer);
         let late = copies.iter().filter(|(_, index)| *index < bypassed_at);

@@ -3,14 +3,8 @@
 //! lease, and returns by itself when there is room.
 
 use std::io;
-use std::ops::Bound;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
 use std::time::Duration;
-
-use redb::backends::FileBackend;
-use redb::{BackendError, StorageBackend};
 
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -36,85 +30,6 @@ pub(super) fn with_room(
             }
             outcome => return outcome,
         }
-    }
-}
-
-/// The file of the Raft log. redb never sees that a write had to wait; after an error it would have to be opened again.
-#[derive(Debug)]
-pub(super) struct WaitingFile {
-    file: FileBackend,
-    path: PathBuf,
-    /// Ends the waits.
-    is_closing: Arc<AtomicBool>,
-}
-
-impl WaitingFile {
-    pub(super) fn open(path: &Path, is_closing: Arc<AtomicBool>) -> Result<Self, redb::Error> {
-        let mut options = std::fs::File::options();
-        let file = options.read(true).write(true).create(true).open(path)?;
-        Ok(Self {
-            file: FileBackend::new(file)?,
-            path: path.to_owned(),
-            is_closing,
-        })
-    }
-
-    fn with_room(&self, write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        let may_wait = || !self.is_closing.load(Ordering::Relaxed);
-        with_room(&self.path, may_wait, write)
-    }
-}
-
-type Locked<T> = Result<T, BackendError>;
-
-impl StorageBackend for WaitingFile {
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.with_room(|| self.file.set_len(len))
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.with_room(|| self.file.write(offset, data))
-    }
-
-    /// Not repeated: the kernel may have dropped the pages that it could not write.
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
-    }
-
-    fn close(&self) -> io::Result<()> {
-        self.file.close()
-    }
-
-    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
-        self.file.try_lock_range(start, end)
-    }
-
-    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
-        self.file.try_lock_shared_range(start, end)
-    }
-
-    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
-        self.file.lock_range(start, end)
-    }
-
-    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
-        self.file.lock_shared_range(start, end)
-    }
-
-    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
-        self.file.unlock_range(start, end)
-    }
-
-    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
-        self.file.query_lock_range(start, end)
     }
 }
 

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 
+use corqtt_port::integrity::DamageFlag;
+use corqtt_redb::{AroundWrite, Verifier};
 use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError, Vote};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -20,8 +22,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::full_disk::WaitingFile;
-use super::{Types, any, indexes};
+use super::full_disk::with_room;
+use super::{LOG_FILE, Types, any, indexes};
 use crate::threads::lock;
 
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -199,7 +201,7 @@ impl LogStore {
     /// # Errors
     /// The file cannot be created or read, another process has locked it, or the thread cannot be spawned.
     pub(crate) fn open(directory: &Path) -> Result<Self, OpenError> {
-        let path = directory.join("log.redb");
+        let path = directory.join(LOG_FILE);
         let failed = |cause: String| OpenError {
             path: path.clone(),
             cause,
@@ -207,9 +209,15 @@ impl LogStore {
         std::fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
         let is_closing = Arc::<AtomicBool>::default();
         let prepare = || -> Result<Database, redb::Error> {
-            let database = Database::builder()
-                .set_cache_size(CACHE_BYTES)
-                .create_with_backend(WaitingFile::open(&path, is_closing.clone())?)?;
+            let (file, is_closing) = (path.clone(), is_closing.clone());
+            // redb never sees that a write had to wait; after an error it would have to be opened again
+            let waits: AroundWrite = Box::new(move |write| {
+                with_room(&file, || !is_closing.load(Ordering::Relaxed), write)
+            });
+            let verifier = Verifier::new(&path, Some(DamageFlag::of(directory)));
+            let mut builder = Database::builder();
+            let database =
+                corqtt_redb::open(builder.set_cache_size(CACHE_BYTES), &verifier, Some(waits))?;
             let begun = database.begin_write()?;
             begun.open_table(LOG)?;
             begun.open_table(META)?;
@@ -256,6 +264,10 @@ impl LogStore {
             shared,
             writer: Arc::new(writer),
         })
+    }
+
+    pub(super) fn purged(&self) -> Option<Id> {
+        self.shared.tail().purged
     }
 
     fn ask(&self, op: Op) {

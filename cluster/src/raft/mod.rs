@@ -29,7 +29,7 @@ pub use consensus::{Consensus, Deciding, RaftStatus};
 pub use network::{AskError, InvalidQuestion, Peers};
 pub use node::{RaftMetrics, RaftNode};
 pub use outcome::{Agreed, RaftFailure, StartError};
-pub(crate) use replay::replay;
+pub(crate) use replay::{replay, verify_files};
 pub use state::Applied;
 pub use timing::RaftTiming;
 
@@ -37,6 +37,8 @@ use log::LogStore;
 use state::StateMachine;
 
 use crate::machine::Answer;
+
+pub(crate) const LOG_FILE: &str = "log.redb";
 
 openraft::declare_raft_types!(
     /// The types of the main Raft, and of the stores' groups.

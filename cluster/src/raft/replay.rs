@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Rebuilds the tables of a stopped node from its Raft directory.
+//! Reads the Raft directory of a stopped node, to verify it or to rebuild its tables.
 
 use std::io;
 use std::path::Path;
 
+use corqtt_port::integrity::{DamageFlag, damaged};
 use openraft::storage::{RaftLogReader, RaftStateMachine};
 
-use super::{LogStore, StateMachine};
+use super::state::snapshot_end;
+use super::{LOG_FILE, LogStore, StateMachine};
 use crate::entry::NodeId;
 use crate::machine::Machine;
 
@@ -21,4 +23,21 @@ pub(crate) async fn replay(me: NodeId, directory: &Path) -> io::Result<Machine> 
     let entries = entries.map_err(io::Error::other)?;
     state.apply(entries).await.map_err(io::Error::other)?;
     Ok(state.tables().look(Machine::clone))
+}
+
+/// Verifies the snapshot, and the log unless this process has it open.
+pub(crate) fn verify_files(directory: &Path) -> io::Result<()> {
+    let (end, path) = (snapshot_end(directory)?, directory.join(LOG_FILE));
+    if corqtt_redb::open_files().iter().any(|of| of.path() == path) {
+        return Ok(());
+    }
+    let log = LogStore::open(directory);
+    DamageFlag::of(directory).check()?;
+    match log.map_err(io::Error::other)?.purged() > end {
+        true => Err(damaged(
+            &directory.join("snapshot"),
+            "it is missing, or older than the log",
+        )),
+        false => Ok(()),
+    }
 }

@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_port::integrity::{DamageFlag, damaged};
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{
     EmptyNode, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError,
     StoredMembership,
 };
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::compaction::Compaction;
+use super::network::written as written_bytes;
 use super::{Reply, Types, any};
 use crate::entry::{NodeId, decode_entry};
 use crate::machine::{Machine, Output};
@@ -152,10 +155,18 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(named(&path, error)),
         };
-        match postcard::take_from_bytes::<Meta>(&bytes) {
-            Ok((meta, rest)) => Ok(Some((meta, rest.to_vec()))),
-            Err(error) => Err(named(&path, error)),
-        }
+        let read = postcard::take_from_bytes::<Meta>(&bytes).ok();
+        let read = read.and_then(|(mut meta, rest)| {
+            // earlier releases wrote no checksum
+            if let Some(at) = meta.snapshot_id.find('#') {
+                let id = meta.snapshot_id.clone();
+                meta.snapshot_id.truncate(at);
+                (id_with_checksum(&meta, rest) == id).then_some(())?;
+            }
+            Some((meta, rest.to_vec()))
+        });
+        let read = read.ok_or_else(|| damaged(&path, "it fails its checksum"));
+        DamageFlag::of(&self.directory).note(read).map(Some)
     }
 
     fn write(&self, meta: &Meta, bytes: &[u8]) -> io::Result<()> {
@@ -164,7 +175,10 @@ impl Files {
             return Ok(());
         }
         let path = self.path();
-        let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
+        let head = written_bytes(&Meta {
+            snapshot_id: id_with_checksum(meta, bytes),
+            ..meta.clone()
+        });
         let replace = || {
             atomic_file::replace(
                 &path,
@@ -178,6 +192,19 @@ impl Files {
         *written = meta.last_log_id;
         Ok(())
     }
+}
+
+/// The checksum of the file lies in the snapshot's id, which any release takes for text.
+fn id_with_checksum(meta: &Meta, bytes: &[u8]) -> String {
+    let checksum = xxh3_64_with_seed(bytes, xxh3_64(&written_bytes(meta)));
+    format!("{}#{checksum:016x}", meta.snapshot_id)
+}
+
+/// The last entry in a Raft directory's snapshot, after verifying the file.
+pub(super) fn snapshot_end(directory: &Path) -> io::Result<Option<Id>> {
+    Ok(Files::new(directory)
+        .read()?
+        .and_then(|of| of.0.last_log_id))
 }
 
 fn named(path: &Path, error: impl std::fmt::Display) -> io::Error {

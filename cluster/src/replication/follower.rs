@@ -18,7 +18,7 @@ use crate::machine::ReplicaId;
 use crate::threads::run_blocking;
 
 /// A follower leaves this much of the disk to its node's own store, unless its group has no majority without it.
-const FREE_BYTES_MIN: u64 = 64 << 20;
+pub(super) const FREE_BYTES_MIN: u64 = 64 << 20;
 /// Committed entries are applied together after this long. Most rows of a queue that is read are then gone again.
 const APPLY_PERIOD: Duration = Duration::from_millis(200);
 /// Further entries wait while the engine is this far behind, which an adoption would have to make up.

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use corqtt_port::files::files;
+use corqtt_port::integrity::{self, DamageFlag, Scan};
 use corqtt_port::simulation::reached;
 use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
@@ -18,14 +19,14 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::segments::{self, Extent, Located, Segments};
+use super::segments::{self, Extent, Found, Located, Segments};
 use crate::machine::ReplicaId;
 use crate::raft::network::written;
 use crate::raft::{Proposal, Types};
 use crate::threads::lock;
 
 /// The log's directory in that of its replica.
-const DIRECTORY: &str = "log";
+pub(super) const DIRECTORY: &str = "log";
 /// An upper bound on the size of an entry's record without its rows.
 pub(super) const RECORD_BYTES: u64 = 256;
 /// The log is purged for a whole segment, or for this many entries.
@@ -97,6 +98,15 @@ impl Index {
                 }
             }
         }
+    }
+
+    fn last_index(&self) -> u64 {
+        index_of(
+            self.entries
+                .back()
+                .map(|(id, _)| *id)
+                .max(self.purged.last_log_id),
+        )
     }
 
     fn state(&self) -> Vec<u8> {
@@ -354,17 +364,25 @@ impl Log {
 
 /// The log of one replica of a store. An entry has the rows of one commit, encoded by the store.
 #[derive(Clone, Debug)]
-pub struct ReplicaLog(Arc<Mutex<Log>>);
+pub struct ReplicaLog {
+    log: Arc<Mutex<Log>>,
+    directory: Arc<PathBuf>,
+    flag: DamageFlag,
+}
 
 impl ReplicaLog {
-    fn new(segments: Segments, index: Index) -> Self {
+    fn new(directory: PathBuf, segments: Segments, index: Index) -> Self {
         let snapshot = index.purged.clone();
-        Self(Arc::new(Mutex::new(Log {
-            segments,
-            index,
-            snapshot,
-            cached: None,
-        })))
+        Self {
+            log: Arc::new(Mutex::new(Log {
+                segments,
+                index,
+                snapshot,
+                cached: None,
+            })),
+            flag: DamageFlag::of(&directory),
+            directory: directory.into(),
+        }
     }
 
     /// Creates a log in a replica's directory. That of a `founder` begins after index 1, which stands for the rows that its
@@ -379,7 +397,7 @@ impl ReplicaLog {
         }
         let segments = Segments::create(&replica.join(DIRECTORY), &index.state())?;
         files().sync_directory(replica)?;
-        Ok(Self::new(segments, index))
+        Ok(Self::new(replica.join(DIRECTORY), segments, index))
     }
 
     /// Whether this is the directory of a replica with a log.
@@ -393,25 +411,68 @@ impl ReplicaLog {
     /// # Errors
     /// When the log is missing, damaged, or cannot be read.
     pub fn open(replica: &Path) -> io::Result<Self> {
-        let (directory, mut index) = (replica.join(DIRECTORY), Index::default());
-        let segments = Segments::open(&directory, |head, extent| {
-            let head = postcard::from_bytes(head).map_err(|_| segments::damaged(&directory))?;
-            index.add(head, extent);
+        let directory = replica.join(DIRECTORY);
+        let flag = DamageFlag::of(&directory);
+        flag.check()?;
+        let (segments, index) = flag.note(Self::read_files(&directory))?;
+        Ok(Self::new(directory, segments, index))
+    }
+
+    fn read_files(directory: &Path) -> io::Result<(Segments, Index)> {
+        let (mut index, damaged) = (Index::default(), || segments::damaged(directory));
+        let decode = |head: &[u8]| postcard::from_bytes::<Head>(head).map_err(|_| damaged());
+        let segments = Segments::open(directory, |found| {
+            match found {
+                Found::Record(head, extent) => index.add(decode(head)?, extent),
+                // a commit index above the last intact entry was written after the bad record's sync
+                Found::BehindHole(head) => match decode(head)? {
+                    Head::Entry { committed, .. } if committed <= index.last_index() => {}
+                    _ => return Err(damaged()),
+                },
+            }
             Ok(())
         })?;
-        let mut numbered = index
-            .entries
-            .iter()
-            .zip(index_of(index.purged.last_log_id) + 1..);
-        if numbered.any(|((id, _), index)| id.index != index) {
-            return Err(segments::damaged(&directory));
+        let mut numbered = (index.entries.iter()).zip(index_of(index.purged.last_log_id) + 1..);
+        match numbered.any(|((id, _), index)| id.index != index) {
+            true => Err(damaged()),
+            false => Ok((segments, index)),
         }
-        Ok(Self::new(segments, index))
+    }
+
+    /// Why the log is damaged, as soon as any thread has found that. It then never opens again.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        self.flag.reason().map(Into::into)
+    }
+
+    /// For damage that only the log's engine can see.
+    pub fn set_damaged(&self, how: &str) {
+        self.flag
+            .set(&integrity::damaged(&self.directory, how).to_string());
+    }
+
+    /// Reads every record that is not purged.
+    ///
+    /// # Errors
+    /// When the log is damaged, or cannot be read.
+    pub fn verify(&self, scan: &mut Scan) -> io::Result<()> {
+        let segments = {
+            let log = self.lock();
+            log.segments
+                .list_from(log.position_after(index_of(log.purged())))
+        };
+        for segment in segments {
+            let verified = segment.verify(scan);
+            if self.lock().segments.start() <= segment.start() {
+                self.flag.note(verified)?;
+            }
+        }
+        Ok(())
     }
 
     /// A sync may hold this lock, so the cluster thread must not take it.
     pub(super) fn lock(&self) -> MutexGuard<'_, Log> {
-        lock(&self.0)
+        lock(&self.log)
     }
 
     /// The index of the last entry, committed or not.
@@ -437,6 +498,11 @@ impl ReplicaLog {
         }
         let located = log.locate(range, bytes_max);
         drop(log);
-        segments::read(&located)
+        let read = segments::read(&located);
+        // a purge may have deleted the segment meanwhile
+        match read.is_err() && index_of(self.lock().purged()) < index_of(first) {
+            true => self.flag.note(read),
+            false => read,
+        }
     }
 }

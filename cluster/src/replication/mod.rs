@@ -35,7 +35,7 @@ pub(crate) use status::Readiness;
 pub use status::{ReplicaStatus, StoreStatus};
 pub use storage::{
     LocalStores, ReplicaEngine, ReplicationSettings, SnapshotPage, SnapshotSource, find_replica,
-    find_returned,
+    find_returned, replica_damage,
 };
 pub(crate) use view::{MainRaft, View};
 pub use writer::{LogWriter, Proposed, WriteError};

@@ -176,7 +176,13 @@ impl LocalReplica {
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        self.writer.progress().borrow().failure.clone()
+        let failure = self.writer.progress().borrow().failure.clone();
+        self.writer.log().damage().or(failure)
+    }
+
+    /// Why the engine is damaged. The log can still vote, and bring another replica up to date.
+    pub(super) fn engine_damage(&self) -> Option<String> {
+        self.engine.as_ref()?.damage()
     }
 
     /// The node of another replica of this store, if there is a link to it.

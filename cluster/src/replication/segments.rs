@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Integers are little endian. Disk space is allocated before it is written, because openraft takes a failed write as fatal.
+//! A [`SyncMark`] has the position up to which the records are synced. A bad record below it is damage, and no torn end.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corqtt_port::files::{File, Open, files};
+use corqtt_port::integrity::{self, Scan, SyncMark, unreadable};
 use corqtt_port::simulation::{reached, scaled};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -55,8 +57,9 @@ pub(super) fn read(bodies: &[Located]) -> io::Result<Vec<Bytes>> {
         let from = first.extent.position;
         let mut bytes = vec![0; (last.position - from) as usize + last.bytes as usize];
         files()
-            .open(&first.path, Open::Read)?
-            .read_exact_at(&mut bytes, from - first.start)?;
+            .open(&first.path, Open::Read)
+            .and_then(|file| file.read_exact_at(&mut bytes, from - first.start))
+            .map_err(|error| unreadable(&first.path, error))?;
         let bytes = Bytes::from(bytes);
         for Located { extent, path, .. } in run {
             let at = (extent.position - from) as usize;
@@ -72,10 +75,15 @@ pub(super) fn read(bodies: &[Located]) -> io::Result<Vec<Bytes>> {
 
 pub(super) fn damaged(path: &Path) -> io::Error {
     reached("a log is damaged");
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("{} is damaged", path.display()),
-    )
+    integrity::damaged(path, "records that were synced are wrong or missing")
+}
+
+/// What opening a log finds.
+pub(super) enum Found<'a> {
+    /// A record's head, and its body.
+    Record(&'a [u8], Extent),
+    /// The head of an intact record behind a bad one. A power cut can leave that only if both were written for one sync.
+    BehindHole(&'a [u8]),
 }
 
 #[derive(Debug)]
@@ -84,6 +92,7 @@ pub(super) struct Segments {
     /// The first position of each segment but the last.
     sealed: VecDeque<u64>,
     last: Tail,
+    mark: SyncMark,
 }
 
 /// The segment that is appended to.
@@ -214,6 +223,84 @@ fn record_at(
     Ok((xxh3_64(&record[8..]) == expected).then(|| (record.split_off(HEADER_BYTES), extent)))
 }
 
+/// Calls `each` with the intact records at the beginning of a segment of `length` bytes, and returns their end.
+fn read_segment(
+    file: &dyn File,
+    (start, length): (u64, u64),
+    verifies_bodies: bool,
+    mut each: impl FnMut(&[u8], Extent) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut magic = [0; MAGIC.len()];
+    if length < MAGIC.len() as u64 || file.read_exact_at(&mut magic, 0).map(|()| magic)? != *MAGIC {
+        return Ok(0);
+    }
+    let (mut at, mut body) = (MAGIC.len() as u64, Vec::new());
+    while let Some((head, extent)) = record_at(file, start, at, length)? {
+        if verifies_bodies {
+            body.resize(extent.bytes as usize, 0);
+            file.read_exact_at(&mut body, extent.position - start)?;
+            if xxh3_64(&body) != extent.checksum {
+                break;
+            }
+        }
+        each(&head, extent)?;
+        at = extent.position - start + u64::from(extent.bytes);
+    }
+    Ok(at)
+}
+
+/// Calls `each` with the intact heads behind the bad record at `at`.
+fn search_behind(
+    file: &dyn File,
+    (mut at, length): (u64, u64),
+    mut each: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (first, mut rest) = (at, vec![0; (length - at) as usize]);
+    file.read_exact_at(&mut rest, at)?;
+    while at + (HEADER_BYTES as u64) < length {
+        // most places fail this test of the head's size, which saves their read
+        let is_possible =
+            matches!(rest[(at - first) as usize..][8..12], [low, high, 0, 0] if low | high != 0);
+        match is_possible
+            .then(|| record_at(file, 0, at, length))
+            .transpose()?
+            .flatten()
+        {
+            Some((head, extent)) => {
+                (at > first).then(|| each(&head)).transpose()?;
+                at = extent.position + u64::from(extent.bytes);
+            }
+            None => at += 1,
+        }
+    }
+    Ok(())
+}
+
+/// A segment, its first position, and the position up to which it must have records.
+pub(super) struct Segment(PathBuf, u64, u64);
+
+impl Segment {
+    pub(super) const fn start(&self) -> u64 {
+        self.1
+    }
+
+    pub(super) fn verify(&self, scan: &mut Scan) -> io::Result<()> {
+        let Self(path, start, least) = self;
+        let mut read = || {
+            let file = files().open(path, Open::Read)?;
+            scan.evict(&*file, 0, 0);
+            let end = read_segment(&*file, (*start, file.bytes()?), true, |head, extent| {
+                scan.count(HEADER_BYTES + head.len() + extent.bytes as usize);
+                Ok(())
+            });
+            scan.evict(&*file, 0, 0);
+            end
+        };
+        let end = start + read().map_err(|error| unreadable(path, error))?;
+        (end >= *least).then_some(()).ok_or_else(|| damaged(path))
+    }
+}
+
 impl Segments {
     /// Creates the directory and the first segment.
     pub(super) fn create(directory: &Path, head: &[u8]) -> io::Result<Self> {
@@ -224,59 +311,70 @@ impl Segments {
             directory: directory.to_owned(),
             sealed: VecDeque::new(),
             last,
+            mark: SyncMark::open(directory),
         })
     }
 
     /// Calls `each` with every record, and cuts a torn end off. Only the last segment's bodies are read.
     pub(super) fn open(
         directory: &Path,
-        mut each: impl FnMut(&[u8], Extent) -> io::Result<()>,
+        mut each: impl FnMut(Found<'_>) -> io::Result<()>,
     ) -> io::Result<Self> {
         let mut starts = Vec::new();
-        for name in files().list(directory)? {
+        for name in files()
+            .list(directory)
+            .map_err(|error| unreadable(directory, error))?
+        {
             starts.extend(u64::from_str_radix(&name.to_string_lossy(), 16));
         }
         starts.sort_unstable();
-        let mut scan = |start: u64, is_last: bool| {
-            let path = path_of(directory, start);
+        let [synced, _] = SyncMark::read(directory);
+        let mut last = None;
+        for (at, &start) in starts.iter().enumerate() {
+            let (path, next) = (path_of(directory, start), starts.get(at + 1));
             let file = files().open(&path, Open::Write)?;
-            let (length, mut magic) = (file.bytes()?, [0; MAGIC.len()]);
-            if file.read_exact_at(&mut magic, 0).is_err() || magic != *MAGIC {
+            let length = file.bytes()?;
+            let found = |head: &[u8], extent| each(Found::Record(head, extent));
+            let end = read_segment(&*file, (start, length), next.is_none(), found)?;
+            let is_short = next.map_or(start + end < synced, |_| end < length);
+            if end <= MAGIC.len() as u64 || is_short {
                 return Err(damaged(&path));
-            }
-            let (mut at, mut body) = (MAGIC.len() as u64, Vec::new());
-            while let Some((head, extent)) = record_at(&*file, start, at, length)? {
-                if is_last {
-                    body.resize(extent.bytes as usize, 0);
-                    file.read_exact_at(&mut body, extent.position - start)?;
-                    if xxh3_64(&body) != extent.checksum {
-                        break;
-                    }
-                }
-                each(&head, extent)?;
-                at = extent.position - start + u64::from(extent.bytes);
-            }
-            if at == MAGIC.len() as u64 || at < length && !is_last {
-                return Err(damaged(&path));
-            } else if at < length {
+            } else if end < length {
+                search_behind(&*file, (end, length), |head| each(Found::BehindHole(head)))?;
                 reached("a torn end of a log is cut off");
-                file.set_len(at)?;
+                log::info!(path:% = path.display(), bytes = length - end; "a log ends in the middle of a write, which was never durable: it is cut off");
+                file.set_len(end)?;
             }
-            Ok(Tail::new(file, start, at))
-        };
-        let start = starts.pop().ok_or_else(|| damaged(directory))?;
-        for start in &starts {
-            scan(*start, false)?;
+            last = Some(Tail::new(file, start, end));
         }
-        let mut last = scan(start, true)?;
-        // a killed process may have left records that only the page cache has
-        last.sync()?;
-        files().sync_directory(directory)?;
-        Ok(Self {
+        starts.pop();
+        let mut segments = Self {
             directory: directory.to_owned(),
             sealed: starts.into(),
-            last,
-        })
+            last: last.ok_or_else(|| damaged(directory))?,
+            mark: SyncMark::open(directory),
+        };
+        files().sync_directory(directory)?;
+        // a killed process may have left records that only the page cache has
+        segments.sync().map(|()| segments)
+    }
+
+    /// The segments from the one with `position` on. Before that, a power cut during a purge may have left gaps.
+    pub(super) fn list_from(&self, position: u64) -> Vec<Segment> {
+        let starts = self.sealed.iter().copied().chain([self.last.start]);
+        let ends = starts
+            .clone()
+            .skip(1)
+            .chain([self.last.start + self.last.synced]);
+        let needed = starts.zip(ends).filter(|(_, end)| *end >= position);
+        needed
+            .map(|(start, end)| Segment(path_of(&self.directory, start), start, end))
+            .collect()
+    }
+
+    /// The position at which the oldest segment begins.
+    pub(super) fn start(&self) -> u64 {
+        *self.sealed.front().unwrap_or(&self.last.start)
     }
 
     /// Allocates space for records of this size. If a new segment begins, its first record has `head`.
@@ -305,7 +403,9 @@ impl Segments {
     }
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.last.sync()
+        self.last.sync()?;
+        self.mark.set([self.end(), 0]);
+        Ok(())
     }
 
     pub(super) const fn is_synced(&self) -> bool {
@@ -331,7 +431,10 @@ impl Segments {
         while self.has_segment_below(position)
             && let Some(start) = self.sealed.pop_front()
         {
-            files().remove_file(&path_of(&self.directory, start))?;
+            match files().remove_file(&path_of(&self.directory, start)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
         }
         Ok(())
     }

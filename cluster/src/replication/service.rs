@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The handle through which the rest of the node uses its replicas.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use corqtt_port::integrity::Scan;
 use corqtt_port::orphan::OrphanedStore;
 use futures_util::future::join_all;
 use tokio::sync::{oneshot, watch};
@@ -30,6 +32,8 @@ pub struct Replication {
     stores: Arc<dyn LocalStores>,
     /// `cluster.replicas`, if it is set.
     replicas: Option<u8>,
+    damaged_copies: Arc<AtomicUsize>,
+    is_own_damaged: bool,
     /// Taken by the first view.
     settings: Mutex<Option<ReplicationSettings>>,
     started: Mutex<Option<Started>>,
@@ -61,6 +65,8 @@ impl Replication {
         Arc::new(Self {
             stores,
             replicas: settings.replicas,
+            damaged_copies: Arc::new(usize::from(settings.last_resort.is_some()).into()),
+            is_own_damaged: settings.last_resort.is_some(),
             settings: Mutex::new(Some(settings)),
             started: Mutex::default(),
             registry: Arc::default(),
@@ -93,6 +99,7 @@ impl Replication {
                 settings,
                 self.registry.clone(),
                 self.readiness.clone(),
+                self.damaged_copies.clone(),
             );
             main.spawn(Box::pin(async move {
                 supervisor.run().await;
@@ -181,6 +188,44 @@ impl Replication {
             .following()
             .current_at;
         current_at.map(|at| at.elapsed())
+    }
+
+    /// Whether the node's own store has a log.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.stores.writer().is_some()
+    }
+
+    /// Reads the logs of all replicas on this node, and the engines of its followers. A damaged one is then replaced. Blocks.
+    ///
+    /// # Errors
+    /// When a file cannot be read for another reason.
+    #[doc(hidden)]
+    pub fn verify(&self, scan: &mut Scan) -> io::Result<()> {
+        let open = Vec::from_iter(lock(&self.registry).values().map(|of| of.0.clone()));
+        for replica in open {
+            let parts = replica
+                .upgrade()
+                .map(|of| (of.writer.log().clone(), of.engine.clone()));
+            let Some((log, engine)) = parts else { continue };
+            let verified = log.verify(scan);
+            match verified.and_then(|()| engine.map_or(Ok(()), |engine| engine.verify(scan))) {
+                Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this process has started without its store, because that is damaged.
+    pub(crate) const fn is_own_damaged(&self) -> bool {
+        self.is_own_damaged
+    }
+
+    /// How many damaged copies this node has, including its own store.
+    #[must_use]
+    pub fn damaged_copies(&self) -> usize {
+        self.damaged_copies.load(Ordering::Relaxed)
     }
 
     fn reports(&self) -> Reports {

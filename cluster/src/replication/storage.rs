@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corqtt_port::files::{Open, files};
+use corqtt_port::integrity::{DamageFlag, Scan};
 use corqtt_port::orphan::OrphanedStore;
 
-use super::log::ReplicaLog;
+use super::log::{self, ReplicaLog};
 use super::writer::LogWriter;
 use crate::machine::ReplicaId;
 
@@ -30,6 +31,9 @@ pub struct ReplicationSettings {
     pub zone: Option<String>,
     /// The node's own store was replicated when it last ran, even if its log is missing now.
     pub was_replicated: bool,
+    /// Set if the node's own store is damaged, and must not serve until a copy has replaced it: what the operator can do if none
+    /// is left.
+    pub last_resort: Option<String>,
 }
 
 /// Encoded rows, and the cursor of the next page if there is one.
@@ -62,6 +66,16 @@ pub trait ReplicaEngine: SnapshotSource {
 
     /// Applies the whole log, and opens the store of the dead `node` for its adoption.
     fn adopt(&self, writer: LogWriter, node: &str) -> io::Result<Box<dyn OrphanedStore>>;
+
+    /// Why the engine is damaged. It then applies nothing, and its replica only votes until it can be spared. Must not block.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// Reads all of the engine's files. What it finds shows in [`Self::damage`].
+    fn verify(&self, _scan: &mut Scan) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The node's own store, and the engines of its followers. The calls block.
@@ -89,18 +103,33 @@ pub trait LocalStores: SnapshotSource {
 
     /// Restarts the process, whose start is to call [`find_returned`].
     fn restart(&self);
+
+    /// Records that this node's copy of the store of `node` is damaged.
+    fn report_damage(&self, _node: &str, _damage: &str) {}
 }
 
-/// A replica's directory is `CLUSTER-REPLICA-OWNER`. The owner's name is only for the operator.
+/// A replica's directory is `CLUSTER-REPLICA-OWNER`.
+pub(super) fn directory_name(cluster: NonZeroU64, id: ReplicaId, owner: &str) -> String {
+    let is_plain = |of: &char| of.is_ascii_alphanumeric() || "-_.".contains(*of);
+    let owner: String = owner.chars().filter(is_plain).take(64).collect();
+    format!("{cluster:016x}-{id:016x}-{owner}")
+}
+
+/// Why the log or the engine in a replica's directory is damaged, if that has been found.
+#[must_use]
+pub fn replica_damage(directory: &Path) -> Option<String> {
+    let flags =
+        [directory.join(log::DIRECTORY), directory.to_owned()].map(|of| DamageFlag::of(&of));
+    flags.iter().find_map(DamageFlag::reason).map(Into::into)
+}
+
 pub(super) fn create_directory(
     parent: &Path,
     cluster: NonZeroU64,
     id: ReplicaId,
     owner: &str,
 ) -> io::Result<PathBuf> {
-    let is_plain = |of: &char| of.is_ascii_alphanumeric() || "-_.".contains(*of);
-    let owner: String = owner.chars().filter(is_plain).take(64).collect();
-    let path = parent.join(format!("{cluster:016x}-{id:016x}-{owner}"));
+    let path = parent.join(directory_name(cluster, id, owner));
     match files().remove_dir_all(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::follower::Incoming;
+use super::follower::{FREE_BYTES_MIN, Incoming};
 use super::log::ReplicaLog;
 use super::replica::{Host, LocalReplica};
 use super::status::Readiness;
@@ -32,6 +33,10 @@ const REQUESTS_MAX: usize = 4;
 const SECOND_COPY_WITHIN: Duration = Duration::from_secs(3);
 /// The pause after a log could not be created, opened or detached.
 const RETRY: Duration = Duration::from_secs(5);
+/// How often the damaged copies are counted.
+const COUNT_PERIOD: Duration = Duration::from_secs(2);
+/// How often a node says that it waits for its operator.
+const REMINDER_PERIOD: Duration = Duration::from_secs(600);
 /// How often the replicas are looked at while one of them is starting.
 const STARTING_PERIOD: Duration = Duration::from_millis(10);
 
@@ -64,6 +69,8 @@ pub(super) struct Supervisor {
     proposal: JoinSet<()>,
     /// Directories may be left that no placement lists.
     has_garbage: bool,
+    damaged_copies: Arc<AtomicUsize>,
+    counted_at: Instant,
 }
 
 impl Supervisor {
@@ -72,6 +79,7 @@ impl Supervisor {
         settings: ReplicationSettings,
         registry: Arc<Registry>,
         readiness: watch::Sender<Readiness>,
+        damaged_copies: Arc<AtomicUsize>,
     ) -> Self {
         Self {
             host,
@@ -83,6 +91,8 @@ impl Supervisor {
             retry_at: Instant::now(),
             proposal: JoinSet::new(),
             has_garbage: true,
+            damaged_copies,
+            counted_at: Instant::now(),
         }
     }
 
@@ -94,6 +104,7 @@ impl Supervisor {
             self.keep_own(&view).await;
             let is_starting = self.keep_followers(&view);
             self.collect_garbage(&view).await;
+            self.count_damaged();
             let is_starting = is_starting || *self.readiness.borrow() < Readiness::Ready;
             if let Ok(Err(_)) = timeout(
                 if is_starting { STARTING_PERIOD } else { RETRY },
@@ -107,6 +118,18 @@ impl Supervisor {
         lock(&self.registry).clear();
         for id in Vec::from_iter(self.running.keys().copied()) {
             self.stop(id).await;
+        }
+    }
+
+    fn count_damaged(&mut self) {
+        if self.counted_at.elapsed() >= COUNT_PERIOD {
+            self.counted_at = Instant::now();
+            let replicas = storage::list(&self.settings.directory);
+            let damaged = replicas
+                .filter_map(|of| storage::replica_damage(&of.2))
+                .count();
+            let own = usize::from(self.settings.last_resort.is_some());
+            self.damaged_copies.store(own + damaged, Ordering::Relaxed);
         }
     }
 
@@ -142,6 +165,16 @@ impl Supervisor {
         let mut replicas = own.placement.replicas.values();
         if replicas.any(|of| of.votes() && view.is_member(of.node)) {
             return self.keep_replicated(view);
+        }
+        if let Some(last_resort) = &self.settings.last_resort {
+            if Instant::now() >= self.retry_at {
+                reached("a damaged store has no copy left");
+                log::error!(
+                    "this node's store is damaged and has no copy, so the node takes no clients; {last_resort}"
+                );
+                self.retry_at = Instant::now() + REMINDER_PERIOD;
+            }
+            return;
         }
         if !own.placement.replicas.is_empty() {
             if self.proposal.is_empty() {
@@ -292,14 +325,24 @@ impl Supervisor {
             let replicas = owner.placement.replicas.iter();
             for (&id, of) in replicas.filter(|(_, of)| of.node == view.me && of.role != Role::Lost)
             {
-                let is_open = lock(&self.registry)
+                let open = lock(&self.registry)
                     .get(&id)
-                    .is_some_and(|(of, _)| of.strong_count() > 0);
+                    .and_then(|(of, _)| of.upgrade());
+                let (is_open, damage) = (open.is_some(), open.and_then(|of| of.engine_damage()));
+                // a damaged leader hands its store over by itself
+                let is_useless = damage.is_some() && owner.placement.leader != id;
                 is_starting |= of.role == Role::New;
                 match self.running.get_mut(&id).map(Running::has_ended) {
                     _ if self.is_primary(id) => {}
                     None => self.start_follower(view, owner, id, of.role == Role::New),
-                    Some(true) if self.may_give_up(view, owner, id) => {
+                    Some(has_ended)
+                        if (has_ended || is_useless) && self.may_give_up(view, owner, id) =>
+                    {
+                        if let Some(damage) =
+                            damage.filter(|_| !owner.placement.is_primary(owner.row.node, id))
+                        {
+                            self.host.stores.report_damage(&owner.row.name, &damage);
+                        }
                         reached("a node gives up a replica that has failed");
                         self.change(owner, |next| next.lose(id));
                     }
@@ -367,6 +410,7 @@ impl Supervisor {
     ) {
         let ((ends, ended), (sender, requests)) = (oneshot::channel(), mpsc::channel(REQUESTS_MAX));
         let (registry, name) = (self.registry.clone(), owner.row.name.clone());
+        let (stores, parent) = (self.host.stores.clone(), self.settings.directory.clone());
         lock(&registry).insert(id, (Weak::new(), sender));
         let run = async move {
             let _ends = ends;
@@ -380,7 +424,10 @@ impl Supervisor {
                 }
                 Err(error) => Some(error.to_string()),
             };
-            if let Some(error) = failure {
+            let damage = find_replica(&parent, id).and_then(|of| storage::replica_damage(&of));
+            if let Some(damage) = damage.filter(|_| failure.is_some()) {
+                stores.report_damage(&name, &damage);
+            } else if let Some(error) = failure {
                 log::error!(node = name.as_str(), error = error.as_str(); "a copy of a store cannot be used: it is replaced if the other copies suffice, and tried again if not; check the disk");
             }
         };
@@ -398,7 +445,8 @@ impl Supervisor {
         );
     }
 
-    /// Stops and deletes the replicas that no placement lists. Those of an earlier cluster stay, for `corqtt store dump`.
+    /// Stops and deletes the replicas that no placement lists. Those of an earlier cluster stay, for `corqtt store dump`,
+    /// and damaged ones for a while.
     async fn collect_garbage(&mut self, view: &View) {
         let lists = |owner: &NodeView, id| {
             owner
@@ -428,10 +476,12 @@ impl Supervisor {
             let is_used = primary == Some(id)
                 || self.running.contains_key(&id)
                 || view.nodes.values().any(|owner| lists(owner, id));
-            if cluster == view.cluster.get()
-                && !is_used
-                && let Err(error) = run_blocking(move || files().remove_dir_all(&path)).await
-            {
+            if cluster != view.cluster.get() || is_used {
+                continue;
+            }
+            if is_kept_aside(view, id, &path) {
+                self.has_garbage = true;
+            } else if let Err(error) = run_blocking(move || files().remove_dir_all(&path)).await {
                 log::warn!(error:% = error; "cannot delete a copy of a store that is no longer needed; the next start tries again");
             }
         }
@@ -440,4 +490,29 @@ impl Supervisor {
             let _ = files().remove_dir(&self.settings.directory);
         }
     }
+}
+
+/// Whether a replica that no placement lists is damaged, and its store has too few voters to do without what is left of it. It
+/// goes earlier only if its successor here, which an intact copy fills, needs the room.
+fn is_kept_aside(view: &View, id: ReplicaId, path: &Path) -> bool {
+    let is_its =
+        |of: &&NodeView| path.ends_with(storage::directory_name(view.cluster, id, &of.row.name));
+    let Some(owner) = view
+        .nodes
+        .values()
+        .find(is_its)
+        .filter(|of| !of.is_finalised)
+    else {
+        return false;
+    };
+    let replicas = || owner.placement.replicas.values();
+    let voters = replicas().filter(|of| of.role == Role::Voter).count();
+    let is_filling = replicas().any(|of| of.node == view.me && !of.is_counted());
+    let is_in_the_way = is_filling
+        && files()
+            .free_bytes(path)
+            .is_some_and(|free| free < 2 * FREE_BYTES_MIN);
+    voters < view.replicas.min(view.nodes.len())
+        && !is_in_the_way
+        && storage::replica_damage(path).is_some()
 }

@@ -40,6 +40,7 @@ pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<In
         epoch: (0, Instant::now()),
         version: (0, Instant::now()),
         is_named: false,
+        is_damaged: false,
         stall: None,
         proposal: JoinSet::new(),
     };
@@ -66,6 +67,8 @@ struct Task {
     version: (u64, Instant),
     /// This replica is the leader of `epoch`.
     is_named: bool,
+    /// The engine is damaged.
+    is_damaged: bool,
     /// The sum of the followers' indexes, and since when it has stood still.
     stall: Option<(u64, Instant)>,
     /// The next placement, on its way to the main Raft.
@@ -126,6 +129,16 @@ impl Task {
                 self.stop_raft().await;
             }
         }
+        if let Some(damage) = replica.engine_damage().filter(|_| !self.is_damaged) {
+            self.is_damaged = true;
+            // the start has reported what became of a primary's engine
+            if !placement.is_primary(replica.owner, id) {
+                reached("a replica's engine is damaged");
+                replica.host.stores.report_damage(&owner.row.name, &damage);
+            }
+            // an adopter must write nothing more
+            self.stop_raft().await;
+        }
         let mut counted = placement.replicas.iter().filter(|(_, of)| of.is_counted());
         let is_alone = placement.is_writer(id) && counted.all(|(other, _)| *other == id);
         if is_alone && !replica.log().members().0.voter_ids().eq([id]) {
@@ -141,6 +154,7 @@ impl Task {
         let raft = replica.start_raft().await?;
         let next = match placement.leader == id {
             true => self.lead(&raft, view, owner).await?,
+            false if self.is_damaged => None,
             false => plan::claim(view, owner, id, self.epoch.1.elapsed()),
         };
         self.purge(&raft).await;
@@ -170,10 +184,11 @@ impl Task {
         if is_stalled {
             reached("an adopter's followers make no progress");
         }
-        if is_stalled
+        let goes_on_alone = is_stalled
             || is_blocked
-                && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)))
-        {
+                && (is_elected || placement.may_lead_alone(id, |node| view.is_member(node)));
+        // a damaged replica needs the others, however long they take
+        if goes_on_alone && !self.is_damaged {
             next.lead_alone(id);
             return Ok(Some(next));
         }
@@ -183,7 +198,11 @@ impl Task {
             let canvassed = self.canvass(placement, &members).await;
             let is_outrun = canvassed.is_err();
             match canvassed {
-                Ok(behind) if is_blocked && placement.is_covered(|id, _| behind.contains(&id)) => {
+                Ok(behind)
+                    if is_blocked
+                        && !self.is_damaged
+                        && placement.is_covered(|id, _| behind.contains(&id)) =>
+                {
                     next.lead_alone(id)
                 }
                 Ok(behind) if is_majority(&members, |id| behind.contains(&id)) => elect(raft).await,
@@ -215,7 +234,9 @@ impl Task {
         if committed.is_none_or(|id| id.leader_id != vote.leader_id) {
             return Ok(None);
         }
-        if placement.writer != id {
+        if self.is_damaged {
+            self.hand_over(&mut next);
+        } else if placement.writer != id {
             next.confirm_leader(replica.owner);
         } else if replica.owner == view.me && replica.engine.is_some() {
             note_returned(&replica.directory)?;
@@ -228,6 +249,24 @@ impl Task {
             next = leader.step(&replica, raft, view, owner).await;
         }
         Ok(Some(next))
+    }
+
+    /// Makes a voter that has this leader's whole log the writer, and gives this replica up. Nothing else is proposed meanwhile.
+    fn hand_over(&self, next: &mut Placement) {
+        let (replica, last) = (&self.replica, self.replica.writer.log().last_index());
+        let is_able = |(id, of): &(&ReplicaId, &Replica)| {
+            of.votes()
+                && replica
+                    .followers()
+                    .get(id)
+                    .is_some_and(|of| of.matched == last)
+        };
+        if let Some((&heir, _)) = next.replicas.iter().find(is_able) {
+            reached("a damaged replica hands its store over");
+            next.name(heir);
+            next.confirm_leader(replica.owner);
+            next.lose(replica.id());
+        }
     }
 
     fn report_room(&self, members: &Members) {

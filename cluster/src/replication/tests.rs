@@ -22,7 +22,8 @@ use world::{OWNER, World, id, run};
 
 fn segments_of(replica: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(replica.join("log")).expect("a log").flatten();
-    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
+    let segments = entries.filter(|entry| entry.file_name() != "SYNCED");
+    let mut paths: Vec<_> = segments.map(|entry| entry.path()).collect();
     paths.sort();
     paths
 }
@@ -439,10 +440,15 @@ fn a_torn_end_of_the_log_is_cut_off_and_other_damage_is_an_error() -> std::io::R
         bytes[at] ^= 1;
         fs::write(path, bytes)
     };
+    let forget_damage = || fs::remove_file(path.join("log/DAMAGED"));
     flip(1, |length| length - 100)?;
+    assert!(ReplicaLog::open(path).is_err(), "its end was synced");
+    forget_damage()?;
+    fs::remove_file(path.join("log/SYNCED"))?;
     assert_eq!(ReplicaLog::open(path)?.read(2..9, u64::MAX)?, vec![rows; 3]);
     flip(0, |length| length - 100)?;
     assert!(ReplicaLog::open(path)?.read(2..9, u64::MAX).is_err());
+    forget_damage()?;
     flip(0, |_| 20)?;
     assert!(ReplicaLog::open(path).is_err());
     Ok(())

@@ -34,6 +34,8 @@ mod forwarding;
 pub mod handover;
 pub mod histogram;
 pub mod inspect;
+#[doc(hidden)]
+pub mod integrity;
 #[cfg(feature = "doubles")]
 #[doc(hidden)]
 pub mod isolation;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The engines' share of `memory-max`.
+//! How engines are opened, and their share of `memory-max`.
 
 /// An engine's caches and buffers are sized from `memory-max` divided by this, each within its own bounds.
 const MEMORY_PART: u64 = 8;
@@ -8,6 +8,18 @@ const MIB: u64 = 1 << 20;
 const FILES_MAX: usize = 256;
 /// The most that a follower's caches and buffers are sized from.
 const FOLLOWER_BYTES_MAX: u64 = 96 * MIB;
+
+/// How to open an engine.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EngineOptions {
+    /// The previous process synced each commit before it wrote the next one.
+    pub(crate) synced: bool,
+    /// Verify all of redb's pages, or all of fjall's table files, while opening.
+    pub(crate) checks: bool,
+    /// The store is opened by a starting broker, not by a `corqtt store` command.
+    pub(crate) serves: bool,
+    pub(crate) budget: Budget,
+}
 
 /// The sizes of an engine's caches and buffers. The default is for a process without `memory-max`.
 #[derive(Clone, Copy, Debug)]

@@ -138,10 +138,17 @@ pub(super) fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Reads every row, and prints each table's row count and each problem. Returns the number of problems: rows that
-/// cannot be decoded, broken references, and message bodies that no queue refers to.
-pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
-    let mut problems = 0;
+/// Reads every row, and prints each table's row count and each problem. Returns the number of problems: those
+/// `known`, rows that cannot be decoded, broken references, and message bodies that no queue refers to.
+pub(super) fn check(
+    engine: &dyn Engine,
+    known: &[String],
+    out: &mut dyn Write,
+) -> anyhow::Result<u64> {
+    known
+        .iter()
+        .try_for_each(|problem| writeln!(out, "{problem}"))?;
+    let mut problems = known.len() as u64;
     let mut bodies: HashMap<MessageId, u64> = HashMap::new();
     // by queue id: the lowest sequence number that is not removed
     let mut firsts = BTreeMap::new();

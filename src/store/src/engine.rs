@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use corqtt_port::files::{Open, files};
+use corqtt_port::integrity::DamageFlag;
 
 pub(crate) use snapshot::{Revoker, Snapshot};
 
@@ -120,7 +121,9 @@ pub(crate) enum EngineError {
     /// The server, or a majority of the store's copies, cannot be reached or cannot serve now. A commit has an unknown
     /// outcome, and must be repeated: with the same rows, unless `ready` reports a change.
     Unreachable(String),
-    /// A failure that no retry can mend.
+    /// Stored bytes fail their check.
+    Damaged(String),
+    /// Any other failure that no retry can mend.
     Broken(String),
     /// Another node took this node for dead and adopted its store, so this process's sessions are stale.
     Adopted,
@@ -129,7 +132,10 @@ pub(crate) enum EngineError {
 impl fmt::Display for EngineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full(text) | Self::Unreachable(text) | Self::Broken(text) => f.write_str(text),
+            Self::Full(text)
+            | Self::Unreachable(text)
+            | Self::Damaged(text)
+            | Self::Broken(text) => f.write_str(text),
             Self::Adopted => f.write_str("another node has taken the store over"),
         }
     }
@@ -141,25 +147,54 @@ impl From<EngineError> for std::io::Error {
     fn from(error: EngineError) -> Self {
         match error {
             EngineError::Full(_) => Self::new(std::io::ErrorKind::StorageFull, error),
+            EngineError::Damaged(_) => Self::new(std::io::ErrorKind::InvalidData, error),
             _ => Self::other(error),
         }
     }
 }
 
+impl From<std::io::Error> for EngineError {
+    fn from(error: std::io::Error) -> Self {
+        Self::of_io(&error)
+    }
+}
+
 impl EngineError {
-    /// `Full` if the error is a full disk, an exceeded quota or file size limit, or a lack of file descriptors, else
-    /// `Broken`.
+    /// `Full` if the error is a full disk, an exceeded quota or file size limit, or a lack of file descriptors;
+    /// `Damaged` if it is invalid data; else `Broken`.
     pub(crate) fn of_io(error: &std::io::Error) -> Self {
-        use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        use std::io::ErrorKind::{FileTooLarge, InvalidData, QuotaExceeded, StorageFull};
         if let Some(libc::EMFILE | libc::ENFILE) = error.raw_os_error() {
             return Self::Full(error.to_string());
         }
         match error.kind() {
             StorageFull | QuotaExceeded | FileTooLarge => Self::Full(error.to_string()),
+            InvalidData => Self::Damaged(error.to_string()),
             _ => Self::Broken(error.to_string()),
         }
     }
 }
+
+/// Sets the flag if the outcome is damage.
+pub(crate) fn note_damage<T>(flag: &DamageFlag, outcome: Result<T>) -> Result<T> {
+    outcome.inspect_err(|error| {
+        if let EngineError::Damaged(reason) = error {
+            flag.set(reason);
+        }
+    })
+}
+
+/// What the salvage of a damaged engine could not read, and what it has corrected.
+#[derive(Debug, Default)]
+pub(crate) struct Salvaged {
+    /// The tables that have lost rows.
+    pub(crate) incomplete: Vec<Table>,
+    pub(crate) may_lack_commits: bool,
+    pub(crate) corrected_bits: u64,
+}
+
+/// What a salvage calls with each row.
+pub(crate) type EachRow<'a> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<()>;
 
 pub(crate) type Result<T> = std::result::Result<T, EngineError>;
 
@@ -221,7 +256,7 @@ pub(crate) struct Span {
     pub(crate) end: [u8; 16],
     /// The span is cut short after the row that takes it to this size.
     pub(crate) bytes_max: usize,
-    /// If false, the values are left empty. A value that the engine finds damaged is empty too.
+    /// If false, the values are left empty. So is one that [`Engine::skip_damaged_messages`] skips.
     pub(crate) has_values: bool,
 }
 
@@ -273,7 +308,7 @@ pub(crate) trait Reader: Rows + Send {
         Ok(())
     }
 
-    /// As [`Engine::scan`], for an engine that can be replicated. A message that the engine finds damaged is empty.
+    /// As [`Engine::scan`], for an engine that can be replicated.
     fn scan_from(&self, _table: Table, _from: &[u8], _each: Each<'_>) -> Result<()> {
         Err(EngineError::Broken(
             "this store cannot be replicated".to_owned(),
@@ -312,6 +347,15 @@ pub(crate) trait Engine: Rows + Send {
 
     /// Signals that no client or peer is left to get an acknowledgement.
     fn stop_serving(&mut self) {}
+
+    /// Why the engine or its log is damaged, as soon as any thread has found that.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// Whether a damaged row of messages is read as an empty one, if the engine can tell that nothing else is damaged. That is
+    /// for a store without copies; by default the read fails.
+    fn skip_damaged_messages(&self, _skips: bool) {}
 
     /// `None` unless the store is replicated.
     fn group(&self) -> Option<GroupState> {

@@ -18,12 +18,12 @@ mod calendar;
 mod check;
 mod clear;
 mod counters;
+mod damage;
 mod dropper;
 mod engine;
 mod fjall;
 pub mod import;
 mod index;
-mod journal;
 mod key;
 mod lock;
 mod metrics;
@@ -43,6 +43,7 @@ mod reserve;
 mod restore;
 mod restore_queues;
 mod row_list;
+mod row_scope;
 mod rows;
 #[cfg(feature = "doubles")]
 pub mod simulated;
@@ -62,14 +63,17 @@ use anyhow::{Context, bail, ensure};
 use corqtt_cluster::DEFAULT_REPLICAS;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::files::files;
+use corqtt_port::integrity::{DamageFlag, Scan, damaged};
 use corqtt_port::paging::PagingLimits;
 use corqtt_port::store::Op;
 
-use budget::Budget;
+use budget::{Budget, EngineOptions};
 use calendar::{ALIVE, BOOT_ID, ORIGIN};
 pub use clear::clear;
 pub use counters::{PERSISTENT_COUNTERS, PersistentCounters};
-use engine::{Engine, EngineError, Table};
+use damage::{Embedded, Record, aside};
+pub use damage::{Finding, Pass, ScrubStatus, Scrubber};
+use engine::{EachRow, Engine, EngineError, Salvaged, Table, note_damage};
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
 pub use metrics::StoreMetrics;
@@ -153,7 +157,12 @@ impl Location<'_> {
     }
 
     /// Connects to Redis or opens the embedded store. If `writes`, a missing embedded store is created.
-    fn engine(&self, writes: bool, options: EngineOptions) -> anyhow::Result<Box<dyn Engine>> {
+    fn engine(
+        &self,
+        writes: bool,
+        options: EngineOptions,
+        flag: &DamageFlag,
+    ) -> anyhow::Result<Box<dyn Engine>> {
         match (self.storage.way, self.redis) {
             (StorageWay::Redis, Some((settings, node))) => {
                 let opened = redis::Redis::open_own(settings, node, writes, options.budget);
@@ -182,41 +191,77 @@ impl Location<'_> {
                         )
                     })?;
                 }
-                open_engine(way, path, options)
+                open_flagged(way, path, options, flag)
             }
         }
     }
 }
 
-/// How to open an engine.
-#[derive(Clone, Copy, Debug, Default)]
-struct EngineOptions {
-    /// The previous process synced each commit before it wrote the next one.
-    synced: bool,
-    /// Verify all pages while opening (redb only).
-    checks: bool,
-    /// The store is opened by a starting broker, not by a `corqtt store` command.
-    serves: bool,
-    budget: Budget,
-}
-
+/// Opens an embedded engine. Damage sets the flag of its directory, now or later, and an engine with that flag does not open.
 fn open_engine(
     way: StorageWay,
     path: &Path,
     options: EngineOptions,
 ) -> anyhow::Result<Box<dyn Engine>> {
+    open_flagged(way, path, options, &DamageFlag::of(path))
+}
+
+/// Calls `each` with the rows of `tables` that the closed engine in `path` still has.
+fn salvage(
+    way: StorageWay,
+    path: &Path,
+    tables: &[Table],
+    each: EachRow<'_>,
+) -> Result<Salvaged, EngineError> {
+    match way {
+        #[cfg(feature = "doubles")]
+        _ if corqtt_port::simulation::process().is_some() => {
+            simulated::salvage(way, path, tables, each)
+        }
+        StorageWay::Fjall => fjall::salvage(&path.join(fjall::DIRECTORY), tables, each),
+        _ => redb::salvage(path, tables, each),
+    }
+}
+
+/// Reads all files of the open engine in `directory`. Returns damage that costs no more than the messages in the wrong bytes.
+/// Any other damage is an error.
+fn verify_engine(
+    way: StorageWay,
+    directory: &Path,
+    scan: &mut Scan,
+) -> std::io::Result<Option<std::io::Error>> {
+    match way {
+        #[cfg(feature = "doubles")]
+        _ if corqtt_port::simulation::process().is_some() => {
+            simulated::verify_engine(way, directory).map(|()| None)
+        }
+        StorageWay::Fjall => fjall::verify(&directory.join(fjall::DIRECTORY), scan),
+        _ => corqtt_redb::verify_open_file(&directory.join(redb::FILE), scan).map(|()| None),
+    }
+}
+
+fn open_flagged(
+    way: StorageWay,
+    path: &Path,
+    options: EngineOptions,
+    flag: &DamageFlag,
+) -> anyhow::Result<Box<dyn Engine>> {
+    flag.check()?;
     let opened: Result<Box<dyn Engine>, EngineError> = match way {
         #[cfg(feature = "doubles")]
-        _ if corqtt_port::simulation::process().is_some() => simulated::open_engine(way, path),
-        StorageWay::Redb => redb::Redb::open(path, options.checks, options.budget)
+        _ if corqtt_port::simulation::process().is_some() => {
+            simulated::open_engine(way, path, flag.clone())
+        }
+        StorageWay::Redb => redb::Redb::open(path, options.checks, options.budget, flag.clone())
             .map(|engine| Box::new(engine) as _),
-        StorageWay::Fjall => fjall::Fjall::open(path, options.synced, options.budget)
-            .map(|engine| Box::new(engine) as _),
+        StorageWay::Fjall => {
+            fjall::Fjall::open(path, options, flag.clone()).map(|engine| Box::new(engine) as _)
+        }
         StorageWay::Memory | StorageWay::Redis => {
             bail!("storage-way {way} has no embedded store: name redb or fjall")
         }
     };
-    opened.with_context(|| {
+    note_damage(flag, opened).with_context(|| {
         format!(
             "the {way} store in {} cannot be opened; look at the disk, or name another --storage-path",
             path.display()
@@ -243,19 +288,32 @@ fn is_store(path: &Path) -> bool {
     exists(StorageWay::Redb, path) || exists(StorageWay::Fjall, path)
 }
 
-/// Creates an empty store in [`NEW`] and renames it into place, so that a crash cannot leave a half-made store.
 fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
+    create_with(way, path, |_| Ok(()))
+}
+
+/// Creates and fills a store in [`NEW`] and renames it into place, so that a crash cannot leave a half-made store.
+fn create_with(
+    way: StorageWay,
+    path: &Path,
+    fill: impl FnOnce(&mut dyn Engine) -> Result<(), EngineError>,
+) -> anyhow::Result<()> {
     let Some(name) = name(way) else { return Ok(()) };
     let new = path.join(NEW);
     if files().exists(&new) {
         files().remove_dir_all(&new)?;
     }
     files().create_dir(&new)?;
-    let mut engine = open_engine(way, &new, EngineOptions::default())?;
+    let options = EngineOptions {
+        budget: Budget::of_follower(0),
+        ..EngineOptions::default()
+    };
+    let mut engine = open_engine(way, &new, options)?;
     // `check_format` takes an embedded store without this row for a damaged one
     let format = rows::FORMAT.to_be_bytes();
     let row = (Table::Meta, FORMAT, Some(&format[..]));
     engine.commit(&mut std::iter::once(row), true)?;
+    fill(&mut *engine)?;
     engine.sync()?;
     drop(engine);
     let (made, name) = (new.join(name), path.join(name));
@@ -281,9 +339,11 @@ fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<
     match stored_number(engine, FORMAT)? {
         Some(rows::FORMAT | rows::PREVIOUS_FORMAT) => Ok(()),
         None if location.directory().is_none() => Ok(()),
-        None => bail!(
-            "the store in {place} has lost its beginning: one of its files was emptied or deleted; put back a copy, or name another --storage-path"
-        ),
+        None => {
+            let path = &location.storage.path;
+            let error = damaged(path, "the store has lost its beginning");
+            Ok(DamageFlag::of(path).note(Err(error))?)
+        }
         Some(rows::OLDEST_FORMAT) => {
             let mut has_intents = false;
             engine.scan(Table::Intents, &[], &mut |_, _| {
@@ -387,6 +447,8 @@ pub struct Opened {
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
     local: Option<Arc<replicated::Local>>,
+    /// `None` for Redis.
+    embedded: Option<Embedded>,
 }
 
 impl std::fmt::Debug for Opened {
@@ -436,35 +498,24 @@ fn open_as(
     let previous = lock
         .as_ref()
         .map_or_else(PreviousRun::default, |lock| lock.previous);
+    lock.iter().for_each(Lock::count_start);
     let memory_max = location.memory_max();
     let options = EngineOptions {
         synced: previous.synced && !replicated::has_logs(&settings.path),
-        checks: false,
+        // an engine may panic at bytes that it does not check
+        checks: previous.crashes > 1 && settings.way == StorageWay::Fjall,
         serves: true,
         budget: Budget::of(memory_max),
     };
-    replicated::take_back(settings.way, &settings.path, options).with_context(|| {
-        format!("the store in {place} cannot be replaced by the copy from its adopter")
-    })?;
-    let (mut engine, mut local) = (location.engine(true, options)?, None);
-    check_format(&*engine, &location)?;
-    if !engine.is_remote() {
-        (engine, local) =
-            replicated::open(engine, &location, may_replicate).with_context(|| {
-                format!("the log of the store in {place} cannot be applied; look at the disk")
-            })?;
-    }
-    // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.
-    // Later reads see that broker's final state.
-    engine
-        .take_over()
-        .with_context(|| format!("the store in {place} cannot be written"))?;
-    let mut limits = paging::limits(memory_max);
-    if engine.is_remote() {
-        // a commit that Redis loses can be sent again only if it fits into the replay buffer
-        limits.unwritten_bytes_max = options.budget.replay_bytes() / 2;
-    }
-    let opened = begin(engine, &place, previous, limits)?;
+    let record = location
+        .directory()
+        .map(|path| Arc::new(Record::open(path)));
+    let attempt = || begin_at(&location, options, previous, may_replicate, record.clone());
+    let is_damaged = |path| DamageFlag::of(path).reason().is_some();
+    let opened = match attempt() {
+        Err(_) if location.directory().is_some_and(is_damaged) => attempt(),
+        opened => opened,
+    }?;
     if let Some(lock) = &lock {
         let synced = settings.sync == StorageSync::Always;
         lock.begin(synced)
@@ -477,9 +528,83 @@ fn open_as(
         sync: settings.sync,
         bytes_max,
         memory_max,
-        local,
         ..opened
     }))
+}
+
+/// Opens the engine of a locked store, and counts a start. Damage that this finds is dealt with by the next call.
+fn begin_at(
+    location: &Location<'_>,
+    options: EngineOptions,
+    previous: PreviousRun,
+    may_replicate: bool,
+    record: Option<Arc<Record>>,
+) -> anyhow::Result<Opened> {
+    let (way, path, place) = (
+        location.storage.way,
+        &location.storage.path,
+        location.place(),
+    );
+    if let Some(record) = &record {
+        let has_copies = may_replicate && replicated::has_logs(path);
+        let replace = || aside::replace_if_damaged(way, path, has_copies, record);
+        replace()?;
+        replicated::take_back(way, path, options).with_context(|| {
+            format!("the store in {place} cannot be replaced by the copy from its adopter")
+        })?;
+        if previous.has_run() && !is_store(path) {
+            DamageFlag::of(path).set(&damaged(path, aside::DELETED).to_string());
+            replace()?;
+        }
+    }
+    let flag = DamageFlag::of(path);
+    let (mut engine, mut local) = (location.engine(true, options, &flag)?, None);
+    check_format(&*engine, location)?;
+    if let Some(record) = &record {
+        (engine, local) = replicated::open(engine, location, may_replicate, options.checks, record)
+            .with_context(|| {
+                format!("the log of the store in {place} cannot be applied; look at the disk")
+            })?;
+    }
+    // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.
+    // Later reads see that broker's final state.
+    engine
+        .take_over()
+        .with_context(|| format!("the store in {place} cannot be written"))?;
+    let mut limits = paging::limits(location.memory_max());
+    if engine.is_remote() {
+        // a commit that Redis loses can be sent again only if it fits into the replay buffer
+        limits.unwritten_bytes_max = options.budget.replay_bytes() / 2;
+    }
+    let embedded = record.map(|record| Embedded {
+        way,
+        path: path.clone(),
+        flag,
+        record,
+    });
+    Ok(Opened {
+        local,
+        embedded,
+        ..begin(engine, &place, previous, limits)?
+    })
+}
+
+/// For a node that has to begin anew in its cluster: records why, and moves its store out of the way if that has copies.
+/// The other nodes adopt its sessions from those.
+///
+/// # Errors
+/// When the store is in use, or its directory cannot be written.
+pub fn retire<'a>(location: impl Into<Location<'a>>, damage: &str) -> anyhow::Result<()> {
+    let location = location.into();
+    let (way, path) = (location.storage.way, &location.storage.path);
+    if name(way).is_some() {
+        let _lock = lock(way, path)?;
+        Record::open(path).found(damage, "this node joins its cluster anew", 0);
+        if replicated::has_logs(path) {
+            aside::retire(way, path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Counts a start, migrates an older format, and reads the previous process's clock, heartbeat and counters. The caller has
@@ -549,6 +674,7 @@ fn begin(
         limits,
         left: Vec::new(),
         local: None,
+        embedded: None,
     })
 }
 

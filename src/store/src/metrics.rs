@@ -7,6 +7,8 @@ use std::time::Duration;
 use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::boottime_ns;
 
+use crate::damage::Scrubber;
+
 /// The store counts as unreadable for this long after a failed read, although other queues may be read meanwhile. A shard
 /// repeats a failed read every second, for as long as it needs the page.
 const UNREADABLE_NS: u64 = 3_000_000_000;
@@ -54,6 +56,11 @@ pub struct StoreMetrics {
     pub read_failures: AtomicU64,
     /// Rows of queues that were skipped because they cannot be decoded.
     pub damaged_rows: AtomicU64,
+    /// The free space and the size of an embedded store's disk, and 1 while little is free. The size is 0 if it is unknown.
+    pub disk_free_bytes: AtomicU64,
+    pub disk_bytes: AtomicU64,
+    pub disk_low: AtomicU64,
+    scrubber: Option<Scrubber>,
     /// Until when the store counts as unreadable (ns since boot).
     unreadable_until_ns: AtomicU64,
 }
@@ -64,6 +71,19 @@ fn add(to: &AtomicU64, more: u64) {
 }
 
 impl StoreMetrics {
+    /// `None` unless the store is embedded.
+    #[doc(hidden)]
+    pub const fn scrubber(&self) -> Option<&Scrubber> {
+        self.scrubber.as_ref()
+    }
+
+    pub(crate) fn with_scrubber(scrubber: Option<Scrubber>) -> Self {
+        Self {
+            scrubber,
+            ..Self::default()
+        }
+    }
+
     /// The store's state, as `/readyz` names it.
     pub fn state(&self) -> &'static str {
         if self.unreachable.load(Ordering::Relaxed) > 0 {

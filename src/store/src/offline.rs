@@ -10,10 +10,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use corqtt_cluster::{Recovery, is_member_directory};
+use corqtt_cluster::{Recovery, ReplicaLog, is_member_directory, verify_raft_directory};
+use corqtt_port::integrity::{DamageFlag, Scan};
 use corqtt_settings::StorageWay;
 use corqtt_settings::command_line::StoreCommand;
 use rustix::process::{Gid, Uid};
@@ -23,15 +24,17 @@ use rustix::thread::{
 use serde::{Deserialize, Serialize};
 
 use super::check::{about, check, read, session_of};
-use super::engine::{Engine, Table, read_all};
+use super::damage::aside;
+use super::damage::repair::{Losses, repair};
+use super::engine::{EachRow, Engine, EngineError, Salvaged, Table, read_all};
 use super::index::WriteBatch;
 use super::queues::{self, DiscardedRow, QueueRecord};
 use super::reserve::{RESERVE_BYTES, Reserve};
 use super::{
     EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
-    stored_number, sync_names,
+    open_engine, stored_number, sync_names,
 };
-use super::{replicated, rows};
+use super::{replicated, row_scope, rows, salvage, verify_engine};
 
 /// `corqtt store load` commits after this many rows, or after [`LOADED_BYTES`].
 const LOADED_ROWS: usize = 10_000;
@@ -39,8 +42,8 @@ const LOADED_BYTES: usize = 16 << 20;
 /// The file name that stands for standard input.
 const STANDARD: &str = "-";
 
-/// Runs `command` on the store and writes its report to `out`. Returns the exit code: 1 if a check found problems or a
-/// load left rows out.
+/// Runs `command` on the store and writes its report to `out`. Returns the exit code: 1 if a check found problems, the
+/// store is damaged, or a load left rows out.
 ///
 /// # Errors
 /// When the command cannot be carried out: for example, the store is missing, in use or of another format, or the dump
@@ -111,15 +114,37 @@ pub fn run(
         serves: false,
         budget: location.budget(),
     };
-    let mut engine = location.engine(loads, options)?;
-    check_format(&*engine, &location)?;
+    let mut engine = match (
+        open_verified(&location, command, options),
+        location.directory(),
+    ) {
+        (Ok(opened), _) => opened,
+        (Err(error), Some(path)) if !loads => {
+            let Some(damage) = DamageFlag::of(path).reason().map(str::to_owned) else {
+                return Err(error);
+            };
+            return run_on_damaged(command, (way, path), &damage, out);
+        }
+        (Err(error), _) => return Err(error),
+    };
+    let mut notes = Vec::new();
     if let Some(path) = location.directory() {
-        engine = replicated::apply_tail(engine, path).with_context(|| {
+        if matches!(command, StoreCommand::Check) {
+            notes = damage_beside(&location, path);
+        }
+        let unfit;
+        (engine, unfit) = replicated::apply_tail(engine, path).with_context(|| {
             format!(
                 "the log of the store in {} cannot be applied",
                 path.display()
             )
         })?;
+        unfit
+            .iter()
+            .for_each(|why| log::warn!("the store may lack its last commits: {why}"));
+        notes.extend(unfit);
+        notes.sort();
+        notes.dedup();
     }
     let version = engine.version()?;
     let ensure_still = |engine: &dyn Engine| {
@@ -130,18 +155,25 @@ pub fn run(
         );
         Ok(())
     };
-    let mut code = 0;
+    let mut code = u8::from(!notes.is_empty());
     match command {
         StoreCommand::Check => {
-            let problems = check(&*engine, out)?;
+            let problems = check(&*engine, &notes, out)?;
             ensure_still(&*engine)?;
             return Ok(u8::from(problems > 0));
         }
         StoreCommand::Dump => {
-            let rows = dump(&*engine, out)?;
+            // only a start migrates a store
+            let format = stored_number(&*engine, FORMAT)?.unwrap_or(rows::FORMAT);
+            let read = |each: EachRow<'_>| {
+                (Table::ALL.into_iter()).try_for_each(|table| {
+                    read_all(&*engine, table, &[], |key, value| each(table, key, value))
+                })
+            };
+            let (rows, is_damaged) = (dump(format, read, out)?, false);
             // checked before the last line, without which no load accepts the dump
             ensure_still(&*engine)?;
-            writeln!(out, "{}", serde_json::to_string(&End { rows })?)?;
+            writeln!(out, "{}", serde_json::to_string(&End { rows, is_damaged })?)?;
         }
         StoreCommand::Load(file) => {
             let from = from.as_mut().context("there is nothing to load")?;
@@ -161,6 +193,87 @@ pub fn run(
     }
     sync_names(&names)?;
     Ok(code)
+}
+
+/// Opens the store. A check and a dump read its files first, so that neither begins with an engine that fails halfway.
+fn open_verified(
+    location: &Location<'_>,
+    command: &StoreCommand,
+    options: EngineOptions,
+) -> anyhow::Result<Box<dyn Engine>> {
+    let flag = DamageFlag::of(&location.storage.path);
+    let engine = location.engine(matches!(command, StoreCommand::Load(_)), options, &flag)?;
+    check_format(&*engine, location)?;
+    if let Some(path) = location.directory().filter(|_| options.checks) {
+        let verified = verify_engine(location.storage.way, path, &mut Scan::default());
+        flag.note(verified.and_then(|damage| damage.map_or(Ok(()), Err)))?;
+    }
+    Ok(engine)
+}
+
+/// The damage to the logs, the copies of other stores and the Raft directory that belong to the store in `path`.
+fn damage_beside(location: &Location<'_>, path: &Path) -> Vec<String> {
+    let raft = location
+        .node
+        .map(|node| verify_raft_directory(&node.raft_dir));
+    let mut found = Vec::from_iter(raft.and_then(Result::err).map(|error| error.to_string()));
+    found.extend(
+        aside::is_pending(path).then(|| "the store is set aside, and waits for a copy".to_owned()),
+    );
+    let replicas = std::fs::read_dir(path.join(replicated::DIRECTORY));
+    let replicas = replicas.into_iter().flatten().flatten().map(|of| of.path());
+    for directory in replicas.chain([path.to_owned()]) {
+        let verify = || {
+            if ReplicaLog::exists(&directory) || directory != path {
+                ReplicaLog::open(&directory)?.verify(&mut Scan::default())?;
+            }
+            let mut ways = [StorageWay::Fjall, StorageWay::Redb].into_iter();
+            if let Some(way) = ways.find(|way| directory != path && exists(*way, &directory)) {
+                let _engine = open_engine(way, &directory, EngineOptions::default())?;
+                verify_engine(way, &directory, &mut Scan::default())?.map_or(Ok(()), Err)?;
+            }
+            anyhow::Ok(())
+        };
+        found.extend(verify().err().map(|error| error.root_cause().to_string()));
+    }
+    found
+}
+
+/// Does what can be done without opening the engine. The exit code is 1.
+fn run_on_damaged(
+    command: &StoreCommand,
+    (way, path): (StorageWay, &Path),
+    damage: &str,
+    out: &mut dyn Write,
+) -> anyhow::Result<u8> {
+    let (mut salvaged, mut format) = (Salvaged::default(), rows::FORMAT);
+    let mut read = |each: EachRow<'_>| {
+        salvaged = salvage(way, path, &Table::ALL, each)?;
+        Ok(())
+    };
+    match command {
+        StoreCommand::Check => read(&mut |_, _, _| Ok(()))?,
+        StoreCommand::Dump => {
+            salvage(way, path, &[Table::Meta], &mut |_, key, value| {
+                if key == FORMAT {
+                    format = rows::number(value)?;
+                }
+                Ok(())
+            })?;
+            let (rows, is_damaged) = (dump(format, read, out)?, true);
+            writeln!(out, "{}", serde_json::to_string(&End { rows, is_damaged })?)?;
+        }
+        _ => bail!("{damage}; start the broker, which repairs or replaces the store"),
+    }
+    let summary = aside::summary(&salvaged, &Losses::default());
+    match command {
+        StoreCommand::Check => writeln!(
+            out,
+            "{damage}\nthe next start repairs or replaces the store; {summary}\n1 problem"
+        )?,
+        _ => log::warn!("{damage}; the dump has what can be read; {summary}"),
+    }
+    Ok(1)
 }
 
 /// Switches this thread from root to the store's owner, because the broker could not open files that root creates. For
@@ -210,6 +323,13 @@ struct Head {
 struct End {
     #[serde(rename = "corqtt-store-rows")]
     rows: u64,
+    /// The store was damaged, so its rows may not fit each other.
+    #[serde(
+        default,
+        rename = "damaged",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    is_damaged: bool,
 }
 
 /// One row of a dump.
@@ -224,29 +344,27 @@ struct Line {
 }
 
 /// Writes a dump without its last line. Returns the number of rows.
-fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
-    let head = Head {
-        // only a start migrates a store
-        format: stored_number(engine, FORMAT)?.unwrap_or(rows::FORMAT),
-    };
-    writeln!(out, "{}", serde_json::to_string(&head)?)?;
+fn dump(
+    format: u64,
+    read: impl FnOnce(EachRow<'_>) -> Result<(), EngineError>,
+    out: &mut dyn Write,
+) -> anyhow::Result<u64> {
+    writeln!(out, "{}", serde_json::to_string(&Head { format })?)?;
     let mut rows = 0;
-    for table in Table::ALL {
-        read_all(engine, table, &[], |key, value| {
-            if replicated::is_log_position(table, key) {
-                return Ok(());
-            }
+    read(&mut |table, key, value| {
+        if !row_scope::is_log_position(table, key) {
             let line = Line {
                 table: table.name().to_owned(),
                 about: about(table, key),
                 key: hex(key),
                 value: hex(value),
             };
-            writeln!(out, "{}", serde_json::to_string(&line)?)?;
+            serde_json::to_writer(&mut *out, &line).map_err(std::io::Error::from)?;
+            writeln!(out)?;
             rows += 1;
-            anyhow::Ok(())
-        })?;
-    }
+        }
+        Ok(())
+    })?;
     Ok(rows)
 }
 
@@ -377,6 +495,15 @@ fn load(
         writes.set(Table::Meta, &key, value);
     }
     engine.commit(&mut writes.rows(), true)?;
+    if end.is_damaged {
+        let losses = repair(engine)?;
+        losses.log();
+        writeln!(
+            out,
+            "the dump is of a damaged store: {} queued messages are missing",
+            losses.messages
+        )?;
+    }
     Ok((count - left_out, left_out))
 }
 

@@ -2,13 +2,17 @@
 //! Disk space that an embedded store sets aside and releases when the disk is full. Batches in flight and small changes
 //! can then still be committed while new publishes are refused.
 
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use corqtt_port::files::{Kind, Open, files};
+use corqtt_port::files::{File, Kind, Open, files};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::engine::EngineError;
 
 const FILE: &str = "RESERVE";
+const FILL_BYTES: usize = 1 << 20;
 
 /// The size of the reserve: normally more than the uncommitted batches of all shards.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
@@ -40,14 +44,35 @@ impl Reserve {
         if self.does_not_fit(headroom, 0) {
             return false;
         }
-        let allocated = files()
-            .open(&self.path, Open::Truncate)
-            .and_then(|file| file.allocate(0, self.bytes, false));
+        let allocated = files().open(&self.path, Open::Truncate).and_then(|file| {
+            match file.allocate(0, self.bytes, false) {
+                Err(error) if error.kind() != io::ErrorKind::Unsupported => Err(error),
+                Ok(()) if !self.is_sparse() => Ok(()),
+                _ => self.fill(&*file),
+            }
+        });
         if allocated.is_err() {
             self.release();
         }
-        // a file system without fallocate can never have a reserve, so other errors count as success
+        // other errors must not keep the store full
         !allocated.is_err_and(|error| matches!(EngineError::of_io(&error), EngineError::Full(_)))
+    }
+
+    /// Whether fallocate has reserved less than was asked for, as on ZFS.
+    fn is_sparse(&self) -> bool {
+        std::fs::metadata(&self.path).is_ok_and(|file| file.blocks() * 512 < self.bytes)
+    }
+
+    /// Writes bytes that a file system can neither compress nor share between blocks.
+    fn fill(&self, file: &dyn File) -> io::Result<()> {
+        let mut page = Vec::new();
+        for start in (0..self.bytes).step_by(FILL_BYTES) {
+            let words = (start..self.bytes.min(start + FILL_BYTES as u64)).step_by(8);
+            page.clear();
+            page.extend(words.flat_map(|at| xxh3_64(&at.to_le_bytes()).to_le_bytes()));
+            file.write_all_at(&page, start)?;
+        }
+        file.sync()
     }
 
     /// Logs that the store in `place` runs without a reserve.
@@ -76,6 +101,19 @@ impl Reserve {
     /// The disk's free space; `None` if the file system does not say.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         files().free_bytes(self.path.parent()?)
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    /// The disk's free space and its size; `None` if the file system does not say.
+    pub(crate) fn disk(&self) -> Option<(u64, u64)> {
+        let disk = rustix::fs::statvfs(self.directory()).ok()?;
+        Some((
+            self.free_bytes()?,
+            disk.f_blocks.saturating_mul(disk.f_frsize),
+        ))
     }
 
     /// Deletes the reserve file. Returns false if there was none, or it could not be deleted.

@@ -26,6 +26,10 @@ pub(crate) const PREVIOUS_FORMAT: u64 = 3;
 /// Differs from [`PREVIOUS_FORMAT`] only in the rows of [`Table::Intents`](super::engine::Table::Intents).
 pub(crate) const OLDEST_FORMAT: u64 = 2;
 
+/// With a shard's number, a key in the meta table: the start and, in the low 40 bits, the token of that shard's last
+/// batch that renamed a queue.
+pub(crate) const RENAMED: &[u8] = b"renamed/";
+
 /// A row's key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unreadable;

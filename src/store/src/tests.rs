@@ -227,7 +227,7 @@ fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
 /// Asserts that `corqtt store check` finds nothing wrong.
 fn assert_sound(engine: &dyn Engine) {
     let mut report = Vec::new();
-    let problems = check::check(engine, &mut report).expect("it can be read");
+    let problems = check::check(engine, &[], &mut report).expect("it can be read");
     assert_eq!(problems, 0, "{}", String::from_utf8_lossy(&report));
 }
 
@@ -1001,10 +1001,10 @@ fn a_store_whose_file_was_emptied_is_not_taken_for_a_new_one() {
     drop(open(&settings, 0).expect("it opens"));
     let file = directory.0.join(redb::FILE);
     std::fs::write(&file, "").expect("it is emptied");
-    let error = open(&settings, 0).expect_err("it is refused");
-    let error = format!("{error:#}");
-    assert!(error.contains("corqtt.redb is empty"), "{error}");
-    assert_eq!(std::fs::metadata(&file).expect("it is there").len(), 0);
+    drop(open(&settings, 0).expect("it is repaired"));
+    let found = std::fs::read_to_string(directory.0.join("damage.json")).expect("a finding");
+    assert!(found.contains("corqtt.redb is damaged"), "{found}");
+    assert!(!found.contains("nothing is lost"), "{found}");
 }
 
 #[test]
@@ -1047,29 +1047,6 @@ fn a_store_of_another_format_opens_or_says_what_to_do() {
     let later = rows::FORMAT + 1;
     set(Table::Meta, FORMAT, &later.to_be_bytes());
     refused(&format!("format {later}"));
-}
-
-#[test]
-fn a_journal_that_no_crash_has_damaged_is_not_cut() {
-    let directory = Directory::new();
-    let settings = directory.settings(StorageWay::Fjall);
-    drop(open(&settings, 0).expect("it opens"));
-    let journal = directory.0.join(fjall::DIRECTORY).join("0.jnl");
-    let whole = std::fs::read(&journal).expect("a journal");
-    let of_text = |text: &[u8]| whole.windows(text.len()).position(|found| found == text);
-    let mut damaged = whole.clone();
-    damaged[of_text(FORMAT).expect("the first commit names it")] ^= 1;
-    std::fs::write(&journal, &damaged).expect("a file");
-    let refused = || open(&settings, 0).expect_err("it is refused");
-    let error = format!("{:#}", refused());
-    assert!(error.contains("0.jnl is damaged at byte "), "{error}");
-    assert_eq!(std::fs::read(&journal).expect("a journal"), damaged);
-    // an emptied journal
-    std::fs::write(&journal, []).expect("a file");
-    let error = format!("{:#}", refused());
-    assert!(error.contains("has lost its beginning"), "{error}");
-    std::fs::write(&journal, whole).expect("a file");
-    drop(open(&settings, 0).expect("it is whole again"));
 }
 
 /// A running store thread for two shards, with their answers and restored operations.
@@ -1244,6 +1221,8 @@ fn a_commit_that_the_power_cut_tore_is_whole_or_none() {
                 let path = again.directory.0.join(name);
                 std::fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
                 let old = before.get(name).map_or(&[][..], Vec::as_slice);
+                // the mark is written only after the sync that the power cut has interrupted
+                let new = if name.ends_with("SYNCED") { old } else { new };
                 std::fs::write(path, torn(old, new, &mut dice)).expect("a file");
             }
             let ops = again.restored();

@@ -16,6 +16,7 @@ use corqtt_settings::{ExtendedSettings, StorageSync};
 use corqtt_shards::Restored;
 
 use super::Opened;
+use super::damage::{Scrubber, restart_after};
 use super::metrics::StoreMetrics;
 use super::paging::{self, Pagers};
 use super::reads::PageReader;
@@ -45,7 +46,11 @@ impl Opened {
         answer_senders: Vec<AnswerSender>,
     ) -> anyhow::Result<StoreThread> {
         let (to, from) = mailbox::blocking();
-        let metrics = Arc::new(StoreMetrics::default());
+        let scrubber = self.embedded.take().map(Scrubber::start);
+        let scrubber = scrubber
+            .transpose()
+            .context("cannot start the scrubber's thread")?;
+        let metrics = Arc::new(StoreMetrics::with_scrubber(scrubber));
         let shown = metrics.clone();
         let local = self
             .local
@@ -85,6 +90,9 @@ impl Opened {
         let run = move || {
             let _ends = ends;
             if let Err(error) = self.restore_to_shards(restored, &senders, owner) {
+                if let Some(damage) = self.engine.damage() {
+                    restart_after(&damage);
+                }
                 let place = self.place;
                 log::error!(store = place; "the store cannot be restored: {error:#}; corqtt store check says what is wrong with it");
                 panic!("the store in {place} cannot be restored: {error:#}");
@@ -279,7 +287,11 @@ impl StoreThread {
 
     /// What the cluster needs to replicate this store; `None` for Redis.
     pub fn replication(&self, node: &ExtendedSettings) -> Option<Arc<Replication>> {
-        Some(self.local.clone()?.replication(node))
+        let replication = self.local.clone()?.replication(node);
+        if let Some(scrubber) = self.metrics.scrubber() {
+            scrubber.add_cluster(&replication, &node.raft_dir);
+        }
+        Some(replication)
     }
 
     /// Whether the node is stopping, and commits wait for copies of the store that are out of reach.

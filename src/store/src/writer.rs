@@ -12,6 +12,7 @@
 //! Unless `storage-sync` is `always`, the batches for redb or for a replicated store are answered before their commit.
 
 mod commit;
+mod free_space;
 mod full;
 mod outage;
 mod size;
@@ -28,6 +29,7 @@ use corqtt_port::store::{Answer, Batch};
 use corqtt_settings::StorageSync;
 
 use super::counters::{PERSISTENT_COUNTERS, PersistentCounters};
+use super::damage::restart_after;
 use super::dropper::Dropper;
 use super::engine::{Engine, EngineError, Result};
 use super::index::{StoreIndex, WriteBatch};
@@ -36,6 +38,7 @@ use super::metrics::StoreMetrics;
 use super::reads::Request;
 use super::reserve::{HEADROOM_BYTES, Reserve};
 use super::snapshot::{SnapshotRequest, StoreSnapshot};
+use free_space::FreeSpace;
 use full::Full;
 use outage::{OUTAGE_PATIENCE, Outage};
 use size::SIZE_CHECK_INTERVAL;
@@ -135,6 +138,7 @@ pub(crate) struct Writer {
     /// The lock file, which takes the heartbeats. `None` for Redis.
     lock: Option<Lock>,
     heartbeat_at: Instant,
+    free_space: FreeSpace,
     usage: Arc<QueueUsage>,
     pagers: Vec<Sender<ToPager>>,
     is_adoptable: bool,
@@ -198,6 +202,7 @@ impl Writer {
             reported_full: false,
             lock: parts.lock,
             heartbeat_at: Instant::now(),
+            free_space: FreeSpace::default(),
             usage: parts.usage,
             pagers: parts.pagers,
             start: parts.start,
@@ -206,20 +211,22 @@ impl Writer {
     }
 
     /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more. If
-    /// another node has adopted the store, the process restarts, unless it is stopping.
+    /// the store is damaged, or another node has adopted it, the process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
         self.report_queues();
+        self.free_space
+            .measure(self.reserve.as_ref(), &self.metrics);
         if self.engine.is_overdrawn() {
             self.disk_is_full("Redis is at its maxmemory");
         }
         let mut messages = Vec::new();
         loop {
-            self.write_heartbeat();
+            self.write_heartbeat(false);
             let wait_time = self.wait_time().min(HEARTBEAT_INTERVAL);
             self.from.wait(&mut messages, Some(wait_time));
             if self.turn(&mut messages) {
-                return;
+                return self.write_heartbeat(true);
             }
         }
     }
@@ -249,7 +256,14 @@ impl Writer {
             false => Ok(()),
         };
         let flushes = flush.is_some() || snapshot.is_some();
-        if let Err(error) = checked.and_then(|()| self.step(stops, flushes)) {
+        let stepped = checked.and_then(|()| self.step(stops, flushes));
+        if let Some(damage) = self.engine.damage() {
+            if !stops {
+                restart_after(&damage);
+            }
+            return true;
+        }
+        if let Err(error) = stepped {
             if matches!(error, EngineError::Adopted) {
                 log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
                 if stops {
@@ -310,13 +324,15 @@ impl Writer {
 
     /// Writes a heartbeat to the lock file. After a crash, the last heartbeat decides from when the sessions that were
     /// connected count their expiry.
-    fn write_heartbeat(&mut self) {
+    fn write_heartbeat(&mut self, stops: bool) {
         if let Some(lock) = &self.lock
-            && self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL
+            && (stops || self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL)
         {
             let synced = self.sync == StorageSync::Always;
-            lock.write_heartbeat(synced, self.calendar.now_ms());
+            lock.write_heartbeat(synced, self.calendar.now_ms(), stops);
             self.heartbeat_at = Instant::now();
+            self.free_space
+                .measure(self.reserve.as_ref(), &self.metrics);
         }
     }
 

@@ -114,6 +114,22 @@ pub(super) fn survive_loss(world: &World) -> bool {
             && present(world).count() >= COPIES
 }
 
+/// Whether no node serves the store of `owner`, and some node says that it keeps a damaged copy.
+pub(super) fn has_waiting_store(world: &World, owner: usize) -> bool {
+    let (id, name) = (world.nodes[owner].id, format!("n{owner}"));
+    let is_served = |node: &Node| {
+        node.proposer().is_some_and(|of| of.is_adopted(id))
+            || stores_of(node)
+                .iter()
+                .any(|of| of.node == name && of.replicas.iter().any(|copy| copy.state == "current"))
+    };
+    let keeps_damaged = |node: &Node| {
+        let replication = node.proposer().and_then(|of| of.replication());
+        replication.is_some_and(|of| of.damaged_copies() > 0)
+    };
+    !present(world).any(is_served) && present(world).any(keeps_damaged)
+}
+
 /// Why the stores are not at rest: each node is to have its store, and two other nodes a copy with the same rows.
 pub(super) fn why_unsettled(world: &World) -> Option<String> {
     world.nodes[0].drive.as_ref()?;

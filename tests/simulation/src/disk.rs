@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A node's disk. It fills up, and a power cut loses or tears what was not synced.
+//! A node's disk. It fills up, it damages files, and a power cut loses or tears what was not synced.
 //!
 //! Writes to a file survive in any combination until that file is synced. Changes of names survive in their order, as with a
 //! journaling file system, and for certain only up to the last one in a directory that was synced.
@@ -31,6 +31,15 @@ pub(super) enum Crash {
     /// The kernel keeps what was written, and may still lose it later.
     Kill,
     PowerCut,
+}
+
+/// What damage does to a file.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Harm {
+    Bit,
+    Zeros,
+    Cut,
+    Delete,
 }
 
 /// How much room another program leaves on the disk.
@@ -91,6 +100,33 @@ impl Disk {
     /// `None` frees the disk.
     pub(super) fn set_room(&self, room: Option<Room>) {
         self.state().room = room;
+    }
+
+    pub(super) fn files_with_bytes(&self) -> Vec<PathBuf> {
+        let state = self.state();
+        let has_bytes = |file: &Option<usize>| file.is_some_and(|of| state.files[&of].has_bytes());
+        let found = state.names.iter().filter(|(_, file)| has_bytes(file));
+        found.map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Damages one of [`Self::files_with_bytes`] for good.
+    pub(super) fn harm(&self, path: &Path, harm: Harm, dice: &mut Dice) {
+        let mut state = self.state();
+        match (harm, state.names[path]) {
+            (Harm::Delete, _) | (_, None) => {
+                let State {
+                    names,
+                    durable,
+                    journal,
+                    ..
+                } = &mut *state;
+                let later = journal.iter_mut().map(|(names, _)| names);
+                later
+                    .chain([names, durable])
+                    .for_each(|names| _ = names.remove(path));
+            }
+            (harm, Some(number)) => state.file(number).harm(harm, dice),
+        }
     }
 
     pub(super) fn is_filled(&self) -> bool {

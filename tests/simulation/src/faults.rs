@@ -3,10 +3,10 @@
 
 use corqtt_port::doubles::Dice;
 
-use super::copies;
 use super::disk::{Crash, Room};
 use super::overload::Crowd;
 use super::world::World;
+use super::{copies, damage, paths};
 
 const OVERLOAD_ONE_IN: u64 = 4;
 const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
@@ -46,6 +46,10 @@ pub(super) enum Fault {
     Wipe(usize, u64),
     /// As `Wipe`, and without its Raft directory: it comes back as a new member of the same name.
     Replace(usize, u64),
+    /// Damages one copy of this node's store, or with `true` all.
+    Damage(usize, bool),
+    /// The node's scrubber makes a pass.
+    Scrub(usize),
 }
 
 impl Fault {
@@ -58,6 +62,7 @@ impl Fault {
                 | Self::PacketLoss(0)
                 | Self::SlowCommits(0)
                 | Self::Unlink
+                | Self::Scrub(_)
                 | Self::Fill(_, None)
         )
     }
@@ -71,6 +76,8 @@ pub(super) struct Faults {
     /// How many have happened; see [`Fault::is_counted`].
     pub(super) fired: usize,
     pub(super) crowd: Crowd,
+    /// The node whose store was damaged, and whether in all copies.
+    pub(super) damaged: Option<(usize, bool)>,
 }
 
 impl Faults {
@@ -154,8 +161,11 @@ impl Faults {
     /// Returns false if the fault has to wait.
     fn inject(&mut self, fault: Fault, world: &mut World) -> anyhow::Result<bool> {
         let now_ms = world.now_ms;
-        if matches!(fault, Fault::Lose(_) | Fault::Wipe(..) | Fault::Replace(..))
-            && !copies::survive_loss(world)
+        // nobody knows whether damage that has not been found has left the copies complete
+        if matches!(
+            fault,
+            Fault::Lose(_) | Fault::Wipe(..) | Fault::Replace(..) | Fault::Damage(..)
+        ) && (self.damaged.is_some() || !copies::survive_loss(world))
         {
             return Ok(false);
         }
@@ -177,6 +187,21 @@ impl Faults {
             Fault::Mend(one, other) => world.network.set_cut(one, other, false),
             Fault::PacketLoss(percent) => world.network.loss_percent = percent,
             Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
+            Fault::Damage(owner, hits_all) => {
+                self.damaged = Some((owner, hits_all));
+                for node in damage::inject(world, owner, hits_all) {
+                    paths::reach(node, paths::DAMAGE);
+                    let at_ms = now_ms + world.between((1, 4_000));
+                    match world.dice.roll() % 3 {
+                        0 => self.planned.push((at_ms, Fault::Scrub(node))),
+                        1 => self
+                            .planned
+                            .extend([(at_ms, Fault::Kill(node)), (at_ms, Fault::Start(node))]),
+                        _ => {}
+                    }
+                }
+            }
+            Fault::Scrub(node) => world.nodes[node].scrub(),
             Fault::Storm => self.crowd.arrive(world),
             Fault::Unlink => {
                 for (one, other) in world.pairs() {

@@ -23,6 +23,7 @@ mod clock;
 mod consensus;
 mod copies;
 mod coverage;
+mod damage;
 mod devices;
 mod disk;
 mod drive;

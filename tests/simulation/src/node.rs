@@ -251,6 +251,10 @@ impl Node {
     }
 
     /// How many pages of stored queues the node's shards have read.
+    pub(super) fn scrub(&self) {
+        self.process.iter().for_each(Process::scrub);
+    }
+
     pub(super) fn pages_read(&self) -> usize {
         self.pages_read + self.process.as_ref().map_or(0, |of| of.pages_read)
     }

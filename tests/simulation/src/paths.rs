@@ -43,14 +43,21 @@ pub(super) const RARE: [&str; 33] = [
     "one adopter delivers to another",
 ];
 
-/// The paths that only damage leads to, which the simulated disk does not do. A seed that reaches one fails.
-const DAMAGED: [&str; 5] = [
+/// The paths that only damage leads to. A seed that reaches one without damage fails.
+const DAMAGED: [&str; 9] = [
+    "a damaged replica hands its store over",
+    "a damaged store has no copy left",
     "a log is damaged",
+    "a node sets its damaged store aside",
     "a primary is older than its copies",
     "a replica fails on an error",
+    "a replica's engine is damaged",
     "a store does not fit its log",
     "no copy of a store is left",
 ];
+/// What the simulation itself has done, and has seen.
+pub(super) const DAMAGE: &str = "a file is damaged";
+pub(super) const WAITS: &str = "sessions wait for a complete copy";
 
 /// What a run must have done at least once in so many seeds, after its clusters were complete.
 const COMMON: [(&str, &str, u64); 3] = [
@@ -78,6 +85,10 @@ pub(super) fn reach(node: usize, path: &'static str) {
         *reached.counts.0.entry(path.to_owned()).or_default() += 1;
         reached.recent.push((node, path));
     });
+}
+
+pub(super) fn has_reached(path: &str) -> bool {
+    REACHED.with_borrow(|reached| reached.counts.count(path) > 0)
 }
 
 pub(super) fn take_recent() -> Vec<(usize, &'static str)> {
@@ -108,7 +119,8 @@ impl Paths {
     }
 
     pub(super) fn violations(&self) -> impl Iterator<Item = String> {
-        let reached = DAMAGED.into_iter().filter(|path| self.count(path) > 0);
+        let is_unexplained = |path: &&str| self.count(path) > 0 && self.count(DAMAGE) == 0;
+        let reached = DAMAGED.into_iter().filter(is_unexplained);
         reached.map(|path| format!("damage: {path}, although no disk was damaged"))
     }
 

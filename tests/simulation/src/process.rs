@@ -264,6 +264,12 @@ impl Process {
     }
 
     /// Whether clients can connect.
+    pub(super) fn scrub(&self) {
+        if let (Some(store), Some(threads)) = (&self.store, self.threads) {
+            store.scrub(threads, self.proposer.replication().cloned());
+        }
+    }
+
     pub(super) const fn is_open(&self) -> bool {
         matches!(self.opening, Opening::Open)
     }

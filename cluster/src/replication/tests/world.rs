@@ -256,6 +256,7 @@ impl World {
             writer
         });
         let settings = ReplicationSettings {
+            last_resort: None,
             directory: node.directory.clone(),
             replicas: None,
             zone: node.zone.clone(),

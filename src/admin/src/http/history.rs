@@ -76,6 +76,9 @@ pub(crate) struct StoreLoad {
     queued_bytes: u64,
     /// The limit of `queued_bytes`; 0 if there is none.
     queued_bytes_max: u64,
+    /// The free space of an embedded store's disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk_free_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     commit_p99_us: Option<u64>,
 }
@@ -97,6 +100,7 @@ impl Sample {
                 queued_messages: later.queued_messages,
                 queued_bytes: later.queued_bytes,
                 queued_bytes_max: later.queued_bytes_max,
+                disk_free_bytes: later.disk_free_bytes,
                 commit_p99_us: p99_us(&earlier.commits, &later.commits),
             }),
         }
@@ -195,6 +199,7 @@ struct StoreReading {
     queued_messages: u64,
     queued_bytes: u64,
     queued_bytes_max: u64,
+    disk_free_bytes: Option<u64>,
     commits: Buckets,
 }
 
@@ -210,6 +215,8 @@ impl Reading {
                 queued_messages: load(&store.queued_messages),
                 queued_bytes: load(&store.queued_bytes),
                 queued_bytes_max: load(&store.queued_bytes_max),
+                disk_free_bytes: (load(&store.disk_bytes) > 0)
+                    .then(|| load(&store.disk_free_bytes)),
                 commits: store.commits_by_ns.each_ref().map(load),
             }),
         }

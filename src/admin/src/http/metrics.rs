@@ -17,7 +17,7 @@ use corqtt_port::histogram::Histogram;
 
 pub(super) use self::events::of_events;
 use corqtt_events::kafka;
-use corqtt_store::StoreMetrics;
+use corqtt_store::{ScrubStatus, StoreMetrics};
 
 use crate::metrics::{Overall, Snapshot};
 
@@ -290,6 +290,9 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
         page.family(name, kind, help);
         page.sample(name, &[], load(value));
     }
+    if let Some(scrubber) = store.scrubber() {
+        of_disk(page, store, &scrubber.status());
+    }
     let name = "corqtt_store_backlog_operations";
     page.family(
         name,
@@ -308,6 +311,28 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
     let name = "corqtt_store_commit_max_seconds";
     page.family(name, Gauge, "the longest since start");
     page.sample(name, &[], Seconds(load(&store.commit_max_ns)));
+}
+
+/// The metrics that only an embedded store has.
+fn of_disk(page: &mut Page, store: &StoreMetrics, scrub: &ScrubStatus) {
+    let load = |of: &AtomicU64| of.load(Ordering::Relaxed);
+    #[rustfmt::skip]
+    let rows = [
+        ("corqtt_store_disk_free_bytes", Gauge, "free space of the store's disk", load(&store.disk_free_bytes)),
+        ("corqtt_store_disk_size_bytes", Gauge, "size of that disk; 0: the file system does not say", load(&store.disk_bytes)),
+        ("corqtt_store_disk_low", Gauge, "1 while that disk is nearly full", load(&store.disk_low)),
+        ("corqtt_scrub_running", Gauge, "1 while the scrubber makes a pass", scrub.is_running.into()),
+        ("corqtt_scrub_read_bytes_total", Counter, "bytes that the scrubber has verified", scrub.read_bytes),
+        ("corqtt_scrub_last_pass_timestamp_seconds", Gauge, "when it last finished a pass; 0: never", scrub.last_pass.map_or(0, |of| of.ended_at_ms / 1000)),
+        ("corqtt_damage_findings_total", Counter, "damaged files that this node has found, across restarts", scrub.findings_total),
+        ("corqtt_damage_last_finding_timestamp_seconds", Gauge, "when it found the last one; 0: never", scrub.findings.last().map_or(0, |of| of.at_ms / 1000)),
+        ("corqtt_damage_lost_messages_total", Counter, "queued messages that repairs have given up, across restarts", scrub.lost_messages_total),
+        ("corqtt_damage_kept_copies", Gauge, "damaged copies whose stores have no complete successor yet", scrub.damaged_copies as u64),
+    ];
+    for (name, kind, help, value) in rows {
+        page.family(name, kind, help);
+        page.sample(name, &[], value);
+    }
 }
 
 /// Renders the Kafka bridge's metrics.

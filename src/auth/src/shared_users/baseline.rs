@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use corqtt_port::integrity::{matches_checksum, with_checksum};
 use serde::{Deserialize, Serialize};
 
 use super::records::Recorded;
@@ -74,14 +75,16 @@ impl Baseline {
             read => read.map_err(|error| unusable(&error))?,
         };
         match serde_json::from_slice::<Self>(&bytes) {
-            Ok(baseline) if baseline.format == FORMAT => Ok(Some(baseline)),
+            Ok(baseline) if baseline.format == FORMAT && matches_checksum(&bytes) => {
+                Ok(Some(baseline))
+            }
             // the parser's error could quote a password
             _ => Err(unusable(&"it is damaged, or of a later release")),
         }
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), String> {
-        let text = serde_json::to_string(self).expect("its keys are strings");
+        let text = with_checksum(&serde_json::to_string(self).expect("its keys are strings"));
         replace(path, &text).map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 
@@ -113,8 +116,10 @@ mod tests {
         baseline.write(file.path()).expect("written");
         assert_eq!(
             std::fs::read_to_string(file.path()).expect("read"),
-            FORMAT_1
+            with_checksum(FORMAT_1)
         );
+        std::fs::write(&file, with_checksum(FORMAT_1).replace(":7", ":6")).expect("written");
+        assert!(Baseline::read(file.path()).is_err());
 
         std::fs::write(&file, FORMAT_1.replace("\"format\":1", "\"format\":2")).expect("written");
         assert!(Baseline::read(file.path()).is_err());

@@ -6,7 +6,7 @@
 //! | `meta` | `format` | the version |
 //! | `chunks` | queue name, offset | one or more encoded entries |
 //!
-//! An offset counts the bytes that entered its queue before the chunk. A queue's chunks have no gaps between them.
+//! An offset counts the bytes that entered its queue before the chunk. Only damage leaves gaps between a queue's chunks.
 //! Every commit is synced. An entry is an [`Entry`](corqtt_port::bridge::Entry) in format 1, and an
 //! [`Event`](corqtt_port::bridge::Event) in format 2. A file keeps format 1 for as long as that is enough.
 
@@ -16,7 +16,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::file::DatabaseFile;
+use super::file::{DatabaseFile, Schema, insert_encoded};
 use super::options::Options;
 
 const FORMAT_MAX: u64 = 2;
@@ -45,10 +45,11 @@ impl Disk {
     pub(super) fn open(options: &Options) -> anyhow::Result<Self> {
         let what = format!("{}'s buffer", options.owner);
         let formats = if options.needs_format_2 { 2 } else { 1 }..=FORMAT_MAX;
-        DatabaseFile::open(&options.file, &what, "buffer.path", formats, |new| {
-            new.open_table(CHUNKS).map(drop)
-        })
-        .map(Self)
+        let schema = Schema {
+            create_tables: |new| new.open_table(CHUNKS).map(drop),
+            insert: |new, table, key, value| insert_encoded(new, CHUNKS, (table, key, value)),
+        };
+        DatabaseFile::open(&options.file, &what, "buffer.path", formats, schema).map(Self)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -57,6 +58,19 @@ impl Disk {
 
     pub(super) fn reopen(&mut self) -> anyhow::Result<()> {
         self.0.reopen()
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.0.is_damaged()
+    }
+
+    /// The offset of the first chunk of `queue` within `offsets`.
+    pub(super) fn first(&self, queue: &str, offsets: Range<u64>) -> anyhow::Result<Option<u64>> {
+        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let first = chunks
+            .range((queue, offsets.start)..(queue, offsets.end))?
+            .next();
+        Ok(first.transpose()?.map(|(key, _)| key.value().1))
     }
 
     /// The name and the offsets of each queue that has chunks.

@@ -18,6 +18,8 @@ pub struct Metrics {
     pub is_up: AtomicBool,
     pub disk_bytes: AtomicU64,
     pub(crate) disk_errors: AtomicU64,
+    /// Bytes of entries that a damaged file has lost.
+    pub lost_bytes: AtomicU64,
     /// The time of the oldest entry in the buffer (ms since 1970); 0: it is empty.
     pub(crate) oldest_ms: AtomicU64,
 }

@@ -29,7 +29,7 @@ use corqtt_port::bridge::Batch;
 use corqtt_port::mailbox::{self, Sender};
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use file::DatabaseFile;
+pub(crate) use file::{DatabaseFile, Schema, insert_encoded};
 pub use metrics::Metrics;
 pub(crate) use options::{Limits, Options, Queues, Writes};
 pub(crate) use queue::Loan;

@@ -132,6 +132,15 @@ impl Queue {
         })
     }
 
+    /// Passes over chunks at the head that the disk has lost. Returns their bytes.
+    pub(super) fn skip_lost(&mut self, disk: &Disk) -> u64 {
+        let on_disk = self.head()..self.memory_start();
+        match (on_disk.is_empty(), disk.first(&self.name, on_disk.clone())) {
+            (false, Ok(first)) => self.remove_below(first.unwrap_or(on_disk.end)),
+            _ => 0,
+        }
+    }
+
     /// Removes what was lent; returns the bytes that this frees.
     pub(super) fn end_loan(&mut self) -> u64 {
         self.remove_below(self.lent_end)

@@ -196,6 +196,11 @@ impl BufferThread {
 
     fn round(&mut self, inputs: impl Iterator<Item = Input>) {
         let arrived_bytes = inputs.map(|input| self.handle(input)).sum();
+        if self.disk.as_ref().is_some_and(Disk::is_damaged) {
+            self.disk_failed(&anyhow::anyhow!(
+                "its file is damaged, and cannot be replaced"
+            ));
+        }
         if self.options.limits.full == BufferFull::DropOldest {
             self.drop_oldest();
         }
@@ -367,8 +372,29 @@ impl BufferThread {
         Ok(())
     }
 
+    /// Replaces a damaged file, and passes over the chunks that it has lost at the heads of the queues. Returns whether either
+    /// was needed.
+    fn skip_lost(&mut self) -> bool {
+        let is_resting = self.disk_retry_at.is_some_and(|at| Instant::now() < at);
+        let Some(disk) = self.disk.as_mut().filter(|_| !is_resting) else {
+            return false;
+        };
+        let is_replaced = disk.is_damaged() && disk.reopen().is_ok();
+        let slots = self.slots.iter_mut();
+        let bytes: u64 = slots.map(|slot| slot.queue.skip_lost(disk)).sum();
+        if bytes > 0 {
+            log::error!(bytes = bytes; "{}'s buffer has lost records to damage", self.options.owner);
+            self.metrics.backlog.remove(bytes);
+            self.metrics.lost_bytes.fetch_add(bytes, Relaxed);
+        }
+        is_replaced || bytes > 0
+    }
+
     /// Entries stay in memory meanwhile. The file is opened again at once, so that its backlog can still be read.
     fn disk_failed(&mut self, error: &anyhow::Error) {
+        if self.skip_lost() {
+            return;
+        }
         let now = Instant::now();
         let is_resting = self.disk_retry_at.is_some_and(|at| now < at);
         let is_memory_full = self.is_memory_full();

@@ -82,11 +82,12 @@ impl Metrics {
 
     /// Name, help text and value of each gauge.
     #[rustfmt::skip]
-    pub fn gauges(&self) -> [(&'static str, &'static str, u64); 4] {
+    pub fn gauges(&self) -> [(&'static str, &'static str, u64); 5] {
         [
             ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.buffer.is_up.load(Relaxed).into()),
             ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.waiting_bytes()),
             ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.buffer.disk_bytes.load(Relaxed)),
+            ("corqtt_bridge_buffer_lost_bytes", "bytes of records that damage to the buffer's file has cost since start", self.buffer.lost_bytes.load(Relaxed)),
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", self.buffer.age_secs()),
         ]
     }

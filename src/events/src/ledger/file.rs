@@ -15,7 +15,7 @@ use anyhow::Context;
 use corqtt_cluster::LedgerRow;
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
-use crate::buffer::DatabaseFile;
+use crate::buffer::{DatabaseFile, Schema, insert_encoded};
 use crate::checkpoints::RowId;
 
 const CLOCK: TableDefinition<'static, (), u64> = TableDefinition::new("clock");
@@ -42,10 +42,17 @@ pub(super) struct Contents {
 impl LedgerFile {
     pub(super) fn open(directory: &Path) -> anyhow::Result<(Self, Contents)> {
         let path = directory.join("ledger.redb");
-        let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1..=1, |new| {
-            new.open_table(CLOCK)?;
-            new.open_table(CONNECTIONS).map(drop)
-        })?;
+        let schema = Schema {
+            create_tables: |new| {
+                new.open_table(CLOCK)?;
+                new.open_table(CONNECTIONS).map(drop)
+            },
+            insert: |new, table, key, value| {
+                insert_encoded(new, CLOCK, (table, key, value))?;
+                insert_encoded(new, CONNECTIONS, (table, key, value))
+            },
+        };
+        let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1..=1, schema)?;
         let ledger = Self {
             file,
             retry_at: None,
@@ -64,6 +71,7 @@ impl LedgerFile {
         let reopened = match self.retry_at {
             Some(at) if Instant::now() < at => return false,
             Some(_) => self.file.reopen(),
+            None if self.file.is_damaged() => self.file.reopen(),
             None => Ok(()),
         };
         let result = reopened.and_then(|()| self.commit(added, removed));

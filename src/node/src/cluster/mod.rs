@@ -418,7 +418,7 @@ fn rejoining(mut ear: impl FnMut(CoreEvent)) -> impl FnMut(CoreEvent) {
     move |event| match event {
         CoreEvent::Rejoin => {
             log::info!(
-                "this node was removed from the cluster, and the roster lists it: it restarts to join as a new member"
+                "this node restarts to join as a new member: it was removed and the roster lists it, or its raft directory is damaged"
             );
             let error = restart::begin_anew();
             log::error!(error:% = error; "this process cannot restart: start it again");

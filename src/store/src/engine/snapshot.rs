@@ -28,6 +28,10 @@ impl Revoker {
         }))
     }
 
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
     pub(crate) fn revoke(&self) {
         if let Some(shared) = self.0.upgrade() {
             *shared.lock().unwrap_or_else(PoisonError::into_inner) = None;

@@ -16,6 +16,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use corqtt_port::integrity::DamageFlag;
 use corqtt_settings::StorageWay;
 
 use super::budget::Budget;
@@ -103,7 +104,8 @@ impl<'a> Import<'a> {
             budget: Budget::of(MEMORY_BYTES),
             ..EngineOptions::default()
         };
-        let mut engine = location.engine(true, options)?;
+        let flag = DamageFlag::of(&location.storage.path);
+        let mut engine = location.engine(true, options, &flag)?;
         ensure_empty(&*engine)?;
         // Redis stays untouched until the backup has proved whole
         if !engine.is_remote() {

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use corqtt_codec::Message;
+use corqtt_port::integrity::DamageFlag;
 use corqtt_port::orphan::{ForwardTargets, OrphanedStore};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::Batch;
 use corqtt_topics::ShardId;
 
 use crate::backup::StoreInfo;
-use crate::budget::Budget;
+use crate::budget::{Budget, EngineOptions};
 use crate::engine::{Engine, Reader, Table, try_each, within};
 use crate::fjall::Fjall;
 use crate::orphan::AdoptedStore;
@@ -42,7 +43,15 @@ impl Loading {
                 .recursive(true)
                 .mode(0o700)
                 .create(directory)?;
-            anyhow::Ok(Self(Fjall::open(directory, false, budget)?))
+            let options = EngineOptions {
+                budget,
+                ..EngineOptions::default()
+            };
+            anyhow::Ok(Self(Fjall::open(
+                directory,
+                options,
+                DamageFlag::of(directory),
+            )?))
         };
         create().with_context(|| format!("{} cannot be made", directory.display()))
     }

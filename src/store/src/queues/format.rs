@@ -157,6 +157,49 @@ impl QueueRecord {
     }
 }
 
+/// Builds a queue's record anew from the entries that are left of it.
+pub(crate) struct Recount {
+    record: QueueRecord,
+    flights: Vec<Flight>,
+}
+
+impl Recount {
+    pub(crate) const fn new(mut record: QueueRecord) -> Self {
+        (
+            record.messages,
+            record.bytes,
+            record.entry_bytes,
+            record.shared,
+        ) = (0, 0, 0, 0);
+        let flights = Vec::new();
+        Self { record, flights }
+    }
+
+    pub(crate) const fn wants(&self, entry: &Entry<'_>) -> bool {
+        entry.seq >= self.record.first
+    }
+
+    pub(crate) fn add(&mut self, entry: &Entry<'_>, encoded_bytes: usize) {
+        if self.wants(entry) {
+            let record = &mut self.record;
+            self.flights.extend(record.flight(entry.seq));
+            // the record may be older than the entry
+            record.may_expire |= entry.seq > record.last;
+            record.last = record.last.max(entry.seq);
+            record.messages += 1;
+            record.bytes += u64::from(entry.size);
+            record.entry_bytes += encoded_bytes as u64;
+            record.shared += u64::from(entry.is_shared);
+            record.has_bodies |= entry.has_body;
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> QueueRecord {
+        self.record.set_flights(self.flights.into_iter());
+        self.record
+    }
+}
+
 /// A message in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Flight {
@@ -225,6 +268,10 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
+    pub(crate) fn message_id(&self) -> MessageId {
+        self.id.into()
+    }
+
     pub(crate) fn body(&self) -> Option<MessageId> {
         self.has_body.then(|| self.id.into())
     }
@@ -283,6 +330,12 @@ pub(crate) struct ReferenceRow {
     pub(crate) entries: u64,
     /// The size of the body's row.
     pub(super) bytes: u64,
+}
+
+impl ReferenceRow {
+    pub(crate) const fn new(entries: u64, bytes: u64) -> Self {
+        Self { entries, bytes }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ mod seal;
 
 pub(crate) use changes::{Item, QueueChanges};
 pub(crate) use format::{
-    DiscardedRow, QueueRecord, ReferenceRow, entries, name_key, name_of, split_chunk_key,
+    DiscardedRow, QueueRecord, Recount, ReferenceRow, entries, name_key, name_of, split_chunk_key,
 };
 pub(crate) use load::{Loaded, Part, Selection, StoredMessage, load};
 
@@ -27,7 +27,7 @@ use super::engine::{Engine, Result, Table, read_all};
 use super::rows::{self, decode};
 
 /// Keys in [`Table::Meta`]: the highest queue id so far, and the size of all bodies.
-const LAST_QUEUE_ID: &[u8] = b"queue-id";
+pub(crate) const LAST_QUEUE_ID: &[u8] = b"queue-id";
 pub(crate) const BODY_BYTES: &[u8] = b"body-bytes";
 
 /// Sums over all queues of a store.

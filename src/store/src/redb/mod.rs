@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use corqtt_platform::page_cache::forget_unwritten;
+use corqtt_port::integrity::{DamageFlag, damaged};
+use corqtt_redb::Verifier;
 use redb::{
     Builder, CommitError, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, StorageError,
     TableDefinition, TableError, TransactionError,
@@ -28,8 +30,8 @@ use rustix::fs::{Advice, fadvise};
 
 use super::budget::Budget;
 use super::engine::{
-    Each, Engine, EngineError, Reader, Result, Revoker, Row, Rows, Snapshot, Span, SpanRows, Table,
-    Walk, probe,
+    Each, EachRow, Engine, EngineError, Reader, Result, Revoker, Row, Rows, Salvaged, Snapshot,
+    Span, SpanRows, Table, Walk, probe,
 };
 use editor::Editor;
 
@@ -40,6 +42,10 @@ const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero
 const QUICK_REPAIR_BYTES: u64 = 256 << 20;
 /// A larger file is mostly queues, which a restore does not read.
 const READ_AHEAD_FILE_BYTES: u64 = 1 << 30;
+
+/// The file is compacted when this much of it is free. That holds commits up, so it is done only with few rows left.
+const GARBAGE_BYTES_MIN: u64 = 128 << 20;
+const COMPACTED_BYTES_MAX: u64 = 32 << 20;
 
 pub(crate) const FILE: &str = "corqtt.redb";
 
@@ -57,11 +63,14 @@ pub(crate) struct Redb {
     shared: Arc<Shared>,
     revoker: Revoker,
     used_bytes: u64,
+    /// The free space that the last compaction has left in the file.
+    free_bytes_compacted: u64,
     /// The restore is over.
     serves: bool,
     /// Verify all pages when the database is opened.
     checks: bool,
     budget: Budget,
+    flag: DamageFlag,
 }
 
 /// The database, which other threads read too.
@@ -197,17 +206,41 @@ fn scan(table: &ReadTable, from: &[u8], each: Each<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Calls `each` with every intact row of the `tables` in a damaged file.
+pub(crate) fn salvage(directory: &Path, tables: &[Table], each: EachRow<'_>) -> Result<Salvaged> {
+    let wanted = |name: &str| Table::named(name).filter(|table| tables.contains(table));
+    let found = corqtt_redb::salvage(&directory.join(FILE), &mut |name, key, value| {
+        Ok(wanted(name).map_or(Ok(()), |table| each(table, key, value))?)
+    })?;
+    Ok(Salvaged {
+        incomplete: found
+            .incomplete_tables
+            .iter()
+            .filter_map(|name| wanted(name))
+            .collect(),
+        may_lack_commits: found.may_lack_more,
+        corrected_bits: found.corrected_bits,
+    })
+}
+
 impl Redb {
-    pub(crate) fn open(directory: &Path, checks: bool, budget: Budget) -> Result<Self> {
+    pub(crate) fn open(
+        directory: &Path,
+        checks: bool,
+        budget: Budget,
+        flag: DamageFlag,
+    ) -> Result<Self> {
         let mut redb = Self {
             directory: directory.to_owned(),
             reader: OnceCell::new(),
             shared: Arc::default(),
             revoker: Revoker::default(),
             used_bytes: 0,
+            free_bytes_compacted: 0,
             serves: false,
             checks,
             budget,
+            flag,
         };
         redb.open_database()?;
         Ok(redb)
@@ -221,14 +254,15 @@ impl Redb {
         let path = self.path();
         // redb would silently create a new database in an empty file
         if std::fs::metadata(&path).is_ok_and(|file| file.len() == 0) {
-            let text = format!("{FILE} is empty: the file was truncated");
-            return Err(EngineError::Broken(text));
+            return Err(damaged(&path, "it is empty").into());
         }
         read_ahead(&path);
-        let database = Builder::new()
+        let mut builder = Builder::new();
+        builder
             .set_cache_size(self.budget.cache_bytes())
-            .set_check_integrity_on_open(self.checks)
-            .create(path)?;
+            .set_check_integrity_on_open(self.checks);
+        let verifier = Verifier::new(&path, Some(self.flag.clone()));
+        let database = corqtt_redb::open(&builder, &verifier, None)?;
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
         // create all tables now, so that no read finds one missing
         let transaction = self.begin_write(&database)?;
@@ -318,10 +352,19 @@ impl Engine for Redb {
         }
         let was_closed = self.shared.with(|_| Ok(())).is_err();
         if was_closed {
+            self.flag.check()?;
+            if !self.path().exists() {
+                self.flag
+                    .note(Err(damaged(&self.path(), "it is missing")))?;
+            }
             forget_unwritten(&self.path()).map_err(|error| EngineError::of_io(&error))?;
             self.open_database()?;
         }
         Ok(was_closed)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.flag.reason().map(Into::into)
     }
 
     fn serve(&mut self) {
@@ -397,15 +440,30 @@ impl Engine for Redb {
         self.bytes().saturating_sub(self.used_bytes())
     }
 
+    fn has_garbage(&self) -> bool {
+        self.used_bytes <= COMPACTED_BYTES_MAX
+            && self.free_bytes() >= GARBAGE_BYTES_MIN + self.free_bytes_compacted
+    }
+
     fn reclaim_space(&mut self) -> Result<()> {
+        if self.has_garbage() && !self.revoker.is_in_use() {
+            let compacted = self.compact();
+            self.free_bytes_compacted = self.free_bytes();
+            if let Err(error) = compacted {
+                log::warn!(error:% = error; "cannot shrink the store's file");
+                self.close();
+                self.ready()?;
+            }
+        }
         Ok(())
     }
 
     fn compact(&mut self) -> Result<()> {
         self.reader.take();
-        if let Some(mut database) = self.shared.replace(None) {
+        // readers wait for the lock
+        let mut database = (self.shared.database.write()).unwrap_or_else(PoisonError::into_inner);
+        if let Some(database) = &mut *database {
             let compacted = database.compact();
-            self.shared.replace(Some(database));
             compacted.map_err(|error| EngineError::Broken(error.to_string()))?;
         }
         Ok(())

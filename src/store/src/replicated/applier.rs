@@ -11,9 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use corqtt_cluster::{ReplicaLog, SnapshotPage};
 use corqtt_port::simulation::{reached, scaled};
 
-use super::format::{self, APPLIED, REPLICA, is_replicated, is_retained};
+use super::format;
 use crate::engine::{Each, Engine, EngineError, Reader, Result, Row, Rows, Span, SpanRows, Table};
 use crate::row_list;
+use crate::row_scope::{APPLIED, REPLICA, is_replicated, is_retained};
 use crate::stored_number;
 
 /// A checkpoint is due after this many bytes or entries. What is applied again must fit into the store's reserve.
@@ -119,9 +120,7 @@ impl Applier {
             self.engine.ready()?;
         }
         if self.applied < upto {
-            let entries = log
-                .read(self.applied + 1..upto + 1, scaled(READ_BYTES))
-                .map_err(|error| EngineError::of_io(&error))?;
+            let entries = log.read(self.applied + 1..upto + 1, scaled(READ_BYTES))?;
             let mut rows = Vec::new();
             for entry in entries.iter().rev() {
                 row_list::decode(entry, &mut rows)?;

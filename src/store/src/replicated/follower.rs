@@ -2,12 +2,13 @@
 //! The engine of a follower: this node's copy of another node's store.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use corqtt_cluster::{LogWriter, ReplicaEngine, ReplicaLog, SnapshotPage, SnapshotSource};
 use corqtt_port::files::files;
+use corqtt_port::integrity::{DamageFlag, Scan, damaged};
 use corqtt_port::orphan::OrphanedStore;
 use corqtt_settings::StorageWay;
 
@@ -18,41 +19,80 @@ use crate::engine::EngineError;
 use crate::lock::Lock;
 use crate::orphan::AdoptedStore;
 use crate::row_list;
-use crate::{EngineOptions, exists, open_engine, paging};
+use crate::verify_engine;
+use crate::{EngineOptions, FORMAT, exists, open_flagged, paging, stored_number};
 
 /// A file in the directory of a follower into which `corqtt store` has applied entries that may never be committed.
 pub(super) const DETACHED: &str = "DETACHED";
 
-pub(super) struct Follower {
+struct Follower {
+    way: StorageWay,
+    directory: PathBuf,
+    flag: DamageFlag,
     home: Home,
     source: Source,
     memory_max: u64,
     _lock: Lock,
 }
 
+/// Stands in for an engine that is damaged or missing, so that the replica's log can still vote.
+struct Unusable(String);
+
+/// With `checks`, the engine's table files are verified first.
+pub(super) fn open(
+    directory: &Path,
+    memory_max: u64,
+    checks: bool,
+) -> anyhow::Result<Arc<dyn ReplicaEngine>> {
+    ensure!(
+        !files().exists(&directory.join(DETACHED)),
+        "corqtt store has changed it"
+    );
+    let flag = DamageFlag::of(directory);
+    match (
+        Follower::open(directory, memory_max, checks, &flag),
+        flag.reason(),
+    ) {
+        (_, Some(damage)) => Ok(Arc::new(Unusable(damage.to_owned()))),
+        (Ok(None), None) => Ok(Arc::new(Unusable(
+            damaged(directory, "its engine is missing").to_string(),
+        ))),
+        (Ok(Some(follower)), None) => Ok(Arc::new(follower)),
+        (Err(error), None) => Err(error),
+    }
+}
+
 impl Follower {
-    pub(super) fn open(directory: &Path, memory_max: u64) -> anyhow::Result<Self> {
-        let way = [StorageWay::Fjall, StorageWay::Redb]
-            .into_iter()
-            .find(|way| exists(*way, directory));
-        let way = way.context("its engine is missing")?;
+    fn open(
+        directory: &Path,
+        memory_max: u64,
+        checks: bool,
+        flag: &DamageFlag,
+    ) -> anyhow::Result<Option<Self>> {
+        let mut ways = [StorageWay::Fjall, StorageWay::Redb].into_iter();
+        let Some(way) = ways.find(|way| exists(*way, directory)) else {
+            return Ok(None);
+        };
         let lock = Lock::take(directory)?;
-        ensure!(
-            !files().exists(&directory.join(DETACHED)),
-            "corqtt store has changed it"
-        );
         let options = EngineOptions {
             budget: Budget::of_follower(memory_max),
+            checks: checks && way == StorageWay::Fjall,
             ..EngineOptions::default()
         };
-        let mut applier = Applier::new(open_engine(way, directory, options)?)?;
+        let mut applier = Applier::new(open_flagged(way, directory, options, flag)?)?;
+        if stored_number(&*applier.engine, FORMAT)?.is_none() {
+            flag.note(Err(damaged(directory, "its engine has lost its beginning")))?;
+        }
         applier.engine.serve();
-        Ok(Self {
+        Ok(Some(Self {
+            way,
+            directory: directory.to_owned(),
+            flag: flag.clone(),
             source: applier.source()?,
             home: Arc::new(Mutex::new(Some(applier))),
             memory_max,
             _lock: lock,
-        })
+        }))
     }
 
     fn home(&self) -> MutexGuard<'_, Option<Applier>> {
@@ -85,10 +125,13 @@ impl ReplicaEngine for Follower {
 
     fn apply(&self, log: &ReplicaLog, upto: u64) -> io::Result<u64> {
         let mut home = self.home();
-        let Some(applier) = &mut *home else {
+        let Some(applier) = home.as_mut().filter(|_| self.flag.reason().is_none()) else {
             return Ok(upto);
         };
-        applier.step(log, upto)?;
+        match applier.step(log, upto) {
+            Err(_) if self.flag.reason().is_some() => return Ok(upto),
+            stepped => stepped?,
+        }
         if applier.engine.has_garbage()
             && let Err(broken @ EngineError::Broken(_)) = applier.engine.reclaim_space()
         {
@@ -109,5 +152,48 @@ impl ReplicaEngine for Follower {
             .catch_up(writer.log(), writer.first_read_index())?;
         AdoptedStore::open(Box::new(engine), node, paging::limits(self.memory_max))
             .map_err(io::Error::other)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.flag.reason().map(Into::into)
+    }
+
+    fn verify(&self, scan: &mut Scan) -> io::Result<()> {
+        let verified = verify_engine(self.way, &self.directory, scan);
+        (self.flag).note(verified.and_then(|damage| damage.map_or(Ok(()), Err)))
+    }
+}
+
+impl Unusable {
+    fn error(&self) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, self.0.clone())
+    }
+}
+
+impl SnapshotSource for Unusable {
+    fn synced(&self) -> u64 {
+        0
+    }
+
+    fn read_page(&self, _: &[u8]) -> io::Result<SnapshotPage> {
+        Err(self.error())
+    }
+}
+
+impl ReplicaEngine for Unusable {
+    fn write_page(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(self.error())
+    }
+
+    fn apply(&self, _: &ReplicaLog, upto: u64) -> io::Result<u64> {
+        Ok(upto)
+    }
+
+    fn adopt(&self, _: LogWriter, _: &str) -> io::Result<Box<dyn OrphanedStore>> {
+        Err(self.error())
+    }
+
+    fn damage(&self) -> Option<String> {
+        Some(self.0.clone())
     }
 }

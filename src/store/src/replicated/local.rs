@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives the cluster's replication access to this node's store, and to engines for its followers.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::{fmt, io};
 
@@ -14,8 +14,9 @@ use corqtt_port::simulation;
 use corqtt_settings::{ExtendedSettings, StorageWay};
 
 use super::applier::{Applier, Source};
-use super::follower::Follower;
+use super::follower;
 use super::logged::{Logged, Order, User};
+use crate::damage::{Record, aside};
 use crate::engine::Result;
 use crate::writer::ToWriter;
 use crate::{Location, create};
@@ -25,8 +26,12 @@ pub(crate) const DIRECTORY: &str = "replicas";
 
 pub(crate) struct Local {
     way: StorageWay,
+    path: PathBuf,
+    record: Arc<Record>,
     memory_max: u64,
     was_replicated: bool,
+    /// See [`crate::EngineOptions::checks`].
+    checks: bool,
     source: Source,
     writer: Mutex<Option<LogWriter>>,
     orders: mpsc::Sender<Order>,
@@ -46,10 +51,15 @@ impl Local {
         writer: Option<LogWriter>,
         was_replicated: bool,
         location: &Location<'_>,
+        checks: bool,
+        record: Arc<Record>,
     ) -> Result<(Self, Logged)> {
         let (orders, ordered) = mpsc::channel();
         let local = Self {
             way: location.storage.way,
+            path: location.storage.path.clone(),
+            record,
+            checks,
             memory_max: location.memory_max(),
             was_replicated,
             source: applier.source()?,
@@ -71,6 +81,10 @@ impl Local {
         settings.directory = node.storage.path.join(DIRECTORY);
         (settings.replicas, settings.zone) = (node.replicas, node.zone.clone());
         settings.was_replicated = self.was_replicated;
+        if aside::is_pending(&self.path) {
+            settings.was_replicated = true;
+            settings.last_resort = Some(aside::last_resort(&self.path));
+        }
         Replication::new(settings, self)
     }
 
@@ -128,9 +142,13 @@ impl LocalStores for Local {
     }
 
     fn open(&self, directory: &Path) -> io::Result<Arc<dyn ReplicaEngine>> {
-        Ok(Arc::new(
-            Follower::open(directory, self.memory_max).map_err(described)?,
-        ))
+        follower::open(directory, self.memory_max, self.checks).map_err(described)
+    }
+
+    fn report_damage(&self, node: &str, damage: &str) {
+        let outcome =
+            format!("this copy of the store of {node} is replaced once the others suffice");
+        self.record.found(damage, &outcome, 0);
     }
 
     fn restart(&self) {

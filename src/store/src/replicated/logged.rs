@@ -129,6 +129,11 @@ impl Engine for Logged {
         self.await_commit(entry).map(|()| true)
     }
 
+    fn damage(&self) -> Option<String> {
+        let of_log = || self.writer.as_ref()?.log().damage();
+        self.engine().damage().or_else(of_log)
+    }
+
     fn serve(&mut self) {
         self.applier().engine.serve();
         self.serves = true;
@@ -187,6 +192,7 @@ impl Engine for Logged {
                 .map_or(0, |writer| writer.log().last_index());
             self.applier()
                 .checkpoint(&[], writer.as_ref().map(LogWriter::id), index)?;
+            self.engine().skip_damaged_messages(writer.is_none());
             self.writer = writer;
             // the node may be stopping
             let _ = done.send(());

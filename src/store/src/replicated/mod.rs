@@ -14,8 +14,5 @@ mod local;
 mod logged;
 mod start;
 
-pub(super) use format::is_log_position;
-#[cfg(feature = "doubles")]
-pub(super) use format::is_replicated;
-pub(super) use local::Local;
+pub(super) use local::{DIRECTORY, Local};
 pub(super) use start::{apply_tail, has_logs, open, take_back};

@@ -6,18 +6,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned};
+use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned, replica_damage};
 use corqtt_port::files::{Open, files};
+use corqtt_port::integrity::DamageFlag;
 use corqtt_port::simulation::reached;
 use corqtt_settings::StorageWay;
 
 use super::applier::Applier;
 use super::follower::DETACHED;
-use super::format::{self, is_retained};
+use super::format;
 use super::local::{DIRECTORY, Local};
+use crate::damage::{Record, aside};
 use crate::engine::{Engine, EngineError, Table, read_all};
 use crate::index::STAMP;
 use crate::row_list;
+use crate::row_scope::is_retained;
 use crate::{
     EngineOptions, Location, exists, is_store, name, open_engine, stored_number, sync_names,
 };
@@ -30,20 +33,42 @@ pub(crate) fn has_logs(path: &Path) -> bool {
     files().exists(&path.join(DIRECTORY))
 }
 
-/// Opens the log of a node's own engine and applies its tail. The error is `Broken` if they do not fit each other.
+/// Why a log is of no use to its engine.
+#[derive(Debug)]
+struct Unfit(String);
+
+impl std::fmt::Display for Unfit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unfit {}
+
+/// Opens the log of a node's own engine and applies its tail. The error is [`Unfit`] if they do not fit each other.
 fn own_log(applier: &mut Applier, path: &Path, id: u64) -> anyhow::Result<ReplicaLog> {
-    let unusable = |why: String| anyhow::Error::from(EngineError::Broken(why));
-    let directory = find_replica(&path.join(DIRECTORY), id)
-        .ok_or_else(|| unusable("its log is missing".to_owned()))?;
+    let unusable = |why: String| anyhow::Error::from(Unfit(why));
+    let directory = find_replica(&path.join(DIRECTORY), id).ok_or_else(|| {
+        unusable(format!(
+            "the log of the store in {} is missing",
+            path.display()
+        ))
+    })?;
     let log = ReplicaLog::open(&directory).map_err(|error| match error.kind() {
         ErrorKind::InvalidData | ErrorKind::NotFound => unusable(error.to_string()),
         _ => error.into(),
     })?;
     if applier.applied() > log.last_index() {
-        return Err(unusable("its log has lost its end".to_owned()));
+        log.set_damaged("it has lost its end");
     }
-    applier.catch_up(&log, log.last_index())?;
-    Ok(log)
+    let applied = match log.damage() {
+        None => applier.catch_up(&log, log.last_index()),
+        Some(_) => Ok(()),
+    };
+    match log.damage() {
+        Some(damage) => Err(unusable(damage)),
+        None => Ok(applied.map(|()| log)?),
+    }
 }
 
 /// A node's own engine, and what replication needs of it.
@@ -54,15 +79,27 @@ pub(crate) fn open(
     engine: Box<dyn Engine>,
     location: &Location<'_>,
     may_replicate: bool,
+    checks: bool,
+    record: &Arc<Record>,
 ) -> anyhow::Result<OwnStore> {
     let (mut applier, mut writer) = (Applier::new(engine)?, None);
     let own = applier.own();
     if let Some(id) = own {
         match own_log(&mut applier, &location.storage.path, id) {
             Ok(log) => writer = may_replicate.then(|| LogWriter::new(id, log)),
-            Err(error) if matches!(error.downcast_ref(), Some(EngineError::Broken(_))) => {
+            Err(error) if error.is::<Unfit>() => {
+                let directory = find_replica(&location.storage.path.join(DIRECTORY), id);
+                if let Some(damage) = directory
+                    .and_then(|of| replica_damage(&of))
+                    .filter(|_| may_replicate)
+                {
+                    // the engine may lack the log's last commits, so it must not serve either
+                    DamageFlag::of(&location.storage.path).set(&damage);
+                    return Err(error);
+                }
                 reached("a store does not fit its log");
-                log::error!(store = location.place(), error:% = error; "the store may lack its last commits; a node of a cluster replaces it with a copy; check the disk");
+                let outcome = "the store may lack its last commits; a node of a cluster replaces it with a copy";
+                record.found(&error.to_string(), outcome, 0);
             }
             Err(error) => return Err(error),
         }
@@ -70,29 +107,54 @@ pub(crate) fn open(
             applier.checkpoint(&[], None, 0)?;
         }
     }
+    applier.engine.skip_damaged_messages(writer.is_none());
     if !may_replicate {
         return Ok((applier.engine, None));
     }
-    let (local, engine) = Local::new(applier, writer, own.is_some(), location)?;
+    let (local, engine) = Local::new(
+        applier,
+        writer,
+        own.is_some(),
+        location,
+        checks,
+        record.clone(),
+    )?;
     Ok((Box::new(engine), Some(Arc::new(local))))
 }
 
-/// For `corqtt store`: applies the whole log to the engine in `path`, which may be a node's own or a follower's.
-pub(crate) fn apply_tail(engine: Box<dyn Engine>, path: &Path) -> anyhow::Result<Box<dyn Engine>> {
+/// For `corqtt store`: applies the whole log to the engine in `path`, which may be a node's own or a follower's. Also returns
+/// why the log is of no use, if it is damaged or missing.
+pub(crate) fn apply_tail(
+    engine: Box<dyn Engine>,
+    path: &Path,
+) -> anyhow::Result<(Box<dyn Engine>, Option<String>)> {
     let mut applier = Applier::new(engine)?;
-    if let Some(id) = applier.own() {
-        own_log(&mut applier, path, id)?;
-    } else if ReplicaLog::exists(path) && applier.applied() > 0 {
-        let log = ReplicaLog::open(path)?;
-        ensure!(
-            log.last_index() > 0,
-            "this copy was still being filled; use another one"
-        );
-        files().open(&path.join(DETACHED), Open::Truncate)?;
-        sync_names(&[path.to_owned()])?;
-        applier.catch_up(&log, log.last_index())?;
-    }
-    Ok(applier.engine)
+    let applied = match applier.own() {
+        Some(id) => own_log(&mut applier, path, id).map(drop),
+        None if ReplicaLog::exists(path) && applier.applied() > 0 => detach(&mut applier, path),
+        None => Ok(()),
+    };
+    let unfit = match applied {
+        Err(error) if error.is::<Unfit>() => Some(error.to_string()),
+        Err(error) => Some(
+            replica_damage(path)
+                .filter(|_| applier.engine.damage().is_none())
+                .ok_or(error)?,
+        ),
+        Ok(()) => None,
+    };
+    Ok((applier.engine, unfit))
+}
+
+fn detach(applier: &mut Applier, path: &Path) -> anyhow::Result<()> {
+    let log = ReplicaLog::open(path)?;
+    ensure!(
+        log.last_index() > 0,
+        "this copy was still being filled; use another one"
+    );
+    files().open(&path.join(DETACHED), Open::Truncate)?;
+    sync_names(&[path.to_owned()])?;
+    Ok(applier.catch_up(&log, log.last_index())?)
 }
 
 /// Replaces the node's own engine with the one that its adopter has filled, if there is one. The node's retained messages
@@ -114,9 +176,19 @@ pub(crate) fn take_back(
             exists(way, &directory),
             "it has another storage-way; start this node once more with that one"
         );
-        let log = ReplicaLog::open(&directory)?;
-        let mut applier = Applier::new(open_engine(way, &directory, options)?)?;
-        applier.catch_up(&log, log.last_index())?;
+        let open = || {
+            let log = ReplicaLog::open(&directory)?;
+            let mut applier = Applier::new(open_engine(way, &directory, options)?)?;
+            applier.catch_up(&log, log.last_index())?;
+            anyhow::Ok((log, applier))
+        };
+        let (log, mut applier) = match open() {
+            // it hands the store to another replica, which gives it back anew
+            Err(_) if replica_damage(&directory).is_some() => {
+                return Ok(files().remove_file(&note)?);
+            }
+            opened => opened?,
+        };
         if files().exists(&own) {
             copy_retained(&*open_engine(way, path, options)?, &mut *applier.engine)
                 .context("the retained messages cannot be copied")?;
@@ -138,6 +210,8 @@ pub(crate) fn take_back(
     if files().exists(&stale) {
         files().remove_dir_all(&stale)?;
     }
+    aside::discard(path)?;
+    sync_names(&names)?;
     files().remove_file(&note)?;
     sync_names(&names)
 }

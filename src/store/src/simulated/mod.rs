@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use corqtt_cluster::Replication;
+use corqtt_port::integrity::{DamageFlag, Scan};
 use corqtt_port::mailbox::{self, Receiver, Sender};
 use corqtt_port::paging::ToPager;
 use corqtt_port::simulation::Process;
@@ -19,13 +20,14 @@ use corqtt_settings::{ExtendedSettings, StorageWay};
 use corqtt_shards::{Restored, ToShard};
 
 use crate::calendar::{ALIVE, ALIVE_WALL};
+use crate::damage::Embedded;
 use crate::engine::{Result, Table, read_all};
 use crate::paging::Pagers;
 use crate::reads::{PageReader, Request};
 use crate::replicated::{self, Local};
 use crate::writer::{AnswerSender, ToWriter, Writer};
 use crate::{Opened, PersistentCounters};
-pub(crate) use journal::open_engine;
+pub(crate) use journal::{open_engine, salvage, verify_engine};
 pub use memory::{Disk, Disks};
 pub use stepped::SteppedWriter;
 
@@ -39,6 +41,7 @@ pub struct SimulatedStore {
     requests: mpsc::Receiver<Request>,
     reader: PageReader,
     local: Option<Arc<Local>>,
+    embedded: Option<Embedded>,
 }
 
 impl SimulatedStore {
@@ -77,6 +80,7 @@ impl SimulatedStore {
             .local
             .take()
             .inspect(|local| local.set_store_thread(to.clone()));
+        let embedded = opened.embedded.take();
         let counters = Arc::new(PersistentCounters::new(opened.counters));
         let answers = inboxes.iter().cloned().map(sender).collect();
         let writer = opened.into_writer(
@@ -92,6 +96,7 @@ impl SimulatedStore {
             requests,
             reader,
             local,
+            embedded,
         };
         Ok((store, writer, restored))
     }
@@ -108,6 +113,15 @@ impl SimulatedStore {
     /// See [`crate::StoreThread::replication`].
     pub fn replication(&self, node: &ExtendedSettings) -> Option<Arc<Replication>> {
         Some(self.local.clone()?.replication(node))
+    }
+
+    /// Does the scrubber's pass over the stores, as a thread of `process`.
+    pub fn scrub(&self, process: &dyn Process, replication: Option<Arc<Replication>>) {
+        if let Some(own) = self.embedded.clone() {
+            // damage shows in its flags
+            let pass = move || drop(own.verify(replication.as_deref(), &mut Scan::default()));
+            process.spawn_blocking(Box::new(pass));
+        }
     }
 
     /// Serves the reads that wait. Returns how many pages they got.
@@ -127,13 +141,15 @@ pub type NamedRow = (&'static str, Vec<u8>, Vec<u8>);
 /// The rows that all copies of a store agree on, after the whole log of the copy in `directory`: a node's `storage-path`, or
 /// that of a follower. This changes the copy's files, as `corqtt store dump` does.
 pub fn replicated_rows(way: StorageWay, directory: &Path) -> anyhow::Result<Vec<NamedRow>> {
-    let engine = replicated::apply_tail(open_engine(way, directory)?, directory)?;
+    let engine = open_engine(way, directory, DamageFlag::of(directory))?;
+    let (engine, unfit) = replicated::apply_tail(engine, directory)?;
+    anyhow::ensure!(unfit.is_none(), "{unfit:?}");
     let mut rows = Vec::new();
     for table in Table::ALL {
         read_all(&*engine, table, &[], |key, value| {
             // an idle store goes on committing its heartbeat
             let is_heartbeat = table == Table::Meta && [ALIVE, ALIVE_WALL].contains(&key);
-            if replicated::is_replicated(table, key) && !is_heartbeat {
+            if crate::row_scope::is_replicated(table, key) && !is_heartbeat {
                 rows.push((table.name(), key.to_vec(), value.to_vec()));
             }
             Result::Ok(())

@@ -22,9 +22,6 @@ const COMMITS_PER_INVARIANT_CHECK: u64 = 16;
 /// or they would slow down large tests.
 const INVARIANT_CHECK_BYTES_MAX: u64 = 1 << 20;
 
-/// With a shard's number, a key in [`Table::Meta`]: the start and, in the low `TOKEN_BITS`, the token of that shard's last
-/// batch that renamed a queue.
-const RENAMED: &[u8] = b"renamed/";
 const TOKEN_BITS: u32 = 40;
 
 impl Writer {
@@ -60,7 +57,7 @@ impl Writer {
                 self.disk_is_full(&why);
                 Ok(batches)
             }
-            broken @ (EngineError::Broken(_) | EngineError::Adopted) => Err(broken),
+            fatal => Err(fatal),
         }
     }
 
@@ -107,7 +104,7 @@ impl Writer {
         let mut edit = self.index.edit(&*self.engine, &mut writes);
         for Waiting { shard, batch, .. } in batches {
             // Renaming a queue twice would lose it, so such a batch leaves a mark. A retry skips what the mark covers.
-            let key = [RENAMED, &[*shard]].concat();
+            let key = [rows::RENAMED, &[*shard]].concat();
             let mark = u64::from(self.start) << TOKEN_BITS | batch.token.0;
             if self.full.is_some()
                 && let Some(stored) = self.engine.get(Table::Meta, &key)?

@@ -5,6 +5,8 @@ use std::io;
 
 use corqtt_port::doubles::Dice;
 
+use super::Harm;
+
 #[derive(Clone, Debug)]
 enum Change {
     Write(u64, Vec<u8>),
@@ -78,6 +80,22 @@ impl Content {
     fn change(&mut self, change: Change) {
         self.cached.apply(&change);
         self.unsynced.push(change);
+    }
+
+    pub(super) const fn has_bytes(&self) -> bool {
+        !self.cached.written.is_empty()
+    }
+
+    /// The kernel writes the file back first, so that no later sync undoes the damage.
+    pub(super) fn harm(&mut self, harm: Harm, dice: &mut Dice) {
+        let written = &self.cached.written;
+        let at = dice.roll() as usize % written.len();
+        self.change(match harm {
+            Harm::Bit => Change::Write(at as u64, vec![written[at] ^ 1 << (dice.roll() % 8)]),
+            Harm::Zeros => Change::Write(at as u64, vec![0; (written.len() - at).min(512)]),
+            Harm::Cut | Harm::Delete => Change::SetLen(at as u64),
+        });
+        self.sync();
     }
 
     pub(super) fn sync(&mut self) {

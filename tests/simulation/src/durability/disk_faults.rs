@@ -70,6 +70,10 @@ pub(super) fn plan(world: &mut World, faults: &mut Faults, during: (u64, u64)) -
             world.pick(&[Fault::Wipe(node, for_ms), Fault::Replace(node, for_ms)]),
         ));
     }
+    if world.chance(2) {
+        let damage = Fault::Damage(world.any_node(), world.chance(6));
+        planned.push((world.between(early), damage));
+    }
     let count = times(world, 4);
     let target = |_| {
         let paths: &[_] = if world.chance(3) { &RARE } else { &DELICATE };

@@ -22,7 +22,8 @@ use super::Options;
 use super::coverage::Coverage;
 use super::faults::{Fault, Faults, GONE_MS};
 use super::history::trace;
-use super::paths::Paths;
+use super::node::Node;
+use super::paths::{self, Paths};
 use super::world::{ConnectOptions, World};
 use super::{copies, overload};
 use client::{Client, Departure};
@@ -38,6 +39,9 @@ const CHECK_MS: u64 = 250;
 /// With copies: that time, within which stores may also have to go back to their nodes, and how much longer faults go on.
 const COPIES_SETTLE_MS: u64 = 60_000;
 const COPIES_TROUBLE_MS: u64 = 3_000;
+/// The passes of the scrubbers after damage.
+const SCRUBS: usize = 3;
+const SCRUB_EVERY_MS: u64 = 2_000;
 /// How long the run goes on after the last publishes, so that duplicates can arrive.
 const ECHO_MS: u64 = 1_000;
 /// Values of `holder-timeout`: longer than any run, or just below or above `dead-node-timeout`.
@@ -198,6 +202,9 @@ impl Durability {
             }
             self.faults.heal(&mut self.world)?;
             self.record.healed_ms = self.world.now_ms;
+            if !self.find_damage()? {
+                return Ok((self.summary(), self.broken_while_waiting()));
+            }
             if self.rest(0)? {
                 if self.pages_read() == 0 {
                     self.queue_for_sleepers()?;
@@ -226,6 +233,41 @@ impl Durability {
                 .chain(unpaged)
                 .collect(),
         ))
+    }
+
+    /// Has the scrubbers make a few passes, since a node may be restarting. Returns false if the damaged store has no
+    /// complete copy left, and its sessions wait.
+    fn find_damage(&mut self) -> anyhow::Result<bool> {
+        let Some((owner, hit_all)) = self.faults.damaged else {
+            return Ok(true);
+        };
+        for _ in 0..SCRUBS {
+            let end_ms = self.world.now_ms + SCRUB_EVERY_MS;
+            self.world.nodes.iter().for_each(Node::scrub);
+            while self.world.now_ms < end_ms {
+                self.turn(Self::come_back)?;
+            }
+        }
+        // one damaged copy is enough if other faults had left it the only one
+        let may_wait = hit_all || paths::has_reached("a store goes on with one copy");
+        let waits = may_wait && !self.rest(0)? && copies::has_waiting_store(&self.world, owner);
+        if waits {
+            paths::reach(owner, paths::WAITS);
+        }
+        Ok(!waits)
+    }
+
+    /// The violations of the invariants that hold although messages have yet to arrive.
+    fn broken_while_waiting(&mut self) -> Vec<String> {
+        self.record.faults.clone_from(&self.faults.planned);
+        self.record.faults.sort_by_key(|(at_ms, _)| *at_ms);
+        let mut broken = invariants::broken(&self.record, &self.clients);
+        broken.retain(|line| {
+            !["connected:", "kept:", "wills-kept:"]
+                .iter()
+                .any(|of| line.starts_with(of))
+        });
+        broken
     }
 
     /// Gives each node a retained message, which it has to keep when its store comes back from an adopter.

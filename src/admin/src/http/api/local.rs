@@ -11,6 +11,7 @@ pub(super) mod membership;
 pub(super) mod queue;
 pub(super) mod ranking;
 pub(super) mod retained;
+pub(super) mod scrub;
 pub(super) mod system;
 pub(super) mod topics;
 pub(super) mod traces;
@@ -100,6 +101,9 @@ pub(crate) enum NodeRequest {
     System,
     /// The Raft id of a store's node.
     CopyAge(u64),
+    Scrub {
+        begins: bool,
+    },
 }
 
 impl NodeRequest {
@@ -125,6 +129,7 @@ impl NodeRequest {
                 | Self::TraceEvents { .. }
                 | Self::System
                 | Self::CopyAge(_)
+                | Self::Scrub { .. }
         )
     }
 
@@ -236,6 +241,7 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
             let after_us = after.get(&membership::own_name(sources));
             json!(traces::read(sources, id, after_us.copied().unwrap_or(0))?)
         }
+        NodeRequest::Scrub { begins } => json!(scrub::report(sources, *begins)),
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

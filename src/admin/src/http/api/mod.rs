@@ -26,6 +26,7 @@ pub(crate) mod peers;
 mod publish;
 mod publishers;
 mod retained;
+mod scrub;
 mod statistics;
 mod stores;
 mod stream;
@@ -60,6 +61,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(live::routes())
         .merge(nodes::routes())
         .merge(stores::routes())
+        .merge(scrub::routes())
         .merge(backup::routes())
         .merge(joining::routes())
         .merge(drain::routes())

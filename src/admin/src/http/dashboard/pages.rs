@@ -52,6 +52,7 @@ pub(super) fn overview(_: &Context) -> Page {
                 (chart("commit", "Store commit, p99"))
                 (chart("backlog", "Store backlog, operations"))
                 (chart("size", "Store size"))
+                (chart("free", "Free disk space"))
                 (chart("queued", "Stored queues, messages"))
                 (chart("queued-bytes", "Stored queues, size"))
             }
@@ -103,6 +104,11 @@ pub(super) fn nodes(context: &Context) -> Page {
         ("copies", "Copies", ""),
         ("safety", "One more loss", ""),
     ];
+    let scrubs = [
+        ("node", "Node", ""),
+        ("pass", "Last scrub", ""),
+        ("findings", "Damage found", ""),
+    ];
     let links = [
         ("from", "From", ""),
         ("to", "To", ""),
@@ -123,6 +129,13 @@ pub(super) fn nodes(context: &Context) -> Page {
                     (text("Gossip address", "addr", "10.0.0.4:7946"))
                     (submit("Join"))
                 }
+            }
+        }
+        (table("scrubs", "Stored data", &scrubs))
+        @if context.is_admin {
+            form id="scrub" class="panel inline" method="post" {
+                p class="hint" { "Each node verifies all that it has stored once a day." }
+                (submit("Scrub now"))
             }
         }
     };

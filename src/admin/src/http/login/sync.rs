@@ -17,6 +17,7 @@ use anyhow::{Context, ensure};
 use corqtt_cluster::Proposer;
 use corqtt_platform::blocking::blocking;
 use corqtt_port::atomic_file::Durability;
+use corqtt_port::integrity::{matches_checksum, with_checksum};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -307,7 +308,7 @@ impl AccountSync {
         let is_exported = self.export(durability).await;
         let (path, bytes) = (
             self.directory.join(STATE_FILE),
-            serde_json::to_vec(&self.state)?,
+            with_checksum(&serde_json::to_string(&self.state)?),
         );
         let password_file = self.directory.join(PASSWORD_FILE);
         let is_password_needed = self.state.accounts.has_initial_password();
@@ -316,7 +317,7 @@ impl AccountSync {
                 // the file has usually been removed already
                 let _ = std::fs::remove_file(password_file);
             }
-            users::write_private(&path, &bytes, durability)
+            users::write_private(&path, bytes.as_bytes(), durability)
                 .with_context(|| format!("cannot write {}", path.display()))
         });
         match written.await {
@@ -414,7 +415,7 @@ pub(super) fn create_files(
     };
     users::write_private(
         &directory.join(STATE_FILE),
-        &serde_json::to_vec(&state)?,
+        with_checksum(&serde_json::to_string(&state)?).as_bytes(),
         Durability::Synced,
     )
 }
@@ -425,7 +426,9 @@ fn read_state(path: &Path) -> anyhow::Result<Option<State>> {
         Err(error) if users::is_missing(&error) => return Ok(None),
         read => read.with_context(|| format!("cannot read {shown}"))?,
     };
-    let state = serde_json::from_slice(&bytes).ok();
+    let state = serde_json::from_slice(&bytes)
+        .ok()
+        .filter(|_| matches_checksum(&bytes));
     let state = state
         .filter(|state: &State| state.format == STATE_FORMAT && !state.accounts.key().is_empty());
     state

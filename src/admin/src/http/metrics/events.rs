@@ -12,7 +12,8 @@ use super::Page;
 type OfBuffer = fn(&Metrics) -> u64;
 
 #[rustfmt::skip]
-const GAUGES: [(&str, &str, OfBuffer); 4] = [
+const GAUGES: [(&str, &str, OfBuffer); 5] = [
+    ("corqtt_webhook_buffer_lost_bytes", "bytes of events that damage to the buffer's file has cost since start", |of| of.lost_bytes.load(Relaxed)),
     ("corqtt_webhook_up", "0 if the webhook's last request has failed", |of| of.is_up.load(Relaxed).into()),
     ("corqtt_webhook_buffer_bytes", "bytes of events that wait for the receiver", |of| of.backlog.total_bytes()),
     ("corqtt_webhook_buffer_disk_bytes", "the part of these bytes that is on disk", |of| of.disk_bytes.load(Relaxed)),

@@ -11,6 +11,9 @@ use crate::http::history::{Reading, SPAN_SECS, Sample};
 use crate::http::sources::Sources;
 use crate::shard_queries::Phase;
 
+/// Damage counts as a problem for a day, even if it is repaired.
+const DAMAGE_SHOWN_MS: u64 = 24 * 3600 * 1000;
+
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct HistoryQuery {
@@ -61,6 +64,8 @@ pub(crate) async fn report(sources: &Sources, query: HistoryQuery) -> Result<Nod
 
 fn problems(sources: &Sources) -> Vec<String> {
     let (cluster, store) = (sources.cluster.as_ref(), sources.store.as_deref());
+    let scrub = store.and_then(|store| Some(store.scrubber()?.status()));
+    let is_recent = |at_ms: u64| at_ms + DAMAGE_SHOWN_MS > corqtt_port::kernel::wall_ms();
     let checks = [
         (
             matches!(sources.queries.phase(), Phase::Draining | Phase::Over),
@@ -77,6 +82,17 @@ fn problems(sources: &Sources) -> Vec<String> {
         (
             store.is_some_and(|store| store.full.load(Ordering::Relaxed) > 0),
             "its store is full, so publishes that need the store are refused",
+        ),
+        (
+            store.is_some_and(|store| store.disk_low.load(Ordering::Relaxed) > 0),
+            "the disk of its store is nearly full",
+        ),
+        (
+            scrub.is_some_and(|of| {
+                of.damaged_copies > 0
+                    || of.findings.last().is_some_and(|last| is_recent(last.at_ms))
+            }),
+            "it has found damaged data, which the Nodes page lists",
         ),
         (
             store.is_some_and(|store| store.state() == "unreadable"),

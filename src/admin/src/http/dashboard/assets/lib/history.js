@@ -26,7 +26,7 @@ import { context, getFromNodes } from './api.js';
  * @property {Load} total
  * @property {Load[]} [shards]
  * @property {number} memory_bytes
- * @property {{bytes: number, backlog: number, queued_messages?: number, queued_bytes?: number, commit_p99_us?: number}} [store]
+ * @property {{bytes: number, backlog: number, queued_messages?: number, queued_bytes?: number, disk_free_bytes?: number, commit_p99_us?: number}} [store]
  */
 /**
  * @typedef {object} History

@@ -7,7 +7,7 @@ import { bytes, count, duration, plural } from '../lib/format.js';
 import { notify, onSubmit, openDialog, optionalForm } from '../lib/forms.js';
 import { Poller, refreshAll } from '../lib/poll.js';
 import { fillTable, showMissing } from '../lib/table.js';
-import { actions, button, finding, findingList, link, muted, status, tag } from '../lib/widgets.js';
+import { actions, button, finding, findingList, link, literal, muted, status, tag, time } from '../lib/widgets.js';
 
 /**
  * @typedef {object} Member
@@ -21,6 +21,8 @@ import { actions, button, finding, findingList, link, muted, status, tag } from 
  */
 /** @typedef {{clients_connected: number, version: string, uptime: number}} Statistics */
 /** @typedef {{peer: string, state: string, outbox_messages: number, outbox_bytes: number}} Link */
+/** @typedef {{found_at: string, damage: string, outcome: string}} Damage */
+/** @typedef {{node: string, running: boolean, last_pass: {ended_at: string, bytes: number} | null, findings: Damage[]}} Scrub */
 /** @typedef {{node: string, state: string, lag_bytes: number | null}} StoreCopy */
 /** @typedef {{node: string, leader: string, copies: StoreCopy[], adopted: boolean, complete: boolean, survives_loss: boolean}} Store */
 
@@ -186,6 +188,27 @@ async function showSingleNode(signal) {
   fillTable(find('#members'), [{ key: '', cells }], '');
 }
 
+/** @param {Damage} found */
+function damageLine({ found_at: at, damage, outcome }) {
+  return h('div', {}, status('bad', 'damaged'), ' ', time(at), ' ', literal(damage, 400), ' ', muted(outcome));
+}
+
+/** @param {AbortSignal} signal */
+async function showScrubs(signal) {
+  /** @type {Scrub[]} */
+  const scrubs = await get('/api/v1/scrub', {}, signal);
+  const rows = scrubs.map(({ node, running, last_pass: pass, findings }) => ({
+    key: node,
+    cells: {
+      node,
+      pass: h('span', {}, pass ? time(pass.ended_at) : muted('none yet'), ' ', pass ? muted(bytes(pass.bytes)) : '', ' ', running && tag('running')),
+      findings: findings.length > 0 ? h('div', {}, ...findings.map(damageLine)) : status('good', 'none'),
+    },
+  }));
+  fillTable(find('#scrubs'), rows, 'Only redb and fjall stores are scrubbed.');
+}
+
+new Poller(find('#scrubs'), 2000, showScrubs);
 new Poller(find('#members'), 2000, context.isCluster ? showMembers : showSingleNode);
 if (context.isCluster) new Poller(find('#links'), 2000, showLinks);
 
@@ -195,6 +218,15 @@ if (join) {
     await send('POST', '/api/v1/cluster/nodes', node);
     join.reset();
     notify(`${node.name} is joining.`);
+    refreshAll();
+  });
+}
+
+const scrub = optionalForm('#scrub');
+if (scrub) {
+  onSubmit(scrub, async () => {
+    await send('POST', '/api/v1/scrub');
+    notify('The nodes are verifying their data.');
     refreshAll();
   });
 }

@@ -101,6 +101,7 @@ const CHARTS = [
   ['commit', { format: latency, emptyText: 'No commits' }, (times) => byNode(times, ({ store }) => store?.commit_p99_us)],
   ['backlog', { format: short }, (times) => byNode(times, ({ store }) => store?.backlog)],
   ['size', { format: bytes, isBinary: true }, (times) => byNode(times, ({ store }) => store?.bytes)],
+  ['free', { format: bytes, isBinary: true, emptyText: 'Not on this disk' }, (times) => byNode(times, ({ store }) => store?.disk_free_bytes)],
   ['queued', { format: short }, (times) => byNode(times, ({ store }) => store?.queued_messages)],
   ['queued-bytes', { format: bytes, isBinary: true }, (times) => byNode(times, ({ store }) => store?.queued_bytes)],
 ];

@@ -2,13 +2,20 @@
 //! The fjall engine: a log-structured merge tree in a directory. A commit is one batch in its journal. A torn batch at
 //! the journal's end is cut off before the database is opened.
 
+mod files;
+mod journal;
+mod names;
+mod reclaim;
+mod salvage;
+
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corqtt_platform::page_cache::forget_unwritten;
+use corqtt_port::integrity::{DamageFlag, Scan, SyncMark, damaged};
 use fjall::compaction::Leveled;
 use fjall::config::{FilterPolicy, PartitioningPolicy, PinningPolicy};
 use fjall::{
@@ -17,15 +24,15 @@ use fjall::{
 };
 use lsm_tree::Guard;
 
-use super::budget::Budget;
+use super::budget::{Budget, EngineOptions};
 use super::engine::{
     Each, Engine, EngineError, KEY_BYTES_MAX, Reader, Result, Revoker, Row, Rows, Snapshot, Span,
-    SpanRows, Table, Walk, probe,
+    SpanRows, Table, Walk, note_damage, probe,
 };
-use super::journal::cut_torn_end;
-use super::reserve::{RESERVE_BYTES, Reserve};
-
-pub(crate) const DIRECTORY: &str = "fjall";
+pub(crate) use files::verify;
+pub(crate) use names::DIRECTORY;
+use reclaim::{BULK_TABLES, Reclaimer};
+pub(crate) use salvage::salvage;
 
 /// A commit waits for flushes while the memtables take more than this many times their limit. One large commit takes nearly
 /// three, and its flush has to overlap with the next.
@@ -40,47 +47,76 @@ const POISONINGS_MAX: u32 = 5;
 /// One thread flushes while another compacts. The first passes requests for compactions on, and would spin without a third
 /// to take them.
 const WORKERS: usize = 3;
-/// After a table's major compaction, the next one waits this many times as long as it took.
-const RECLAIM_PAUSES: u32 = 3;
-/// The pause after a major compaction was skipped because the disk had no space for the table's copy.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
-/// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
-const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
 /// A value of a bulk table lies in a blob file from this size on.
 const BLOB_BYTES_MIN: u32 = 256;
-/// A blob file is rewritten once this part of it is deleted.
-const STALE_PART: f32 = 0.75;
+/// A blob file is rewritten once this part of it is deleted, which keeps the files below 1.5 times their live rows.
+const STALE_PART: f32 = 0.3;
+/// One compaction rewrites this part of such files, rounded down. It holds up the other compactions, and needs room for its copies.
+const REWRITTEN_PART: f32 = 0.34;
+/// So the two stale files that no compaction takes are small.
+const BLOB_FILE_BYTES: u64 = 16 << 20;
 /// The size of the files with the keys of tables that grow with the queues. A flush has few keys, but of all queues, so
 /// every few flushes the whole first level is rewritten. That level has four such files.
 const BULK_FILE_BYTES: u64 = 1 << 20;
-/// Space is reclaimed unasked once the deleted rows of the bulk tables are estimated at this size, and at half of the tables.
-const GARBAGE_BYTES_MIN: u64 = 64 << 20;
-/// A major compaction holds up the ordinary ones, and after 30 flushes the commits. It therefore waits until less than a
-/// memtable has been written for `QUIET`, once for each `QUICK_COMPACTION_KEYS` of its table.
-const QUICK_COMPACTION_KEYS: usize = 1 << 20;
-const QUIET: Duration = Duration::from_millis(250);
-/// What a row, also a removed one, takes in a memtable beside its key and value.
-const MEMTABLE_ROW_BYTES: usize = 64;
+/// fjall does not say which journal it writes.
+const JOURNALS_LISTED_EVERY: Duration = Duration::from_millis(100);
+/// Table files are verified before each open up to this size, and beyond it after crashes.
+const VERIFIED_AHEAD_BYTES: u64 = 64 << 20;
 
-/// The tables for other threads; empty while the database is closed.
-#[derive(Clone, Default)]
-struct Shared(Arc<RwLock<Vec<Keyspace>>>);
+/// What other threads share with the engine.
+#[derive(Clone)]
+struct Shared {
+    /// Empty while the database is closed.
+    keyspaces: Arc<RwLock<Vec<Keyspace>>>,
+    /// See [`Engine::skip_damaged_messages`].
+    skips_damage: Arc<AtomicBool>,
+    flag: DamageFlag,
+}
 
 impl Shared {
     fn set(&self, keyspaces: &[Keyspace]) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keyspaces.to_vec();
+        *(self.keyspaces.write()).unwrap_or_else(PoisonError::into_inner) = keyspaces.to_vec();
     }
 
     fn with<T>(&self, table: Table, read: impl FnOnce(&Keyspace) -> Result<T>) -> Result<T> {
-        let keyspaces = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        read(keyspaces.get(table as usize).ok_or_else(closed)?)
+        let keyspaces = (self.keyspaces.read()).unwrap_or_else(PoisonError::into_inner);
+        let keyspace = keyspaces.get(table as usize).ok_or_else(closed)?;
+        noted(&self.flag, keyspace, read(keyspace))
     }
+
+    fn skips(&self, error: &fjall::Error) -> bool {
+        is_damage(error) && self.skips_damage.load(Ordering::Relaxed)
+    }
+
+    /// Passes a damaged value that is to be skipped as an empty one.
+    fn scan(&self, rows: impl Fn() -> fjall::Iter, has_values: bool, each: Each<'_>) -> Result<()> {
+        for (at, row) in rows().enumerate() {
+            let (key, value) = match row.into_inner_if(|_| has_values) {
+                // the key is intact if only its blob is damaged
+                Err(error) if self.skips(&error) => (rows().nth(at).ok_or(error)?.key()?, None),
+                read => read?,
+            };
+            if each(&key, value.as_deref().unwrap_or_default()).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Names the keyspace in an outcome that is damage, since fjall names no file, and sets the flag.
+fn noted<T>(flag: &DamageFlag, keyspace: &Keyspace, outcome: Result<T>) -> Result<T> {
+    let named = outcome.map_err(|error| match error {
+        EngineError::Damaged(how) => damaged(keyspace.path(), &how).into(),
+        error => error,
+    });
+    note_damage(flag, named)
 }
 
 impl Reader for Shared {
     fn scan_from(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
         self.with(table, |keyspace| {
-            scan_tolerantly(|| keyspace.range(from..), true, each)
+            scan(keyspace, Bound::Included(from), each)
         })
     }
 }
@@ -91,7 +127,10 @@ impl Rows for Shared {
             return Ok(None);
         }
         self.with(table, |keyspace| match keyspace.get(key) {
-            Err(error) if table == Table::Bodies && is_damage(&error) => Ok(Some(Vec::new())),
+            Err(error) if table == Table::Bodies && self.skips(&error) => {
+                // this fails if more than the blob is damaged
+                Ok(keyspace.contains_key(key)?.then(Vec::new))
+            }
             read => Ok(read?.map(|value| value.to_vec())),
         })
     }
@@ -100,7 +139,7 @@ impl Rows for Shared {
         self.with(table, |keyspace| {
             let rows = |span: &Span| {
                 span.collect(|each| {
-                    scan_tolerantly(
+                    self.scan(
                         || keyspace.range(span.from..=span.end),
                         span.has_values,
                         each,
@@ -116,31 +155,23 @@ fn closed() -> EngineError {
     EngineError::Broken("the database was not reopened after an error".to_owned())
 }
 
-const fn is_damage(error: &fjall::Error) -> bool {
-    use fjall::LsmError::{ChecksumMismatch, InvalidHeader};
-    matches!(
-        error,
-        fjall::Error::Storage(ChecksumMismatch { .. } | InvalidHeader(_))
-    )
-}
-
-/// Passes a damaged value as an empty one.
-fn scan_tolerantly(rows: impl Fn() -> fjall::Iter, has_values: bool, each: Each<'_>) -> Result<()> {
-    for (at, row) in rows().enumerate() {
-        let (key, value) = match row.into_inner_if(|_| has_values) {
-            // the key is intact if only its blob is damaged
-            Err(error) if is_damage(&error) => (rows().nth(at).ok_or(error)?.key()?, None),
-            read => read?,
-        };
-        if each(&key, value.as_deref().unwrap_or_default()).is_break() {
-            break;
+/// The errors of lsm-tree that do not come from the operating system are all about the bytes that it has read.
+fn is_damage(error: &fjall::Error) -> bool {
+    use fjall::Error::{Io, KeyspaceDeleted, Locked, Poisoned, Storage};
+    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    match error {
+        // a seek to the trailer of a file that is too short fails with EINVAL
+        Io(error) | Storage(fjall::LsmError::Io(error)) => {
+            matches!(error.kind(), InvalidData | NotFound | UnexpectedEof)
+                || error.raw_os_error() == Some(libc::EINVAL)
         }
+        KeyspaceDeleted | Locked | Poisoned => false,
+        _ => true,
     }
-    Ok(())
 }
 
 /// The options of a table, which are fixed when it is created.
-fn options(table: Table) -> KeyspaceCreateOptions {
+fn table_options(table: Table) -> KeyspaceCreateOptions {
     let mut options = KeyspaceCreateOptions::default();
     if BULK_TABLES.contains(&table) || table == Table::References {
         // nothing that grows with the number of rows stays in memory
@@ -156,6 +187,8 @@ fn options(table: Table) -> KeyspaceCreateOptions {
         let blobs = KvSeparationOptions::default()
             .separation_threshold(BLOB_BYTES_MIN)
             .staleness_threshold(STALE_PART)
+            .age_cutoff(REWRITTEN_PART)
+            .file_target_size(BLOB_FILE_BYTES)
             .compression(CompressionType::None);
         options = options.with_kv_separation(Some(blobs));
     }
@@ -169,6 +202,10 @@ fn options(table: Table) -> KeyspaceCreateOptions {
 struct Open {
     keyspaces: Vec<Keyspace>,
     database: Database,
+    mark: SyncMark,
+    /// The newest journal that is known, and the lowest number that its next batch can have.
+    written: [u64; 2],
+    listed_at: Instant,
 }
 
 impl Open {
@@ -222,43 +259,17 @@ pub(crate) struct Fjall {
     revoker: Revoker,
     /// The number of journals at the last commit.
     journals: usize,
-    garbage: Garbage,
     /// Failures of fjall's background threads on a disk with free space, since the last successful commit.
     poisonings: u32,
-    reclaiming: Reclaiming,
+    reclaimer: Reclaimer,
     budget: Budget,
-}
-
-/// Estimates what deleted rows take in the bulk tables. fjall finds that out only by compacting them.
-#[derive(Clone, Copy)]
-struct Garbage {
-    /// Rows that were removed since the last round of compactions began.
-    removed_rows: u64,
-    /// The bytes committed since `busy_at`, and when a memtable's worth was last complete.
-    written_bytes: u64,
-    busy_at: Instant,
-}
-
-/// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
-struct Reclaiming {
-    /// Rows outside the meta table may have changed since the last round of compactions began.
-    is_behind: bool,
-    /// The tables that this round has yet to compact. The largest is at the end, and is compacted first.
-    left: Vec<Table>,
-    /// Compacts one table in the background, and returns how long that took.
-    thread: Option<JoinHandle<Duration>>,
-    rests_until: Instant,
-}
-
-impl Reclaiming {
-    fn is_running(&self) -> bool {
-        let thread = self.thread.as_ref();
-        thread.is_some_and(|thread| !thread.is_finished())
-    }
 }
 
 impl From<fjall::Error> for EngineError {
     fn from(error: fjall::Error) -> Self {
+        if is_damage(&error) {
+            return Self::Damaged(error.to_string());
+        }
         let mut cause: &(dyn std::error::Error + 'static) = &error;
         loop {
             if let Some(error) = cause.downcast_ref() {
@@ -273,10 +284,16 @@ impl From<fjall::Error> for EngineError {
 }
 
 impl Fjall {
-    /// Opens the database below `directory`. `synced` says that the previous process synced each commit before it wrote the next
-    /// one.
-    pub(crate) fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Self> {
-        let (open, shared) = (open(directory, synced, budget)?, Shared::default());
+    /// Opens the database below `directory`, or creates it if it is missing.
+    pub(crate) fn open(directory: &Path, options: EngineOptions, flag: DamageFlag) -> Result<Self> {
+        let (open, shared) = (
+            open(directory, options)?,
+            Shared {
+                keyspaces: Arc::default(),
+                skips_damage: Arc::default(),
+                flag: flag.clone(),
+            },
+        );
         shared.set(&open.keyspaces);
         Ok(Self {
             directory: directory.to_owned(),
@@ -284,24 +301,27 @@ impl Fjall {
             shared,
             revoker: Revoker::default(),
             journals: 1,
-            garbage: Garbage {
-                removed_rows: 0,
-                written_bytes: 0,
-                busy_at: Instant::now(),
-            },
-            budget,
+            budget: options.budget,
             poisonings: 0,
-            reclaiming: Reclaiming {
-                is_behind: true,
-                left: Vec::new(),
-                thread: None,
-                rests_until: Instant::now(),
-            },
+            reclaimer: Reclaimer::new(directory, flag),
         })
     }
 
     fn opened(&self) -> Result<&Open> {
         self.open.as_ref().ok_or_else(closed)
+    }
+
+    /// Notes that all batches are synced. A journal that fjall has begun meanwhile is empty as far as the mark knows.
+    fn mark_synced(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        open.mark.set(open.written);
+        if open.listed_at.elapsed() >= JOURNALS_LISTED_EVERY {
+            open.listed_at = Instant::now();
+            let journals = journal::all(&self.directory.join(DIRECTORY)).unwrap_or_default();
+            if let Some((newest, _)) = journals.last().filter(|of| of.0 > open.written[0]) {
+                open.written = [*newest, 0];
+            }
+        }
     }
 
     /// Called after a commit, so that the disk is busy while the next commit's rows are built. A flush cannot begin during a
@@ -316,36 +336,16 @@ impl Fjall {
         started.and(limited).map_err(|error| self.failed(error))
     }
 
-    /// Starts a major compaction, which copies a table without its deleted rows. The disk must hold both copies meanwhile.
-    fn start_compaction(&mut self, keyspace: Keyspace) {
-        // only the live quarter of some blob files is copied
-        let copied = keyspace.disk_space() / if keyspace.is_kv_separated() { 8 } else { 1 };
-        let needed = copied + RESERVE_BYTES;
-        if Reserve::new(&self.directory, RESERVE_BYTES).disk_lacks(needed) {
-            log::warn!(table = &**keyspace.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
-            self.reclaiming.rests_until = Instant::now() + NO_ROOM_PAUSE;
-            return;
-        }
-        let run = move || {
-            let begun = Instant::now();
-            if let Err(error) = compact_table(&keyspace) {
-                log::warn!(table = &**keyspace.name(), error:% = error; "cannot reclaim the space of deleted rows: the table's compaction failed");
-            }
-            begun.elapsed()
-        };
-        let thread = std::thread::Builder::new().name("store-tidy".to_owned());
-        match thread.spawn(run) {
-            Ok(thread) => self.reclaiming.thread = Some(thread),
-            Err(error) => {
-                log::warn!(error:% = error; "cannot start the thread that compacts the store")
-            }
-        }
+    fn verify(&self) -> Result<()> {
+        let verified = verify(&self.directory.join(DIRECTORY), &mut Scan::default());
+        let verified = verified.and_then(|bad_blob| bad_blob.map_or(Ok(()), Err));
+        Ok(self.shared.flag.note(verified)?)
     }
 
     /// Closes the database, whose journal may be torn now, and classifies the error.
     ///
-    /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error counts as
-    /// `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
+    /// `Poisoned` does not say why a background thread failed. Unless a file is damaged, the disk may have been full for a moment,
+    /// so the error counts as `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
         self.revoker.revoke();
         self.shared.set(&[]);
@@ -353,8 +353,8 @@ impl Fjall {
         if !matches!(error, fjall::Error::Poisoned) {
             return error.into();
         }
-        if let Err(full) = probe(&self.directory) {
-            return full;
+        if let Err(error) = probe(&self.directory).and_then(|()| self.verify()) {
+            return error;
         }
         self.poisonings += 1;
         let text = "one of fjall's threads failed".to_owned();
@@ -366,24 +366,56 @@ impl Fjall {
     }
 }
 
-fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Open> {
-    let directory = directory.join(DIRECTORY);
-    cut_torn_end(&directory, synced).map_err(|error| EngineError::of_io(&error))?;
-    let database = Database::builder(directory)
+fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
+    let (directory, budget) = (directory.join(DIRECTORY), options.budget);
+    let (mut written, is_new) = ([0; 2], !directory.exists());
+    if !is_new {
+        let table_bytes_max = if options.checks {
+            u64::MAX
+        } else {
+            VERIFIED_AHEAD_BYTES
+        };
+        files::verify_before_open(&directory, table_bytes_max)?;
+        written = journal::recover(&directory, options.synced)?;
+    }
+    let named = |error: fjall::Error| match is_damage(&error) {
+        true => damaged(&directory, &error.to_string()).into(),
+        false => EngineError::from(error),
+    };
+    let database = Database::builder(&directory)
         .cache_size(budget.cache_bytes() as u64)
         .max_journaling_size(JOURNALS_BYTES_MAX)
         .journal_compression(CompressionType::None)
         .worker_threads(WORKERS)
         .max_cached_files(Some(budget.files()))
-        .open()?;
-    let open = |table: Table| database.keyspace(table.name(), || options(table));
+        .open()
+        .map_err(named)?;
+    // tables are created in order, and before the first row of format 4
+    let missing = Table::ALL
+        .into_iter()
+        .find(|table| !database.keyspace_exists(table.name()));
+    if let Some(table) = missing.filter(|_| !is_new)
+        && (table < Table::Queues
+            || database.keyspace_count() > table as usize
+            || SyncMark::read(&directory) > [0; 2])
+    {
+        let how = format!("its table {} is missing", table.name());
+        return Err(damaged(&directory, &how).into());
+    }
+    let open = |table: Table| database.keyspace(table.name(), || table_options(table));
     let keyspaces = Table::ALL
         .into_iter()
         .map(open)
         .collect::<fjall::Result<_>>()?;
+    // fjall has synced the journal
+    let mark = SyncMark::open(&directory);
+    mark.set(written);
     Ok(Open {
         keyspaces,
         database,
+        mark,
+        written,
+        listed_at: Instant::now(),
     })
 }
 
@@ -397,15 +429,6 @@ fn read(rows: fjall::Iter, each: Each<'_>) -> Result<()> {
         if each(&key, &value).is_break() {
             break;
         }
-    }
-    Ok(())
-}
-
-/// Copies a table without its deleted rows. One compaction only counts the deleted blobs, and the next one frees their files.
-fn compact_table(keyspace: &Keyspace) -> fjall::Result<()> {
-    keyspace.major_compact()?;
-    if keyspace.tree.stale_blob_bytes() > 0 {
-        keyspace.major_compact()?;
     }
     Ok(())
 }
@@ -432,19 +455,38 @@ impl Engine for Fjall {
     fn ready(&mut self) -> Result<bool> {
         let was_closed = self.open.is_none();
         if was_closed {
-            if self.reclaiming.is_running() {
+            if self.reclaimer.is_running() {
                 let text = "a table's compaction is still running".to_owned();
                 return Err(EngineError::Full(text));
             }
             let directory = self.directory.join(DIRECTORY);
-            forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
+            self.shared.flag.check()?;
+            if !directory.exists() {
+                (self.shared.flag).note(Err(damaged(&directory, "it is missing")))?;
+            }
+            forget_unwritten(&directory)?;
             // `synced` is false so that the journal is cut at its first bad batch: a failed write may have left several batches
             // there, none of them acknowledged
-            self.open = Some(open(&self.directory, false, self.budget)?);
+            let options = EngineOptions {
+                budget: self.budget,
+                ..EngineOptions::default()
+            };
+            self.open = Some(note_damage(
+                &self.shared.flag,
+                open(&self.directory, options),
+            )?);
             self.shared.set(&self.opened()?.keyspaces);
-            self.reclaiming.is_behind = true;
+            self.reclaimer.forget_progress();
         }
         Ok(was_closed)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.shared.flag.reason().map(Into::into)
+    }
+
+    fn skip_damaged_messages(&self, skips: bool) {
+        self.shared.skips_damage.store(skips, Ordering::Relaxed);
     }
 
     fn probe_space(&self) -> Result<()> {
@@ -453,11 +495,12 @@ impl Engine for Fjall {
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
         self.opened()?.await_flushes(self.budget.memtable_bytes());
-        let mut garbage = self.garbage;
         let Open {
             keyspaces,
             database,
-        } = self.opened()?;
+            written,
+            ..
+        } = self.open.as_mut().ok_or_else(closed)?;
         // Without a persist mode, the batch would stay in a buffer of this process. `SyncData` also syncs the file's
         // size and extents.
         let mode = if durable {
@@ -466,16 +509,11 @@ impl Engine for Fjall {
             PersistMode::Buffer
         };
         let mut batch = database.batch().durability(Some(mode));
-        let mut changes = false;
         // Readers see a batch while it is applied. A record must not stop naming a message in flight before that message has
         // left its chunk, so the records go last.
         let (records, others): (Vec<_>, Vec<_>) = rows.partition(|row| row.0 == Table::Queues);
         for (table, key, value) in others.into_iter().chain(records) {
-            // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
-            changes |= table != Table::Meta;
-            garbage.removed_rows += u64::from(value.is_none() && BULK_TABLES.contains(&table));
-            garbage.written_bytes +=
-                (MEMTABLE_ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len)) as u64;
+            self.reclaimer.count((table, key, value));
             let keyspace = &keyspaces[table as usize];
             match value {
                 Some(value) => batch.insert(keyspace, key, value),
@@ -485,12 +523,13 @@ impl Engine for Fjall {
         if batch.is_empty() {
             return Ok(());
         }
+        // the batch gets at least this number, in this journal or a later one
+        written[1] = database.seqno() + 1;
         batch.commit().map_err(|error| self.failed(error))?;
-        if garbage.written_bytes >= self.budget.memtable_bytes() {
-            (garbage.written_bytes, garbage.busy_at) = (0, Instant::now());
+        if durable {
+            self.mark_synced();
         }
-        self.garbage = garbage;
-        self.reclaiming.is_behind |= changes;
+        self.reclaimer.committed(self.budget.memtable_bytes());
         // as after a failed sync, an error here leaves the rows on disk
         self.start_flushes()?;
         self.poisonings = 0;
@@ -499,7 +538,9 @@ impl Engine for Fjall {
 
     fn sync(&mut self) -> Result<()> {
         let synced = self.opened()?.database.persist(PersistMode::SyncAll);
-        synced.map_err(|error| self.failed(error))
+        synced.map_err(|error| self.failed(error))?;
+        self.mark_synced();
+        Ok(())
     }
 
     fn always_syncs(&self) -> bool {
@@ -516,7 +557,8 @@ impl Engine for Fjall {
             Some(begin) if from.len() > KEY_BYTES_MAX => Bound::Excluded(begin),
             _ => Bound::Included(from),
         };
-        scan(&self.opened()?.keyspaces[table as usize], start, each)
+        let keyspace = &self.opened()?.keyspaces[table as usize];
+        noted(&self.shared.flag, keyspace, scan(keyspace, start, each))
     }
 
     /// Uses fjall's bounded prefix scan. An unbounded scan would step over all deleted rows after the prefix's last row.
@@ -524,16 +566,19 @@ impl Engine for Fjall {
         if prefix.len() > KEY_BYTES_MAX {
             return Ok(());
         }
-        read(
-            self.opened()?.keyspaces[table as usize].prefix(prefix),
-            each,
+        let keyspace = &self.opened()?.keyspaces[table as usize];
+        noted(
+            &self.shared.flag,
+            keyspace,
+            read(keyspace.prefix(prefix), each),
         )
     }
 
     fn walk(&self, table: Table) -> Result<Option<Walk>> {
         let keyspace = self.opened()?.keyspaces[table as usize].clone();
+        let flag = self.shared.flag.clone();
         Ok(Some(Box::new(move |each| {
-            scan(&keyspace, Bound::Unbounded, each)
+            noted(&flag, &keyspace, scan(&keyspace, Bound::Unbounded, each))
         })))
     }
 
@@ -543,9 +588,15 @@ impl Engine for Fjall {
         let open = self.opened()?;
         let now = open.database.snapshot();
         let tables = Table::ALL.map(|table| {
-            let rows = open.keyspaces[table as usize].tree.iter(now.seqno(), None);
-            rows.map(move |row| {
-                let (key, value) = row.into_inner().map_err(fjall::Error::from)?;
+            let (keyspace, flag) = (
+                open.keyspaces[table as usize].clone(),
+                self.shared.flag.clone(),
+            );
+            keyspace.tree.iter(now.seqno(), None).map(move |row| {
+                let row = row
+                    .into_inner()
+                    .map_err(|error| fjall::Error::from(error).into());
+                let (key, value) = noted(&flag, &keyspace, row)?;
                 Ok((table, key.to_vec(), value.to_vec()))
             })
         });
@@ -564,74 +615,27 @@ impl Engine for Fjall {
     fn used_bytes(&self) -> u64 {
         // the journal is preallocated, so the memtables' size counts instead of the journal's
         let bytes = |open: &Open| {
-            let tables: u64 = open.keyspaces.iter().map(|table| table.disk_space()).sum();
+            let live = |table: &Keyspace| {
+                (table.disk_space()).saturating_sub(table.tree.stale_blob_bytes())
+            };
+            let tables: u64 = open.keyspaces.iter().map(live).sum();
             tables + open.database.write_buffer_size()
         };
         self.open.as_ref().map_or(0, bytes)
     }
 
     fn has_garbage(&self) -> bool {
-        let Some(open) = &self.open else { return false };
-        if self.reclaiming.thread.is_some() || !self.reclaiming.left.is_empty() {
-            return true;
-        }
-        let bulk = BULK_TABLES.map(|table| &open.keyspaces[table as usize]);
-        let bytes: u64 = bulk.iter().map(|table| table.disk_space()).sum();
-        let keys: usize = bulk.iter().map(|table| table.approximate_len()).sum();
-        // a removed row still has two keys, its own and its tombstone's, so a third of all keys is half of the rows
-        bytes >= GARBAGE_BYTES_MIN && 3 * self.garbage.removed_rows >= keys as u64
+        let open = self.open.as_ref();
+        open.is_some_and(|open| self.reclaimer.has_garbage(&open.keyspaces))
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
-        // fjall compacts only when enough new table files have been flushed, and a full store flushes hardly any
-        let reclaiming = &mut self.reclaiming;
-        if reclaiming.is_running() {
-            return Ok(());
-        }
-        let now = Instant::now();
-        if let Some(Ok(took)) = reclaiming.thread.take().map(JoinHandle::join) {
-            reclaiming.rests_until = now + RECLAIM_PAUSES * took;
-            // fjall deletes the replaced files when the next memtable is rotated
-            self.opened()?.keyspaces[Table::Meta as usize].rotate_memtable()?;
-            return Ok(());
-        }
-        if now < reclaiming.rests_until {
-            return Ok(());
-        }
-        let keyspaces = self.opened()?.keyspaces.clone();
-        let is_flushed = |keyspace: &Keyspace| keyspace.sealed_memtable_count() == 0;
-        if !keyspaces.iter().all(is_flushed) {
-            return Ok(());
-        }
-        let next = self.reclaiming.left.last();
-        let keys = next.map_or(0, |table| keyspaces[*table as usize].approximate_len());
-        if self.garbage.busy_at.elapsed() < QUIET * (keys / QUICK_COMPACTION_KEYS) as u32 {
-            return Ok(());
-        }
-        if let Some(table) = self.reclaiming.left.pop() {
-            self.start_compaction(keyspaces[table as usize].clone());
-        } else if self.reclaiming.is_behind {
-            for keyspace in &keyspaces {
-                keyspace.rotate_memtable()?;
-            }
-            let mut left = Table::ALL.to_vec();
-            left.retain(|table| {
-                let keyspace = &keyspaces[*table as usize];
-                keyspace.approximate_len() > 0 || keyspace.disk_space() > 0
-            });
-            left.sort_by_key(|table| keyspaces[*table as usize].disk_space());
-            self.reclaiming.left = left;
-            self.reclaiming.is_behind = false;
-            self.garbage.removed_rows = 0;
-        }
-        Ok(())
+        let open = self.open.as_ref().ok_or_else(closed)?;
+        self.reclaimer.step(&open.database, &open.keyspaces)
     }
 
     fn compact(&mut self) -> Result<()> {
-        for keyspace in &self.opened()?.keyspaces {
-            keyspace.rotate_memtable_and_wait()?;
-            compact_table(keyspace)?;
-        }
-        Ok(())
+        let open = self.opened()?;
+        Ok(reclaim::compact_all(&open.database, &open.keyspaces)?)
     }
 }

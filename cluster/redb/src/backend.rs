@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! redb's file, with a [`Verifier`] between the two.
+
+use std::ops::Bound;
+use std::{fmt, io};
+
+use corqtt_port::integrity::unreadable;
+use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
+
+use crate::verifier::Verifier;
+
+/// Runs each write that can find the disk full, and may repeat it. Not a sync: the kernel may have dropped its pages.
+pub type AroundWrite = Box<dyn Fn(&dyn Fn() -> io::Result<()>) -> io::Result<()> + Send + Sync>;
+
+pub(crate) struct VerifiedFile {
+    file: FileBackend,
+    verifier: Verifier,
+    around_write: AroundWrite,
+}
+
+impl VerifiedFile {
+    pub(crate) fn new(file: FileBackend, verifier: Verifier, around: Option<AroundWrite>) -> Self {
+        Self {
+            file,
+            verifier,
+            around_write: around.unwrap_or_else(|| Box::new(|write| write())),
+        }
+    }
+}
+
+impl fmt::Debug for VerifiedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.verifier.path().fmt(f)
+    }
+}
+
+type Locked<T> = Result<T, BackendError>;
+
+impl StorageBackend for VerifiedFile {
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let verifier = &self.verifier;
+        match self.file.read(offset, out) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(verifier.report(unreadable(verifier.path(), error)))
+            }
+            read => read.and_then(|()| verifier.check_read(offset, out)),
+        }
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let write = || (self.around_write)(&|| self.file.write(offset, data));
+        self.verifier.write(offset, data, write)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.verifier.shrink(self.file.len()?, len);
+        (self.around_write)(&|| self.file.set_len(len))
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.verifier.detach();
+        self.file.close()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+        self.file.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+        self.file.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+        self.file.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+        self.file.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+        self.file.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+        self.file.query_lock_range(start, end)
+    }
+}

@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The scrubbers of all nodes.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::local::scrub::Scrub;
+use super::peers::{gather, list_headers};
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(scrubs, scrub))
+}
+
+async fn ask(sources: &Arc<Sources>, begins: bool) -> Response {
+    let gathered = gather::<Option<Scrub>>(sources, &NodeRequest::Scrub { begins }).await;
+    let all = Vec::from_iter(gathered.answers.into_iter().filter_map(|(_, scrub)| scrub));
+    (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
+}
+
+/// The last scrub of each node with an embedded store, and the damage that it has found.
+#[utoipa::path(get, path = "/api/v1/scrub", tag = "nodes", responses((status = OK, body = Vec<Scrub>)))]
+async fn scrubs(State(sources): State<Arc<Sources>>) -> Response {
+    ask(&sources, false).await
+}
+
+/// Has each node read and verify all that it has stored, in the background.
+#[utoipa::path(post, path = "/api/v1/scrub", tag = "nodes", responses((status = OK, body = Vec<Scrub>)))]
+async fn scrub(State(sources): State<Arc<Sources>>) -> Response {
+    ask(&sources, true).await
+}

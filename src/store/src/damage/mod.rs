@@ -1,0 +1,25 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Damage to the embedded stores: finding it, recording it, and what a start does about it.
+//!
+//! ```text
+//!   a read, or the scrubber ──► the directory's DamageFlag ──► restart ──► engine set aside ─┬─► salvaged and repaired
+//!                                                                                            └─► replaced by a copy
+//! ```
+
+pub(crate) mod aside;
+mod record;
+pub(crate) mod repair;
+mod scrubber;
+
+pub(crate) use record::Record;
+pub use record::{Finding, Pass};
+pub(crate) use scrubber::Embedded;
+pub use scrubber::{ScrubStatus, Scrubber};
+
+/// Restarts the process, whose start replaces what is damaged.
+pub(crate) fn restart_after(damage: &str) -> ! {
+    log::error!(damage = damage; "stored data is damaged: this process begins anew to repair or replace it");
+    let error = corqtt_platform::restart::begin_anew();
+    let why = format!("cannot restart this process: {error}; start it again");
+    std::panic::panic_any(corqtt_platform::logging::FatalError(why))
+}

@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The thread that reads everything a node has stored, so that damage is found while the other copies are still good.
+
+use std::io;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::time::{Duration, Instant};
+
+use corqtt_cluster::{Replication, verify_raft_directory};
+use corqtt_port::integrity::{DamageFlag, Scan, damaged};
+use corqtt_port::kernel::wall_ms;
+use corqtt_settings::StorageWay;
+
+use super::record::{Finding, Pass, Record};
+use super::{aside, restart_after};
+use crate::{redb, verify_engine};
+
+const PERIOD: Duration = Duration::from_secs(24 * 3600);
+/// A pass that is due waits this long after a start, when clients return and the disk is busy.
+const AFTER_START: Duration = Duration::from_secs(600);
+const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("not zero");
+
+/// What the scrubber has done, and the damage that the node has found in any way.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ScrubStatus {
+    /// A pass is running, or has been requested.
+    pub is_running: bool,
+    /// Since the start of this process.
+    pub read_bytes: u64,
+    pub last_pass: Option<Pass>,
+    /// The latest findings, oldest first.
+    pub findings: Vec<Finding>,
+    pub findings_total: u64,
+    /// Messages that repairs have given up.
+    pub lost_messages_total: u64,
+    /// Damaged copies that the node keeps because no complete successor exists yet.
+    pub damaged_copies: usize,
+}
+
+/// The handle of the scrubber's thread.
+#[derive(Debug)]
+pub struct Scrubber {
+    requests: mpsc::SyncSender<()>,
+    shared: Arc<Shared>,
+}
+
+/// A node's own embedded store.
+#[derive(Clone, Debug)]
+pub(crate) struct Embedded {
+    pub(crate) way: StorageWay,
+    pub(crate) path: PathBuf,
+    /// That of the open engine.
+    pub(crate) flag: DamageFlag,
+    pub(crate) record: Arc<Record>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    own: Embedded,
+    /// The node's replicas and its Raft directory, if it is in a cluster.
+    cluster: OnceLock<(Weak<Replication>, PathBuf)>,
+    is_running: AtomicBool,
+    read_bytes: Arc<AtomicU64>,
+}
+
+impl Scrubber {
+    pub(crate) fn start(own: Embedded) -> io::Result<Self> {
+        let (requests, requested) = mpsc::sync_channel(1);
+        let shared = Arc::new(Shared {
+            own,
+            cluster: OnceLock::new(),
+            is_running: AtomicBool::new(false),
+            read_bytes: Arc::default(),
+        });
+        let (thread, of_thread) = (std::thread::Builder::new(), shared.clone());
+        (thread.name("scrubber".to_owned())).spawn(move || of_thread.run(&requested))?;
+        Ok(Self { requests, shared })
+    }
+
+    pub(crate) fn add_cluster(&self, replication: &Arc<Replication>, raft_directory: &Path) {
+        let cluster = || (Arc::downgrade(replication), raft_directory.to_owned());
+        self.shared.cluster.get_or_init(cluster);
+    }
+
+    /// Begins a pass now, or after the one that is running.
+    pub fn request(&self) {
+        self.shared.is_running.store(true, Ordering::Relaxed);
+        // one request is waiting already
+        let _ = self.requests.try_send(());
+    }
+
+    #[must_use]
+    pub fn status(&self) -> ScrubStatus {
+        let (shared, contents) = (&self.shared, self.shared.own.record.contents());
+        let replication = shared.cluster.get().and_then(|of| of.0.upgrade());
+        ScrubStatus {
+            is_running: shared.is_running.load(Ordering::Relaxed),
+            read_bytes: shared.read_bytes.load(Ordering::Relaxed),
+            last_pass: contents.last_pass,
+            findings: contents.findings,
+            findings_total: contents.findings_total,
+            lost_messages_total: contents.lost_messages_total,
+            damaged_copies: replication.map_or(0, |of| of.damaged_copies()),
+        }
+    }
+}
+
+impl Shared {
+    fn run(&self, requested: &mpsc::Receiver<()>) {
+        // Linux keeps a nice value for each thread; without this the pass is only less polite
+        let _ = rustix::process::setpriority_process(None, 19);
+        let ended_at_ms = self
+            .own
+            .record
+            .contents()
+            .last_pass
+            .map(|of| of.ended_at_ms);
+        let age = Duration::from_millis(wall_ms().saturating_sub(ended_at_ms.unwrap_or(0)));
+        let mut pause = PERIOD.saturating_sub(age).max(AFTER_START);
+        while requested.recv_timeout(pause) != Err(mpsc::RecvTimeoutError::Disconnected) {
+            self.is_running.store(true, Ordering::Relaxed);
+            let (began, before) = (Instant::now(), self.read_bytes.load(Ordering::Relaxed));
+            let mut scan = Scan::throttled(BYTES_PER_SECOND, self.read_bytes.clone());
+            pause = match self.pass(&mut scan) {
+                Ok(()) => {
+                    self.own.record.passed(Pass {
+                        ended_at_ms: wall_ms(),
+                        took_ms: began.elapsed().as_millis() as u64,
+                        bytes: self.read_bytes.load(Ordering::Relaxed) - before,
+                    });
+                    PERIOD
+                }
+                // the process restarts, and the next one records the damage
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => AFTER_START,
+                Err(error) => {
+                    log::warn!(error:% = error; "the scrubber cannot read a file, and begins again in ten minutes");
+                    AFTER_START
+                }
+            };
+            self.is_running.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn pass(&self, scan: &mut Scan) -> io::Result<()> {
+        let cluster = self.cluster.get();
+        let replication = cluster.and_then(|of| of.0.upgrade());
+        self.own.verify(replication.as_deref(), scan)?;
+        // the owners of the Raft log, the buffers and the ledger act on what their verifiers find
+        for file in corqtt_redb::open_files() {
+            if !file.path().ends_with(redb::FILE) && file.damage().is_none() {
+                match (file.verify_all(scan), file.damage()) {
+                    (_, Some(damage)) => self.own.record.found(damage, "the file is replaced", 0),
+                    (verified, None) => verified?,
+                }
+            }
+        }
+        match cluster.map_or(Ok(()), |(_, raft)| verify_raft_directory(raft)) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                restart_after(&error.to_string())
+            }
+            verified => verified,
+        }
+    }
+}
+
+impl Embedded {
+    /// Reads the store, and the logs and copies of its node.
+    pub(crate) fn verify(
+        &self,
+        replication: Option<&Replication>,
+        scan: &mut Scan,
+    ) -> io::Result<()> {
+        let verified = match crate::exists(self.way, &self.path) {
+            true => verify_engine(self.way, &self.path, scan),
+            false => Err(damaged(&self.path, aside::DELETED)),
+        };
+        match self.flag.note(verified)? {
+            Some(error) if replication.is_some_and(Replication::is_replicated) => {
+                self.flag.note(Err(error))?
+            }
+            Some(error) => {
+                // a restart would cost more than these messages; only a later process sees this flag
+                DamageFlag::of(&self.path).set(&error.to_string());
+                self.record
+                    .found(&error.to_string(), aside::AT_NEXT_START, 0);
+            }
+            None => {}
+        }
+        replication.map_or(Ok(()), |of| of.verify(scan))
+    }
+}

@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Frees the room of deleted rows. fjall compacts only when enough new files have been flushed, and deletions flush hardly any.
+//!
+//! A *round* flushes all tables, and then gives each a major compaction in the background. The first compaction only counts the
+//! deleted blobs. Each further one rewrites a part of the stale blob files, so it is repeated while that frees something.
+
+use std::path::Path;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use corqtt_port::integrity::{DamageFlag, Scan};
+use fjall::{AbstractTree, Database, Keyspace};
+
+use crate::engine::{Result, Row, Table};
+use crate::reserve::{RESERVE_BYTES, Reserve};
+
+/// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
+pub(super) const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
+/// A round begins unasked once the deleted rows of the bulk tables are estimated at this size, and at this part of the tables.
+const GARBAGE_BYTES_MIN: u64 = 32 << 20;
+const GARBAGE_PART: u64 = 8;
+/// After a major compaction, the next one waits this many times as long as it took, or as long if little is written.
+const BUSY_PAUSES: u32 = 3;
+/// The pause after a major compaction was skipped because the disk had no space for the table's copy.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
+/// A major compaction holds up the ordinary ones, and after 30 flushes the commits. It therefore waits until less than a
+/// memtable has been written for `QUIET`, once for each `QUICK_COMPACTION_KEYS` of its table.
+const QUICK_COMPACTION_KEYS: usize = 1 << 20;
+const QUIET: Duration = Duration::from_millis(250);
+/// What a row, also a removed one, takes in a memtable beside its key and value.
+const MEMTABLE_ROW_BYTES: usize = 64;
+/// A key of the meta table that never has a row.
+const RELEASED: &[u8] = b"released";
+
+pub(super) struct Reclaimer {
+    reserve: Reserve,
+    flag: DamageFlag,
+    /// The rows of each bulk table that were removed since the last round began.
+    removed_rows: [u64; BULK_TABLES.len()],
+    /// The bytes committed since `busy_at`, and when a memtable's worth was last complete.
+    written_bytes: u64,
+    busy_at: Instant,
+    /// Rows outside the meta table may have changed since the last round began.
+    is_behind: bool,
+    /// The tables that this round has yet to compact. The largest is at the end, and is compacted first.
+    left: Vec<Table>,
+    /// Compacts one table. Returns how long that took, and the table if another compaction would free more.
+    thread: Option<JoinHandle<(Duration, Option<Table>)>>,
+    rests_until: Instant,
+    /// No round has run since the database was opened, so nothing is known of its deleted rows.
+    is_new: bool,
+}
+
+impl Reclaimer {
+    pub(super) fn new(directory: &Path, flag: DamageFlag) -> Self {
+        Self {
+            reserve: Reserve::new(directory, RESERVE_BYTES),
+            flag,
+            removed_rows: [0; BULK_TABLES.len()],
+            written_bytes: 0,
+            busy_at: Instant::now(),
+            is_behind: true,
+            left: Vec::new(),
+            thread: None,
+            rests_until: Instant::now(),
+            is_new: true,
+        }
+    }
+
+    /// For a database that was opened again.
+    pub(super) const fn forget_progress(&mut self) {
+        self.is_behind = true;
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        let thread = self.thread.as_ref();
+        thread.is_some_and(|thread| !thread.is_finished())
+    }
+
+    pub(super) fn count(&mut self, (table, key, value): Row<'_>) {
+        // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
+        self.is_behind |= table != Table::Meta;
+        self.written_bytes +=
+            (MEMTABLE_ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len)) as u64;
+        if value.is_none()
+            && let Some(at) = BULK_TABLES.iter().position(|of| *of == table)
+        {
+            self.removed_rows[at] += 1;
+        }
+    }
+
+    pub(super) fn committed(&mut self, memtable_bytes: u64) {
+        if self.written_bytes >= memtable_bytes {
+            (self.written_bytes, self.busy_at) = (0, Instant::now());
+        }
+    }
+
+    /// Whether a round is under way, or is worth its cost.
+    pub(super) fn has_garbage(&self, keyspaces: &[Keyspace]) -> bool {
+        let (mut bytes, mut garbage) = (0, 0);
+        for (table, removed) in BULK_TABLES.into_iter().zip(self.removed_rows) {
+            let keyspace = &keyspaces[table as usize];
+            let (tree, size) = (&keyspace.tree, keyspace.disk_space());
+            let removed = removed + u64::from(self.is_new) * tree.tombstone_count();
+            // a removed row has two keys, its own and its tombstone's, until a compaction drops both
+            let rows = (keyspace.approximate_len() as u64).saturating_sub(removed);
+            bytes += size;
+            garbage += (size / rows.max(removed).max(1)) * removed;
+            garbage += u64::from(self.is_new) * tree.stale_blob_bytes();
+        }
+        self.thread.is_some()
+            || !self.left.is_empty()
+            || self.is_behind && garbage >= GARBAGE_BYTES_MIN.max(bytes / GARBAGE_PART)
+    }
+
+    /// Takes the next step of a round, or begins one. Does not wait.
+    pub(super) fn step(&mut self, database: &Database, keyspaces: &[Keyspace]) -> Result<()> {
+        if self.is_running() {
+            return Ok(());
+        }
+        let now = Instant::now();
+        if let Some(Ok((took, again))) = self.thread.take().map(JoinHandle::join) {
+            let is_busy = self.busy_at.elapsed() < took;
+            self.rests_until = now + took * if is_busy { BUSY_PAUSES } else { 1 };
+            self.left.extend(again);
+            return Ok(release_files(database, keyspaces)?);
+        }
+        let is_flushed = |keyspace: &Keyspace| keyspace.sealed_memtable_count() == 0;
+        let next = self.left.last().map(|table| &keyspaces[*table as usize]);
+        let keys = next.map_or(0, Keyspace::approximate_len);
+        if now < self.rests_until
+            || !keyspaces.iter().all(is_flushed)
+            || self.busy_at.elapsed() < QUIET * (keys / QUICK_COMPACTION_KEYS) as u32
+        {
+            return Ok(());
+        }
+        if let Some(table) = self.left.pop() {
+            self.start_compaction(table, keyspaces[table as usize].clone());
+        } else if self.is_behind {
+            for keyspace in keyspaces {
+                keyspace.rotate_memtable()?;
+            }
+            self.left = Table::ALL.to_vec();
+            self.left.retain(|table| {
+                let keyspace = &keyspaces[*table as usize];
+                keyspace.approximate_len() > 0 || keyspace.disk_space() > 0
+            });
+            (self.left).sort_by_key(|table| keyspaces[*table as usize].disk_space());
+            (self.is_behind, self.is_new) = (false, false);
+            self.removed_rows.fill(0);
+        }
+        Ok(())
+    }
+
+    fn start_compaction(&mut self, table: Table, keyspace: Keyspace) {
+        // of blob files, only the live part of a third of the stale ones is copied
+        let stale = keyspace.tree.stale_blob_bytes();
+        let copied = match keyspace.is_kv_separated() {
+            true => stale.min(keyspace.disk_space().saturating_sub(stale) / 3),
+            false => keyspace.disk_space(),
+        };
+        if self.reserve.disk_lacks(copied + RESERVE_BYTES) {
+            log::warn!(table = table.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
+            self.rests_until = Instant::now() + NO_ROOM_PAUSE;
+            return;
+        }
+        let (flag, directory) = (self.flag.clone(), self.reserve.directory().to_owned());
+        let run = move || {
+            let begun = Instant::now();
+            let compacted = compact(&keyspace).inspect_err(|error| {
+                log::warn!(table = table.name(), error:% = error; "cannot reclaim the space of deleted rows: the table's compaction failed");
+                let verified = super::files::verify(&directory.join(super::names::DIRECTORY), &mut Scan::default());
+                drop(flag.note(verified.and_then(|bad| bad.map_or(Ok(()), Err))));
+            });
+            (begun.elapsed(), compacted.unwrap_or(false).then_some(table))
+        };
+        let thread = std::thread::Builder::new().name("store-tidy".to_owned());
+        match thread.spawn(run) {
+            Ok(thread) => self.thread = Some(thread),
+            Err(error) => {
+                log::warn!(error:% = error; "cannot start the thread that compacts the store");
+            }
+        }
+    }
+}
+
+/// Copies a table without its deleted rows. Returns whether it has changed the stale blobs, and has left some.
+fn compact(keyspace: &Keyspace) -> fjall::Result<bool> {
+    let before = keyspace.tree.stale_blob_bytes();
+    keyspace.major_compact()?;
+    let after = keyspace.tree.stale_blob_bytes();
+    Ok(after != before && after > 0)
+}
+
+/// fjall deletes replaced files when it rotates a memtable that is not empty, so this removes a row that no store has.
+fn release_files(database: &Database, keyspaces: &[Keyspace]) -> fjall::Result<()> {
+    let (meta, mut batch) = (&keyspaces[Table::Meta as usize], database.batch());
+    batch.remove(meta, RELEASED);
+    batch.commit()?;
+    meta.rotate_memtable().map(drop)
+}
+
+/// A whole round, for a store that no broker uses.
+pub(super) fn compact_all(database: &Database, keyspaces: &[Keyspace]) -> fjall::Result<()> {
+    for keyspace in keyspaces {
+        keyspace.rotate_memtable_and_wait()?;
+    }
+    for keyspace in keyspaces {
+        while compact(keyspace)? {
+            release_files(database, keyspaces)?;
+        }
+    }
+    release_files(database, keyspaces)
+}

@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Watches the free space of the store's disk, and warns before it runs out.
+
+use std::sync::atomic::Ordering;
+
+use crate::metrics::StoreMetrics;
+use crate::reserve::{RESERVE_BYTES, Reserve};
+
+/// Space is low below a tenth of the disk, within these bounds.
+const LOW_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
+const LOW_BYTES_MAX: u64 = 4 << 30;
+
+#[derive(Debug, Default)]
+pub(super) struct FreeSpace {
+    is_low: bool,
+}
+
+impl FreeSpace {
+    pub(super) fn measure(&mut self, reserve: Option<&Reserve>, metrics: &StoreMetrics) {
+        let Some((reserve, (free, total))) = reserve.and_then(|of| Some((of, of.disk()?))) else {
+            return;
+        };
+        let low = (total / 10).clamp(LOW_BYTES_MIN, LOW_BYTES_MAX);
+        // space that hovers around the bound warns only once
+        let is_low = free < low + u64::from(self.is_low) * low / 2;
+        if is_low && !self.is_low {
+            log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused");
+        }
+        self.is_low = is_low;
+        metrics.disk_free_bytes.store(free, Ordering::Relaxed);
+        metrics.disk_bytes.store(total, Ordering::Relaxed);
+        metrics.disk_low.store(is_low.into(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One node of three with a damaged file: nothing is lost, and the copies become complete without an operator."""
+
+import contextlib
+import functools
+import shutil
+import time
+
+import pytest
+
+from cluster.figures import running
+from cluster.sessions import UNAVAILABLE, attempt, throughout
+from compatibility.write import fill_log
+from damage import kinds
+from damage.load import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue
+from damage.test_single import offline
+from harness import V5
+from harness.broker import ExitedAtStart
+from harness.damage import flip
+from harness.redis import store_flags
+
+SESSIONS, MESSAGES = 2, 1500
+QUICK = {"fjall-segment-flip-running"}
+PLACE = 1
+
+
+@pytest.fixture(scope="module")
+def filled(request, tmp_path_factory):
+    """By store, a cluster that is not running, a copy of its directory, and the sessions of each node."""
+    with contextlib.ExitStack() as stack:
+
+        @functools.cache
+        def fill(store):
+            parent = tmp_path_factory.mktemp(store)
+            cluster = stack.enter_context(running(parent, store=store, mqtt=LIMITS, more=EVENTS, cluster={"replace-dead": True}))
+            topics = [store_queues(node, SESSIONS, MESSAGES) for node in cluster.nodes]
+            if any(item.get_closest_marker("full") for item in request.session.items):
+                # only the full tier has the time for a snapshot
+                fill_log(cluster)
+            cluster.await_copies()
+            assert scrub(cluster.nodes[PLACE], kinds.NAME) == []
+            cluster.kill()
+            cluster.settings["start_seconds"] = HEALING_SECONDS
+            kinds.assert_all_known(cluster.directory / str(PLACE), kinds.of_node(store))
+            return cluster, shutil.copytree(cluster.directory, parent / "template"), topics
+
+        yield fill
+
+
+@pytest.fixture
+def stopped(filled, store):
+    cluster, template, topics = filled(store)
+    kinds.reset(cluster.directory, template)
+    yield cluster, topics
+    cluster.kill()
+    # pytest shows it if the test has failed
+    print(*(node.log_tail(40) for node in cluster.nodes), sep="\n")
+    assert not any(node.panicked for node in cluster.nodes)
+
+
+def await_healing(cluster):
+    """Returns once a pass has found nothing new in complete copies."""
+    before = None
+    while (findings := scrub(cluster.nodes[PLACE], kinds.NAME)) != before:
+        before = findings
+        for place in cluster.places:
+            cluster.await_copies(place, HEALING_SECONDS)
+
+
+def assert_nothing_lost(cluster, topics):
+    for node, of_node in zip(cluster.nodes, topics, strict=True):
+        for name, topic in of_node.items():
+            assert take_queue(node, name, topic) == list(range(MESSAGES))
+
+
+@pytest.mark.parametrize(("store", "kind", "how", "state"), list(kinds.cases(kinds.of_node, QUICK)))
+def test_nothing_is_lost(stopped, request, store, kind, how, state):
+    cluster, topics = stopped
+    if state == "running" or kind == "reserve":
+        cluster.bring_back(*cluster.places)
+        cluster.await_copies(PLACE)
+        if state == "stopped":
+            cluster.kill()
+    kinds.damage(cluster.directory / str(PLACE), kinds.of_node(store)[kind], how, request.node.name)
+    began = time.monotonic()
+    if state == "stopped":
+        cluster.bring_back(*cluster.places)
+    await_healing(cluster)
+    assert time.monotonic() - began < HEALING_SECONDS
+    assert_nothing_lost(cluster, topics)
+
+
+def own_log(cluster, place, owner):
+    """The newest segment of the log that this node has of that node's store."""
+    return kinds.files_of(cluster.directory / str(place), f"store/replicas/.*-node{owner + 1}/{kinds.LOG['segment']}")[-1]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", kinds.ENGINES)
+def test_sessions_wait_while_their_only_whole_copy_is_down(stopped):
+    cluster, topics = stopped
+    cluster.bring_back(0, 1)
+    cluster.await_ready(0, 1)
+    end = len(own_log(cluster, 1, 0).read_bytes().rstrip(b"\0"))
+    send(cluster.nodes[0], topics[0], range(MESSAGES, MESSAGES + 500))
+    cluster.kill()
+    flip(own_log(cluster, 1, 0), end + 1000)
+    cluster.bring_back(1, 2)
+    name = next(iter(topics[0]))
+    for _ in throughout(20):
+        wire, connack = attempt(cluster.nodes[2], V5, name)
+        wire.close()
+        assert connack.reason == UNAVAILABLE
+    cluster.bring_back(0)
+    await_healing(cluster)
+    for name, topic in topics[0].items():
+        assert take_queue(cluster.nodes[0], name, topic) == list(range(MESSAGES + 500))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", kinds.ENGINES)
+def test_an_owner_is_replaced_when_a_returning_follower_needs_its_damaged_log(stopped, store):
+    cluster, topics = stopped
+    cluster.bring_back(0, 1)
+    cluster.await_ready(0, 1)
+    segment = own_log(cluster, PLACE, PLACE)
+    end, numbers = len(segment.read_bytes().rstrip(b"\0")), range(MESSAGES + 20_000)
+    send(cluster.nodes[PLACE], topics[PLACE], numbers[MESSAGES:])
+    flip(segment, end + 1000)
+    copy = shutil.copytree(cluster.directory / f"{PLACE}/store", cluster.directory / "copy")
+    assert segment.name in offline("check", *store_flags(store, copy)).stdout
+    cluster.bring_back(2)
+    cluster.await_copies(PLACE, HEALING_SECONDS)
+    await_healing(cluster)
+    for name, topic in topics[PLACE].items():
+        assert take_queue(cluster.nodes[PLACE], name, topic) == list(numbers)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", ["fjall"])
+def test_without_replace_dead_a_damaged_raft_directory_names_that_flag(stopped, monkeypatch):
+    cluster, _ = stopped
+    monkeypatch.setitem(cluster.cluster, "replace-dead", False)
+    (cluster.directory / f"{PLACE}/raft/log.redb").unlink()
+    with pytest.raises(ExitedAtStart, match=r"log\.redb is damaged.*--replace-dead"):
+        cluster.spawn(PLACE)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", ["redb"])
+def test_the_operator_accepts_a_loss_if_every_copy_is_damaged(stopped):
+    cluster, topics = stopped
+    own = cluster.directory / f"{PLACE}/store"
+    copies = [next(cluster.directory.glob(f"{place}/store/replicas/*-{kinds.NAME}")) for place in (0, 2)]
+    for directory in copies:
+        (directory / "corqtt.redb").unlink()
+    name, topic = next(iter(topics[PLACE].items()))
+    flip(own / "corqtt.redb", (own / "corqtt.redb").read_bytes().index(f"700 {topic}".encode()))
+    cluster.bring_back(0, 2)
+    with pytest.raises(AssertionError, match="server started"):
+        cluster.spawn(PLACE, start_seconds=20)
+    wire, connack = attempt(cluster.nodes[0], V5, name)
+    wire.close()
+    assert connack.reason == UNAVAILABLE
+
+    for place, directory in zip((0, 2), copies, strict=True):
+        cluster.nodes[place].kill()
+        shutil.rmtree(directory)
+    (own / "DAMAGED-STORE/ACCEPT").touch()
+    cluster.bring_back(*cluster.places)
+    await_healing(cluster)
+    assert len(take_queue(cluster.nodes[PLACE], name, topic)) > MESSAGES - 100

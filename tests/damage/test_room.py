@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The room of messages comes back however they end, and a full disk is announced and can be emptied."""
+
+import contextlib
+import os
+import random
+import subprocess
+
+import pytest
+import yaml
+
+from cluster.losses import fill
+from cluster.sessions import admitted, resumed, sleeper
+from damage.load import LIMITS, store_queues
+from harness import V5, Deadline
+from harness.redis import store_flags
+from harness.slow_disk import preload
+from harness.wire import opened, properties
+from stores.traffic import number_of
+
+MIB = 1 << 20
+BODY = random.Random(1).randbytes(MIB // 16)
+
+
+def disk_bytes(directory):
+    total = 0
+    for path in directory.rglob("*"):
+        # a compaction may remove the file
+        with contextlib.suppress(FileNotFoundError):
+            total += path.stat().st_blocks * 512 * (path.suffix != ".jnl" and path.name != "RESERVE")
+    return total
+
+
+@pytest.mark.parametrize(
+    ("store", "end"),
+    [
+        pytest.param(store, end, marks=[] if (store, end) == ("fjall", "drain") else [pytest.mark.full])
+        for store in ("fjall", "redb")
+        for end in ("drain", "clean-start", "expiry")
+    ],
+)
+def test_the_room_of_a_backlog_comes_back_although_small_messages_lie_between(spawn, tmp_path, store, end):
+    limits = {"limits": {**LIMITS["limits"], "store-bytes": "160MiB", "queued-bytes": 0}}
+    broker = spawn(conf=yaml.safe_dump({"mqtt": limits}), arguments=store_flags(store, tmp_path), level="info")
+    large, small, (publisher, _) = sleeper(broker, "large"), sleeper(broker, "small"), opened(broker)
+    count = 0
+    while publisher.publish("large", BODY, qos=1).reason == 0:
+        count += 1
+        if count % 32 == 0:
+            publisher.publish("small", BODY[:500], qos=1)
+    assert disk_bytes(tmp_path) > 128 * MIB
+    wire, _ = admitted(broker, V5, large, clean=end == "clean-start", block=properties(session_expiry=1, receive_maximum=10))
+    for _ in range(count * (end == "drain")):
+        wire.expect_message()
+    wire.close()
+
+    deadline = Deadline("the room comes back", 60)
+    while disk_bytes(tmp_path) > 64 * MIB or broker.metric("corqtt_store_full"):
+        deadline.pause()
+    assert resumed(broker, V5, small).expect_message().payload == BODY[:500]
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    if os.geteuid():
+        pytest.skip("mounting a file system needs root")
+    (disk := tmp_path / "disk").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", disk], check=True)
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+@pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
+def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_reserves_nothing(spawn, tmp_path, small_disk, store):
+    env = preload("no_fallocate", tmp_path)
+    broker = spawn(arguments=store_flags(store, small_disk / "store"), env=env, level="info")
+    [name] = store_queues(broker, 1, 500)
+    sleeper(broker, "other")
+    fill(small_disk)
+    broker.await_line("WARN", "nearly full")
+    assert broker.metric("corqtt_store_disk_low") == 1
+    assert broker.metric("corqtt_store_disk_free_bytes") < 64 * MIB < broker.metric("corqtt_store_disk_size_bytes")
+    publisher, _ = opened(broker)
+    while publisher.publish("other", BODY, qos=1).reason == 0:
+        pass
+    wire = resumed(broker, V5, name)
+    assert [number_of(wire.expect_message()) for _ in range(500)] == list(range(500))
