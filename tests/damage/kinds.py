@@ -59,7 +59,8 @@ def cases(kinds_of, quick):
 
 
 def files_of(directory, pattern=".*"):
-    return sorted(path for path in directory.rglob("*") if path.is_file() and re.fullmatch(pattern, str(path.relative_to(directory))))
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return sorted(path for path in files if re.fullmatch(pattern, str(path.relative_to(directory))))
 
 
 def assert_all_known(directory, kinds):

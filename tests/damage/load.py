@@ -6,8 +6,8 @@ import contextlib
 from cluster.sessions import admitted, sleeper
 from harness import V5, Deadline, unique
 from harness.cluster import get
-from harness.wire import PUBACK, PUBLISH, ack, publish
-from stores.traffic import number_of, payload
+from harness.wire import PUBACK, PUBLISH, ack, persistent, publish
+from stores.traffic import NEVER, number_of, payload
 
 WINDOW = 100
 # So small that a few megabytes leave fjall's journal for its tables and blob files.
@@ -19,7 +19,7 @@ HEALING_SECONDS = 60
 
 def store_queues(node, sessions, messages):
     """Gives each of so many new sessions so many messages. Returns their topics by client id."""
-    topics = {sleeper(node, topic): topic for topic in [unique("t/") for _ in range(sessions)]}
+    topics = {sleeper(node, topic, **persistent(V5, NEVER)): topic for topic in [unique("t/") for _ in range(sessions)]}
     send(node, topics, range(messages))
     return topics
 

@@ -3,6 +3,7 @@
 
 import contextlib
 import functools
+import os
 import shutil
 import time
 
@@ -25,17 +26,16 @@ PLACE = 1
 
 
 @pytest.fixture(scope="module")
-def filled(request, tmp_path_factory):
+def filled(tmp_path_factory):
     """By store, a cluster that is not running, a copy of its directory, and the sessions of each node."""
     with contextlib.ExitStack() as stack:
 
         @functools.cache
-        def fill(store):
+        def fill(store, has_snapshot):
             parent = tmp_path_factory.mktemp(store)
             cluster = stack.enter_context(running(parent, store=store, mqtt=LIMITS, more=EVENTS, cluster={"replace-dead": True}))
             topics = [store_queues(node, SESSIONS, MESSAGES) for node in cluster.nodes]
-            if any(item.get_closest_marker("full") for item in request.session.items):
-                # only the full tier has the time for a snapshot
+            if has_snapshot:
                 fill_log(cluster)
             cluster.await_copies()
             assert scrub(cluster.nodes[PLACE], kinds.NAME) == []
@@ -48,8 +48,8 @@ def filled(request, tmp_path_factory):
 
 
 @pytest.fixture
-def stopped(filled, store):
-    cluster, template, topics = filled(store)
+def stopped(request, filled, store):
+    cluster, template, topics = filled(store, request.node.callspec.params.get("kind") == "raft-snapshot")
     kinds.reset(cluster.directory, template)
     yield cluster, topics
     cluster.kill()
@@ -87,6 +87,8 @@ def test_nothing_is_lost(stopped, request, store, kind, how, state):
         cluster.bring_back(*cluster.places)
     await_healing(cluster)
     assert time.monotonic() - began < HEALING_SECONDS
+    # a restart by the scrubber does not leave the node with that thread's priority
+    assert os.getpriority(os.PRIO_PROCESS, cluster.nodes[PLACE].process.pid) == os.getpriority(os.PRIO_PROCESS, 0)
     assert_nothing_lost(cluster, topics)
 
 
@@ -162,10 +164,13 @@ def test_the_operator_accepts_a_loss_if_every_copy_is_damaged(stopped):
     wire, connack = attempt(cluster.nodes[0], V5, name)
     wire.close()
     assert connack.reason == UNAVAILABLE
+    dumped = offline("dump", *store_flags("redb", own))
+    assert (dumped.returncode, name in dumped.stdout) == (1, True)
 
     for place, directory in zip((0, 2), copies, strict=True):
         cluster.nodes[place].kill()
-        shutil.rmtree(directory)
+        # a node does not keep a copy that has no engine at all
+        shutil.rmtree(directory, ignore_errors=True)
     (own / "DAMAGED-STORE/ACCEPT").touch()
     cluster.bring_back(*cluster.places)
     await_healing(cluster)

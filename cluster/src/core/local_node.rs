@@ -113,9 +113,17 @@ pub(super) fn verify(directory: &Path) -> io::Result<Option<bool>> {
         read => read.map_err(|error| unreadable(&path, error))?,
     };
     let found = str::from_utf8(&text).ok().and_then(parse);
+    // an earlier release gives a node new random ids, and leaves the copy as it is
+    let is_new = |old: NonZeroU64, id: NonZeroU64| (old.get() ^ id.get()).count_ones() > 8;
     let found = found.filter(|(node, incarnation, cluster)| {
         copy.is_none_or(|copy| {
-            copy.0 == *node && copy.1 <= *incarnation && copy.2.or(*cluster) == *cluster
+            let is_outdated = is_new(copy.0.0, node.0)
+                || copy
+                    .2
+                    .zip(*cluster)
+                    .is_some_and(|(old, id)| is_new(old, id));
+            is_outdated && text.ends_with(b"\n")
+                || copy.0 == *node && copy.1 <= *incarnation && copy.2.or(*cluster) == *cluster
         })
     });
     let (.., cluster) = found.ok_or_else(|| damaged(&path, "it is not what was written"))?;
@@ -186,6 +194,8 @@ mod tests {
             fs::write(path.join("node"), wrong).expect("a file");
             assert!(verify(&path).is_err());
         }
+        fs::write(path.join("node"), "0123456789abcdef 1 0\n").expect("a file");
+        assert_eq!(verify(&path).ok(), Some(Some(false)));
         fs::write(path.join("node"), "0000000000000000 1 0\n").expect("a file");
         let error = LocalNode::begin(&path).expect_err("0 is nobody");
         assert!(

@@ -20,7 +20,7 @@ use openraft::{Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIO
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::full_disk::with_room;
 use super::{LOG_FILE, Types, any, indexes};
@@ -175,6 +175,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     writer: Arc<Writer>,
+    /// The last entry in the snapshot on disk, beyond which nothing is purged.
+    snapshot_end: Option<watch::Receiver<Option<Id>>>,
 }
 
 #[derive(Debug)]
@@ -263,7 +265,12 @@ impl LogStore {
         Ok(Self {
             shared,
             writer: Arc::new(writer),
+            snapshot_end: None,
         })
+    }
+
+    pub(super) fn purge_only_upto(&mut self, snapshot_end: watch::Receiver<Option<Id>>) {
+        self.snapshot_end = Some(snapshot_end);
     }
 
     pub(super) fn purged(&self) -> Option<Id> {
@@ -445,6 +452,11 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: Id) -> Result<(), Failure> {
+        // openraft purges while the leader's snapshot is still being written, and a crash would then leave neither
+        if let Some(end) = &mut self.snapshot_end {
+            let covered = end.wait_for(|end| *end >= Some(log_id)).await;
+            covered.map_err(|_| write_error("the snapshot was not written".to_owned()))?;
+        }
         let mut tail = self.shared.tail();
         tail.purged = Some(log_id);
         tail.last = tail.last.max(Some(log_id));

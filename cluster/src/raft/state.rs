@@ -13,6 +13,7 @@ use openraft::{
     EmptyNode, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError,
     StoredMembership,
 };
+use tokio::sync::watch;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::compaction::Compaction;
@@ -74,6 +75,7 @@ impl StateMachine {
         let files = Files::new(directory);
         let inner = match files.read()? {
             Some((meta, bytes)) => {
+                files.end.send_replace(meta.last_log_id);
                 let mut machine = Machine::restore(me, &bytes, None).map_err(io::Error::other)?;
                 on_applied(Applied {
                     is_anew: true,
@@ -106,6 +108,11 @@ impl StateMachine {
         lock(&self.inner)
     }
 
+    /// Follows the last log id of the snapshot on disk.
+    pub(super) fn watch_snapshot_end(&self) -> watch::Receiver<Option<Id>> {
+        self.files.end.subscribe()
+    }
+
     /// A handle for reading the tables.
     pub(crate) fn tables(&self) -> Tables {
         Tables(self.inner.clone())
@@ -134,6 +141,8 @@ struct Files {
     directory: PathBuf,
     /// The last log id of the snapshot that this process wrote last.
     written: Arc<Mutex<Option<Id>>>,
+    /// The last log id of the snapshot on disk.
+    end: watch::Sender<Option<Id>>,
 }
 
 impl Files {
@@ -141,6 +150,7 @@ impl Files {
         Self {
             directory: directory.to_owned(),
             written: Arc::default(),
+            end: watch::Sender::default(),
         }
     }
 
@@ -158,7 +168,7 @@ impl Files {
         let read = postcard::take_from_bytes::<Meta>(&bytes).ok();
         let read = read.and_then(|(mut meta, rest)| {
             // earlier releases wrote no checksum
-            if let Some(at) = meta.snapshot_id.find('#') {
+            if let Some(at) = meta.snapshot_id.rfind('#') {
                 let id = meta.snapshot_id.clone();
                 meta.snapshot_id.truncate(at);
                 (id_with_checksum(&meta, rest) == id).then_some(())?;
@@ -190,6 +200,7 @@ impl Files {
         super::full_disk::with_room(&path, || true, replace)
             .map_err(|error| named(&path, error))?;
         *written = meta.last_log_id;
+        self.end.send_replace(meta.last_log_id);
         Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,
@@ -32,7 +33,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// openraft follows each commit with an empty request. It is left out this soon after an answer; the next heartbeat tells.
 const QUIET: Duration = Duration::from_millis(250);
 /// The highest rate of one snapshot.
-const SNAPSHOT_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
+const SNAPSHOT_BYTES_PER_SECOND: f64 = (96 << 20) as f64;
 
 type Asked<T, E = RaftError<ReplicaId>> = Result<T, RPCError<ReplicaId, EmptyNode, E>>;
 
@@ -113,15 +114,23 @@ impl Peer {
     async fn send_snapshot(&self, vote: Vote<ReplicaId>, meta: Meta) -> Option<Vote<ReplicaId>> {
         let Self { replica, to } = self;
         let index = index_of(meta.last_log_id);
+        let read = |cursor: Vec<u8>| {
+            let source = replica.source();
+            run_blocking(move || source.read_page(&cursor))
+        };
+        let mut ahead = None;
         let ended_at = loop {
             let transfer = replica.follower(*to, |of| of.transfer.clone());
             if let Some(ended_at) = transfer.ended_at {
                 break ended_at;
             }
             self.await_able(|| false).await?;
-            let (source, began) = (replica.source(), Instant::now());
-            let (page, next) = match run_blocking(move || source.read_page(&transfer.cursor)).await
-            {
+            let began = Instant::now();
+            let page = match ahead.take() {
+                Some((cursor, page)) if cursor == transfer.cursor => page,
+                _ => read(transfer.cursor).await,
+            };
+            let (page, next) = match page {
                 Ok(read) => read,
                 Err(error) => {
                     log::error!(error:% = error; "a store cannot be read for a new copy, retrying; check its disk");
@@ -130,7 +139,12 @@ impl Peer {
                 }
             };
             let (bytes, last) = (page.len(), replica.writer.log().last_index());
-            replica.ask(*to, Request::Page(index), vec![page]).await?;
+            // the next page is read while the follower writes this one
+            let reading = async { Some((next.clone()?, read(next.clone()?).await)) };
+            let written;
+            (written, ahead) =
+                join(replica.ask(*to, Request::Page(index), vec![page]), reading).await;
+            written?;
             replica.follower(*to, |of| {
                 of.transfer.bytes += bytes as u64;
                 match next {

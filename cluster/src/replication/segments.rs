@@ -335,7 +335,8 @@ impl Segments {
             let file = files().open(&path, Open::Write)?;
             let length = file.bytes()?;
             let found = |head: &[u8], extent| each(Found::Record(head, extent));
-            let end = read_segment(&*file, (start, length), next.is_none(), found)?;
+            let end = read_segment(&*file, (start, length), next.is_none(), found)
+                .map_err(|error| unreadable(&path, error))?;
             let is_short = next.map_or(start + end < synced, |_| end < length);
             if end <= MAGIC.len() as u64 || is_short {
                 return Err(damaged(&path));

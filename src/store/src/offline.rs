@@ -114,6 +114,12 @@ pub fn run(
         serves: false,
         budget: location.budget(),
     };
+    if let Some(aside) = location.directory().and_then(aside::pending)
+        && matches!(command, StoreCommand::Dump)
+    {
+        // the engine that stands in for it has no sessions
+        return run_on_damaged(command, (way, &aside), "the store waits for a copy", out);
+    }
     let mut engine = match (
         open_verified(&location, command, options),
         location.directory(),

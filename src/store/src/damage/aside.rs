@@ -29,12 +29,15 @@ const ASIDE: &str = "DAMAGED-STORE";
 /// A file in [`ASIDE`], with which the operator gives up waiting for a copy.
 const ACCEPT: &str = "ACCEPT";
 pub(crate) const DELETED: &str = "the store's files were deleted";
-pub(super) const AT_NEXT_START: &str =
-    "the messages in the wrong bytes are skipped until the next start repairs the store";
 
 /// Whether the store in `path` is set aside, and not yet replaced.
 pub(crate) fn is_pending(path: &Path) -> bool {
-    files().exists(&path.join(ASIDE))
+    pending(path).is_some()
+}
+
+/// Where that store lies.
+pub(crate) fn pending(path: &Path) -> Option<PathBuf> {
+    Some(path.join(ASIDE)).filter(|aside| files().exists(aside))
 }
 
 /// What the operator can do if no copy is left.

@@ -110,8 +110,6 @@ impl Scrubber {
 
 impl Shared {
     fn run(&self, requested: &mpsc::Receiver<()>) {
-        // Linux keeps a nice value for each thread; without this the pass is only less polite
-        let _ = rustix::process::setpriority_process(None, 19);
         let ended_at_ms = self
             .own
             .record
@@ -124,7 +122,8 @@ impl Shared {
             self.is_running.store(true, Ordering::Relaxed);
             let (began, before) = (Instant::now(), self.read_bytes.load(Ordering::Relaxed));
             let mut scan = Scan::throttled(BYTES_PER_SECOND, self.read_bytes.clone());
-            pause = match self.pass(&mut scan) {
+            let passed = politely(|| self.pass(&mut scan)).and_then(|()| self.verify_raft());
+            pause = match passed {
                 Ok(()) => {
                     self.own.record.passed(Pass {
                         ended_at_ms: wall_ms(),
@@ -157,13 +156,29 @@ impl Shared {
                 }
             }
         }
-        match cluster.map_or(Ok(()), |(_, raft)| verify_raft_directory(raft)) {
+        Ok(())
+    }
+
+    fn verify_raft(&self) -> io::Result<()> {
+        match (self.cluster.get()).map_or(Ok(()), |(_, raft)| verify_raft_directory(raft)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 restart_after(&error.to_string())
             }
             verified => verified,
         }
     }
+}
+
+/// Does `work` on a thread of the lowest priority. A restart must not begin there, because the new process would inherit that.
+fn politely(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            // without this the pass is only less polite
+            let _ = rustix::process::setpriority_process(None, 19);
+            work()
+        })?;
+        (thread.join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 impl Embedded {
@@ -182,10 +197,10 @@ impl Embedded {
                 self.flag.note(Err(error))?
             }
             Some(error) => {
-                // a restart would cost more than these messages; only a later process sees this flag
-                DamageFlag::of(&self.path).set(&error.to_string());
-                self.record
-                    .found(&error.to_string(), aside::AT_NEXT_START, 0);
+                // a repair would cost more than these messages
+                let outcome =
+                    "the messages in the wrong bytes are skipped, and the log names their clients";
+                self.record.found(&error.to_string(), outcome, 0);
             }
             None => {}
         }

@@ -70,14 +70,18 @@ pub(super) fn all(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 pub(super) fn recover(database: &Path, synced: bool) -> io::Result<[u64; 2]> {
     let (mark, mut journals) = (SyncMark::read(database), all(database)?);
     let (number, path) = newest(database, journals.pop(), mark)?;
+    let read_all = |path: &Path| {
+        let intact = File::open(path).and_then(|file| read(&file, &mut Scan::default(), |_| ()));
+        intact.map_err(|error| unreadable(path, error))
+    };
     for (sealed, path) in &journals {
-        let intact = read(&File::open(path)?, &mut Scan::default(), |_| ())?;
+        let intact = read_all(path)?;
         ensure_synced_part(path, *sealed, &intact, mark)?;
         if !intact.rest.is_empty() {
             return Err(bad_batch(path, &intact));
         }
     }
-    let intact = read(&File::open(&path)?, &mut Scan::default(), |_| ())?;
+    let intact = read_all(&path)?;
     ensure_synced_part(&path, number, &intact, mark)?;
     let torn = intact.rest.as_slice();
     if synced && next_batch(torn).is_some() {
@@ -109,6 +113,8 @@ pub(super) fn verify(database: &Path, scan: &mut Scan) -> io::Result<()> {
     });
     match intact {
         Err(_) if all(database)?.pop().is_some_and(|of| of.0 > number) => Ok(()),
+        // the engine has cut off a commit that failed
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(unreadable(&path, error)),
         Ok(intact) => ensure_synced_part(&path, number, &intact, mark),
     }
@@ -161,8 +167,10 @@ pub(super) fn salvage(
             let next = rest.split_off_mut(..bytes).unwrap_or_default();
             mender.mend(next, |of| split_batch(of).is_some());
             match split_batch(next) {
-                Some((batch, _)) => {
-                    intact.next_number = intact.next_number.max(batch.number.saturating_add(1));
+                Some((mut batch, _)) => {
+                    // with a number that is too low, older rows would win
+                    batch.number = batch.number.max(intact.next_number);
+                    intact.next_number = batch.number.saturating_add(1);
                     each(batch);
                 }
                 None => is_whole = false,

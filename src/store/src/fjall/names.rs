@@ -11,9 +11,13 @@ pub(super) const KEYSPACES: &str = "keyspaces";
 pub(super) const TABLES: &str = "tables";
 pub(super) const BLOBS: &str = "blobs";
 
-/// Every release has created the tables in their order. Keyspace 0 is fjall's own.
-pub(super) const fn keyspace_id(table: Table) -> u64 {
-    table as u64 + 1
+/// Every release has created the tables in their order, behind fjall's own keyspace. A crash meanwhile leaves a gap in the ids.
+pub(super) fn keyspace_id(database: &Path, table: Table) -> io::Result<u64> {
+    let (found, at) = (numbered(&database.join(KEYSPACES), "")?, table as usize + 1);
+    Ok(match found.len() == Table::ALL.len() + 1 {
+        true => found[at].0,
+        false => at as u64,
+    })
 }
 
 /// The files of a directory that are named by a number and `suffix`, in the order of those numbers.

@@ -64,7 +64,7 @@ pub(crate) fn salvage(database: &Path, tables: &[Table], each: EachRow<'_>) -> R
         ..Salvaged::default()
     };
     for &table in tables {
-        let id = keyspace_id(table);
+        let id = keyspace_id(database, table)?;
         let keyspace = database.join(KEYSPACES).join(id.to_string());
         let newest = journaled.remove(&id).unwrap_or_default().into_values();
         let mut runs = vec![Run {

@@ -201,6 +201,10 @@ pub(crate) fn take_back(
         );
         drop(applier);
         if files().is_dir(&own) {
+            // after a crash below, a new engine may stand in for the one that was moved
+            if files().exists(&stale) {
+                files().remove_dir_all(&stale)?;
+            }
             files().rename(&own, &stale)?;
         }
         files().rename(&directory.join(name), &own)?;
