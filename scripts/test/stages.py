@@ -31,7 +31,7 @@ MUTANT_JOBS = {
     for share in range(1, count + 1)
 }
 # Seeds that have found a fault. 444: a node that was bypassed waited for its own paused outbox.
-FOUND_WITH_COPIES = (444, 524, 697, 1157, 1178, 1543, 2212, 2920)
+FOUND_WITH_COPIES = (444, 524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]

@@ -271,7 +271,9 @@ fn a_node_whose_log_has_lost_its_end_is_repaired_from_the_others() {
             world.kill(node).await;
             let (before, path) = (world.replica_on(node), last(world));
             let bytes = fs::read(&path).expect("a segment");
-            fs::write(path, &bytes[..bytes.len() - 200]).expect("a segment");
+            fs::write(&path, &bytes[..bytes.len() - 200]).expect("a segment");
+            // without the mark, only the other replicas can tell
+            fs::remove_file(path.with_file_name("SYNCED")).expect("a mark");
             world.assert_whole().await;
             assert_ne!(world.replica_on(node), before);
         });

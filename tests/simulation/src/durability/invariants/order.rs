@@ -56,7 +56,8 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
     })
 }
 
-/// Whether a message was sent again after a full store may have refused it, with an answer that its client never read.
+/// Whether a message was sent again after a full store may have refused it, with an answer that its client never read. A store
+/// is also full if a follower's disk is, and the other follower is away.
 fn may_have_been_refused(record: &Record, message: &Message) -> bool {
     let is_full = |node: usize, at_ms: u64| {
         let mut fills = record.faults.iter().filter_map(|(ms, fault)| match fault {
@@ -69,7 +70,15 @@ fn may_have_been_refused(record: &Record, message: &Message) -> bool {
         fills.next_back() == Some(true)
     };
     let mut unanswered = message.sent.iter().rev().skip(1);
-    unanswered.any(|(at_ms, on)| is_full(record.connections[*on].node, *at_ms))
+    let filled = record.faults.iter().filter_map(|(_, fault)| match fault {
+        Fault::Fill(node, _) => Some(*node),
+        _ => None,
+    });
+    unanswered.any(|&(at_ms, on)| {
+        let has_outage = record.outages.iter().any(|of| of.1.contains(&at_ms));
+        let matters = |node: &usize| has_outage || *node == record.connections[on].node;
+        (filled.clone().filter(matters)).any(|node| is_full(node, at_ms))
+    })
 }
 
 /// Whether a message may rightly be late: a fresh start left it in the replaced session, or the session moved and the
