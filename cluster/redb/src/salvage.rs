@@ -38,8 +38,10 @@ type EachOfTable<'a> = &'a mut dyn FnMut(&str, &[u8], &[u8]) -> io::Result<()>;
 /// # Errors
 /// When `each` fails, or the file is there and cannot be opened.
 pub fn salvage(path: &Path, each: EachOfTable<'_>) -> io::Result<Salvaged> {
-    let mut nothing = Salvaged::default();
-    nothing.may_lack_more = true;
+    let nothing = Salvaged {
+        may_lack_more: true,
+        ..Salvaged::default()
+    };
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(nothing),
         opened => opened?,

@@ -33,15 +33,14 @@ fn change(database: &Database, model: &mut Model, dice: &mut Dice, rows: u64) ->
         let (number, roll) = (dice.roll() % 400, dice.roll());
         let key = format!("key {number}").into_bytes();
         if roll.is_multiple_of(3) {
-            (table.remove(&key[..])?, fixed.remove(number)?);
+            table.remove(&key[..])?;
+            fixed.remove(number)?;
             model.remove(&key);
         } else {
             let bytes = [30, 300, 300, 5000][(roll >> 8) as usize % 4];
             let value: Vec<u8> = (0..bytes).map(|_| dice.roll() as u8).collect();
-            (
-                table.insert(&key[..], &value[..])?,
-                fixed.insert(number, ())?,
-            );
+            table.insert(&key[..], &value[..])?;
+            fixed.insert(number, ())?;
             model.insert(key, value);
         }
     }

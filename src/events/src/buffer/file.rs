@@ -26,9 +26,11 @@ const CACHE_BYTES: usize = 2 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schema {
     pub(crate) create_tables: fn(&WriteTransaction) -> Result<(), TableError>,
-    /// Inserts a salvaged row, given its table's name and its encoded key and value.
-    pub(crate) insert: fn(&WriteTransaction, &str, &[u8], &[u8]) -> Result<(), redb::Error>,
+    pub(crate) insert: InsertRow,
 }
+
+/// Inserts a salvaged row, given its table's name and its encoded key and value.
+type InsertRow = fn(&WriteTransaction, &str, &[u8], &[u8]) -> Result<(), redb::Error>;
 
 /// Inserts an encoded row, if it is of this table.
 pub(crate) fn insert_encoded<K: Key + 'static, V: Value + 'static>(

@@ -75,7 +75,7 @@ pub(crate) fn salvage(database: &Path, tables: &[Table], each: EachRow<'_>) -> R
             file: Some((path, 0)),
             versions: Vec::new().into_iter(),
         }));
-        reading.merge(&keyspace, runs, &mut |key, value| each(table, key, value))?;
+        reading.merge(&keyspace, runs, |key, value| each(table, key, value))?;
         if std::mem::take(&mut reading.has_lost) {
             salvaged.incomplete.push(table);
         }
@@ -100,7 +100,7 @@ impl Reading {
         &mut self,
         keyspace: &Path,
         mut runs: Vec<Run>,
-        each: &mut dyn FnMut(&[u8], &[u8]) -> Result<()>,
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut heads = BinaryHeap::new();
         let head = |version: InternalValue, at| Reverse((version.key, at, version.value));
