@@ -222,7 +222,10 @@ impl Shared {
                 }
                 return Ok(true);
             }
-            if !self.raft.look(|tables| tables.awaits_adoption(node)) && reported.insert(node) {
+            // an adoption that needs another dead member may never come
+            let is_adopted_soon = (self.raft)
+                .look(|tables| tables.awaits_adoption(node) && tables.is_adoptable_now(node));
+            if !is_adopted_soon && reported.insert(node) {
                 log::warn!(node = name, sessions = self.sessions_held_by(node); "a node was scaled away before it had handed everything over, and stays a member; scale up and down again, or give up its store with DELETE /api/v1/node/{name}?force=true");
             }
         }
