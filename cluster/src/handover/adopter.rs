@@ -9,6 +9,7 @@
 //! Collecting and delivering repeat until nothing is left, because a member that is away may still have messages.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -28,7 +29,7 @@ use corqtt_wire::{decode_page, decode_publishes, encode_page, encode_publishes, 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Received;
 use super::take::groups_of;
@@ -41,8 +42,11 @@ use crate::threads::{lock, run_blocking};
 /// The most sessions that are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
 const ROUND_SESSIONS: usize = 1024;
 
-/// The most sessions with long queues that are adopted together.
-const ROUND_LONG_SESSIONS: usize = 16;
+/// A round of long queues copies this many at a time, and begins no more after this long, since clients may have returned.
+const LONG_QUEUES_AT_ONCE: usize = 8;
+const LONG_ROUND: Duration = Duration::from_secs(3);
+/// The most sessions with long queues in one round.
+const ROUND_LONG_SESSIONS: usize = 64;
 /// Collected outbox pages are queued for their sessions after this many, because that is one commit.
 const UNSETTLED_PAGES_MAX: usize = 16;
 
@@ -193,6 +197,13 @@ struct Shadow {
     received: Received,
 }
 
+/// Sessions that are frozen to be adopted together, each with the filters for its shadow.
+struct Round {
+    /// The index of the last death when the round began.
+    death: u64,
+    sessions: Vec<Outcome<(Shadow, Vec<Filter>)>>,
+}
+
 impl Adopter {
     pub(super) fn new(
         node: Arc<HandOvers>,
@@ -294,7 +305,9 @@ impl Adopter {
             let is_free =
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
-            let adopted = self.adopt(&clients, first.1).await;
+            let frozen = self.freeze_round(&clients, first.1).await;
+            held.extend_from_slice(&clients[frozen.sessions.len()..]);
+            let adopted = self.adopt(frozen).await;
             // `abort_stuck` then aborts those of these hand-overs that have not ended
             for client_id in &clients {
                 lock(&self.node.taking).remove(client_id);
@@ -376,15 +389,27 @@ impl Adopter {
         copied.await.map(drop)
     }
 
-    /// Adopts these clients' sessions in hand-overs that share one cut. If their queues `are_long`, those are copied first.
-    async fn adopt(&self, clients: &[CompactString], are_long: bool) -> Outcome<()> {
+    /// Begins the hand-overs of these clients' sessions. If their queues `are_long`, those are copied, and the round may leave
+    /// out the last clients.
+    async fn freeze_round(&self, clients: &[CompactString], are_long: bool) -> Round {
         let death = self.node.await_wills().await;
-        let at_once = self.node.at_once();
-        let freezing =
-            stream::iter(clients.to_vec()).map(|client_id| self.freeze(client_id, are_long));
+        let at_once = match are_long {
+            true => self.node.at_once().min(LONG_QUEUES_AT_ONCE),
+            false => self.node.at_once(),
+        };
+        let began = Instant::now();
+        let freezing = stream::iter(clients.to_vec())
+            .take_while(|_| ready(!are_long || began.elapsed() < LONG_ROUND))
+            .map(|client_id| self.freeze(client_id, are_long));
         // no shadow begins before all long queues are copied, or it would fill up with messages from before the cut
-        let frozen: Vec<_> = freezing.buffer_unordered(at_once).collect().await;
-        let shadowing = stream::iter(frozen).map(|frozen| async move {
+        let sessions = freezing.buffer_unordered(at_once).collect().await;
+        Round { death, sessions }
+    }
+
+    /// Adopts a round's sessions in hand-overs that share one cut.
+    async fn adopt(&self, Round { death, sessions }: Round) -> Outcome<()> {
+        let at_once = self.node.at_once();
+        let shadowing = stream::iter(sessions).map(|frozen| async move {
             let (shadow, filters) = frozen?;
             let step = Step::Shadow(filters);
             self.node

@@ -5,7 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use openraft::error::{
     Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::log::{Meta, index_of};
 use super::protocol::{Answer, Request, rows_of};
 use super::replica::LocalReplica;
+use super::storage::SnapshotPage;
 use crate::machine::ReplicaId;
 use crate::raft::Types;
 use crate::threads::run_blocking;
@@ -34,6 +36,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 const QUIET: Duration = Duration::from_millis(250);
 /// The highest rate of one snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: f64 = (96 << 20) as f64;
+/// So that one page is read, one is sent and one is written at the same time.
+const SNAPSHOT_PAGES_AT_ONCE: usize = 3;
 
 type Asked<T, E = RaftError<ReplicaId>> = Result<T, RPCError<ReplicaId, EmptyNode, E>>;
 
@@ -109,51 +113,63 @@ impl Peer {
         })
     }
 
+    /// Reads the page at `cursor`, no faster than a snapshot may be sent.
+    async fn read_page(&self, cursor: Vec<u8>) -> Option<SnapshotPage> {
+        self.await_able(|| false).await?;
+        let (began, source) = (Instant::now(), self.replica.source());
+        match run_blocking(move || source.read_page(&cursor)).await {
+            Ok(page) => {
+                let seconds = page.0.len() as f64 / SNAPSHOT_BYTES_PER_SECOND;
+                sleep_until(began + Duration::from_secs_f64(seconds)).await;
+                Some(page)
+            }
+            Err(error) => {
+                log::error!(error:% = error; "a store cannot be read for a new copy, retrying; check its disk");
+                sleep(WAIT_MAX).await;
+                None
+            }
+        }
+    }
+
+    /// Sends the pages from `cursor` on, which may arrive in any order. Returns the log's last index once all were read.
+    async fn send_pages(&self, index: u64, cursor: Vec<u8>) -> Option<u64> {
+        let Self { replica, to } = self;
+        let pages = stream::unfold(Some(cursor), move |cursor: Option<Vec<u8>>| async move {
+            let (page, next) = self.read_page(cursor?).await?;
+            let last = replica.writer.log().last_index();
+            Some(((page, next.clone(), last), next))
+        });
+        let send = |(page, next, last): (Bytes, _, _)| async move {
+            let bytes = page.len() as u64;
+            let written = replica.ask(*to, Request::Page(index), vec![page]).await;
+            written.map(|_| (bytes, next, last))
+        };
+        let mut written = pages.map(send).buffered(SNAPSHOT_PAGES_AT_ONCE).boxed();
+        loop {
+            let (bytes, next, last) = written.next().await??;
+            let ended_at = replica.follower(*to, |of| {
+                of.transfer.bytes += bytes;
+                match next {
+                    Some(cursor) => of.transfer.cursor = cursor,
+                    None => of.transfer.ended_at = Some(last),
+                }
+                of.transfer.ended_at
+            });
+            if ended_at.is_some() {
+                return ended_at;
+            }
+        }
+    }
+
     /// Sends the engine's rows while commits go on. The entries above the snapshot's index then make the replica consistent,
     /// because each sets or removes whole rows.
     async fn send_snapshot(&self, vote: Vote<ReplicaId>, meta: Meta) -> Option<Vote<ReplicaId>> {
         let Self { replica, to } = self;
         let index = index_of(meta.last_log_id);
-        let read = |cursor: Vec<u8>| {
-            let source = replica.source();
-            run_blocking(move || source.read_page(&cursor))
-        };
-        let mut ahead = None;
-        let ended_at = loop {
-            let transfer = replica.follower(*to, |of| of.transfer.clone());
-            if let Some(ended_at) = transfer.ended_at {
-                break ended_at;
-            }
-            self.await_able(|| false).await?;
-            let began = Instant::now();
-            let page = match ahead.take() {
-                Some((cursor, page)) if cursor == transfer.cursor => page,
-                _ => read(transfer.cursor).await,
-            };
-            let (page, next) = match page {
-                Ok(read) => read,
-                Err(error) => {
-                    log::error!(error:% = error; "a store cannot be read for a new copy, retrying; check its disk");
-                    sleep(WAIT_MAX).await;
-                    return None;
-                }
-            };
-            let (bytes, last) = (page.len(), replica.writer.log().last_index());
-            // the next page is read while the follower writes this one
-            let reading = async { Some((next.clone()?, read(next.clone()?).await)) };
-            let written;
-            (written, ahead) =
-                join(replica.ask(*to, Request::Page(index), vec![page]), reading).await;
-            written?;
-            replica.follower(*to, |of| {
-                of.transfer.bytes += bytes as u64;
-                match next {
-                    Some(cursor) => of.transfer.cursor = cursor,
-                    None => of.transfer.ended_at = Some(last),
-                }
-            });
-            sleep_until(began + Duration::from_secs_f64(bytes as f64 / SNAPSHOT_BYTES_PER_SECOND))
-                .await;
+        let transfer = replica.follower(*to, |of| of.transfer.clone());
+        let ended_at = match transfer.ended_at {
+            Some(ended_at) => ended_at,
+            None => self.send_pages(index, transfer.cursor).await?,
         };
         // a primary's engine may have rows that are not committed yet
         let mut progress = replica.writer.progress().subscribe();

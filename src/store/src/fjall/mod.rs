@@ -44,9 +44,9 @@ const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// One thread flushes while another compacts. The first passes requests for compactions on, and would spin without a third
-/// to take them.
-const WORKERS: usize = 3;
+/// fjall's first thread passes requests for compactions on, and spins while no other is free to take them. Two others are
+/// often busy, with a flush and a compaction.
+const WORKERS: usize = 4;
 /// A value of a bulk table lies in a blob file from this size on.
 const BLOB_BYTES_MIN: u32 = 256;
 /// A blob file is rewritten once this part of it is deleted, which keeps the files below 1.5 times their live rows.
