@@ -23,6 +23,7 @@ use crate::gossip::NodeMetadata;
 use crate::lease::Lease;
 use crate::machine::{Answer, Refusal};
 use crate::raft::Agreed;
+use crate::raft::full_disk::with_room;
 use crate::threads::{lock, run_blocking};
 
 /// The most deltas, and roughly the most bytes, in one entry, because other entries wait behind a large one. Only the byte
@@ -119,12 +120,18 @@ impl Announcer {
                         "the cluster declared this node dead; it joins again as a new incarnation"
                     );
                     self.shared.with_lease(Lease::handle_over);
-                    let local_node = self.local_node.clone();
-                    if let Err(error) = run_blocking(move || lock(&local_node).begin_again()).await
-                    {
-                        return Some(
-                            format!("the raft directory cannot be written: {error}").into(),
-                        );
+                    // a full disk is a common reason for being declared dead
+                    let (local_node, shared) = (self.local_node.clone(), self.shared.clone());
+                    let begin = move || {
+                        with_room(
+                            &shared.settings.directory,
+                            || !shared.is_stopping(),
+                            || lock(&local_node).begin_again(),
+                        )
+                    };
+                    if let Err(error) = run_blocking(begin).await {
+                        let cause = format!("the raft directory cannot be written: {error}");
+                        return (!self.shared.is_stopping()).then(|| cause.into());
                     }
                     let incarnation = self.incarnation();
                     let change =

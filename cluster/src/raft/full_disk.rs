@@ -9,7 +9,7 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Repeats a `write` to `path` while the disk is full and it `may_wait`. Blocks.
-pub(super) fn with_room(
+pub(crate) fn with_room(
     path: &Path,
     may_wait: impl Fn() -> bool,
     mut write: impl FnMut() -> io::Result<()>,

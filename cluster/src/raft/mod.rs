@@ -5,7 +5,7 @@
 mod batcher;
 mod compaction;
 mod consensus;
-mod full_disk;
+pub(crate) mod full_disk;
 mod log;
 pub(crate) mod network;
 mod node;
