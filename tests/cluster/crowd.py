@@ -236,6 +236,10 @@ class Sender(Visitor, Publisher):
     def has_more(self):
         return self.credit >= 1
 
+    def may_have_been_refused(self, _key):
+        """Whether it has sent this message again after a refusal that it could not tell from a lost connection."""
+        return False
+
     def tick(self, now):
         # it does not make up for a time in which it could not send
         if not self.has_more():

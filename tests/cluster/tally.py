@@ -86,7 +86,7 @@ class Tally:
             lost, given_up = self.missing(audience)
             self.add("lost", audience, lost)
             self.add("given_up", audience, given_up)
-            repeated = doubled(audience)
+            repeated = {key for key in doubled(audience) if not self.senders[key[0]].may_have_been_refused(key)}
             for qos in (1, 2):
                 self.add(f"qos{qos}_doubled", audience, [key for key in repeated if key[1] == qos])
             self.add("qos1_uncaused", audience, [key for key in repeated if key[1] == 1 and self.is_uncaused(key, audience)])

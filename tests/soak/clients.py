@@ -2,6 +2,7 @@
 """Publishers and subscribers of numbered messages, for the features of a soak."""
 
 import hashlib
+import math
 import time
 
 from cluster.crowd import Receiver, Sender
@@ -38,6 +39,12 @@ class Source(Sender):
         super().handle(found)
         if self.refused > refused and not (found.reason == QUOTA_EXCEEDED and self._may_be_refused()):
             self.soak.find(f"{self.name} got {found.reason:#x} although every store had room and a majority")
+
+    def may_have_been_refused(self, key):
+        if self.version == V5 or key not in self.repeated:
+            return False
+        sent_at, answered_at = self.sent[key].at, self.acknowledged.get(key, math.inf)
+        return any(began <= answered_at and sent_at <= ended for began, ended in self.soak.testbed.full_spans)
 
     def _may_be_refused(self):
         return self.soak.testbed.was_full(time.monotonic()) or self.soak.testbed.had_long_outage()

@@ -47,6 +47,16 @@ impl Horizon {
     pub(super) fn arrived(&self) -> Range<u64> {
         lock(&self.arrived).clone()
     }
+
+    /// Gives lagging peers a new `holder-timeout`, because this node itself could not take their messages.
+    pub(super) fn excuse_lags(&self) {
+        for (since, _) in lock(&self.peers)
+            .values_mut()
+            .flat_map(|peer| &mut peer.lags)
+        {
+            *since = Instant::now();
+        }
+    }
 }
 
 impl HandOvers {

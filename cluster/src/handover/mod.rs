@@ -428,6 +428,7 @@ impl HandOvers {
     /// The periodic work that must be punctual: peers resume sending to a node with a full store unless that node repeats
     /// [`Question::Pause`] within `FULL_FOR`.
     async fn keep_tidy(self: Arc<Self>) {
+        let mut was_full = false;
         loop {
             sleep(TIDY_PERIOD).await;
             self.watch_links();
@@ -440,7 +441,12 @@ impl HandOvers {
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
                     // failures are ignored: a peer that cannot be reached sends no messages either
                     let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
+                } else if was_full {
+                    self.horizon.excuse_lags();
                 }
+                was_full = left.is_full;
+            } else {
+                self.horizon.excuse_lags();
             }
         }
     }
