@@ -134,3 +134,14 @@ def test_the_long_queue_and_outbox_of_a_dead_node_are_adopted_from_redis(own_clu
         await_adoption(cluster, 2)
         for consumer in (adopted, addressee):
             assert consumer.resume(first).take(COUNT).drain(first) == ALL
+
+
+@pytest.mark.full
+def test_a_short_queue_does_not_pay_for_a_long_one_that_moves_in(own_cluster):
+    cluster = own_cluster(store="fjall", env={"CORQTT_PAGE_BYTES": "256"}, mqtt={"limits": {"queued-bytes": "1MiB"}})
+    first, second, _ = cluster.nodes
+    short, long = Consumer().begin(first, "short").leave(), Consumer().begin(second, "long").leave()
+    Producer(first).fill("short", range(400), sizes=[1000])
+    Producer(second).fill("long", range(800), sizes=[1000])
+    assert long.resume(first).drain(first)[-1] == 799
+    assert short.resume(first).drain(first) == list(range(400))

@@ -200,7 +200,7 @@ class Testbed(contextlib.ExitStack):
             "replicas": plan.replicas,
         }
         mqtt = {"tcp": f"{LOOPBACK}:{MQTT_PORT}", "ws": "off", "http": f"{LOOPBACK}:{HTTP_PORT}"}
-        mqtt["limits"] = {"memory-max": "256MiB", "drain-timeout": "20s"}
+        mqtt["limits"] = {"memory-max": "256MiB", "drain-timeout": "20s", "queued-bytes": 0}
         settings = {"shards": plan.shards, "storage-way": plan.store, "storage-path": str(node.data / "store")}
         settings |= {"cluster": cluster, "mqtt": mqtt, **self.auth_settings, **self.operator.settings}
         for more in self.more_settings:

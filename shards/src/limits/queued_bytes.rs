@@ -57,6 +57,7 @@ impl Shard {
     /// Continues the pass over the sessions. A pass trims this shard's part of `excess` bytes from the queues that are nearly
     /// the `longest`, once `queued` shows the effect of the previous pass.
     fn scan_queues(&mut self, excess: u64, queued: u64, longest: u64) {
+        let longest = longest.max(self.hand_overs.longest_incoming_bytes());
         let share = excess.div_ceil(self.config.shards.into());
         let scan = self.limits.queue_scan_mut();
         if !scan.resume(self.now.mono_ms, share, queued) {
@@ -66,18 +67,23 @@ impl Shard {
             let scan = self.limits.queue_scan_mut();
             let Some(session) = scan.next(self.sessions.slot_count()) else {
                 let longest = scan.finish(self.now.mono_ms);
+                let longest = longest.max(self.hand_overs.longest_incoming_bytes());
                 if let Some(usage) = self.persistence.pager().usage() {
                     usage.set_longest_bytes(self.me.0.into(), Some(longest));
                 }
                 return;
             };
             let state = &mut self.sessions[session].session;
-            if !state.is_paged() || self.hand_overs.is_moving(session) {
+            if !state.is_paged() {
                 continue;
             }
             let bytes = state.queue_bytes() as u64;
             scan.observe(bytes);
-            if bytes > 0 && bytes >= longest - longest / PEER_PART {
+            // a queue that moves cannot be trimmed, and the short ones must not pay for it meanwhile
+            if bytes > 0
+                && bytes >= longest - longest / PEER_PART
+                && !self.hand_overs.is_moving(session)
+            {
                 let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));
                 if trimmed > 0 {
                     state.drop_oldest_bytes(trimmed as usize, self.metrics.session_drops_mut());
