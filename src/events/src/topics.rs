@@ -3,11 +3,12 @@
 //!
 //! Its buffer needs no disk. The connections end with the process, and the ledger has those that a subscriber knows of.
 
+use std::cell::Cell;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corqtt_codec::{Message, QoS};
 use corqtt_port::bridge::{Event, Kind};
@@ -32,6 +33,10 @@ const LOAN_BYTES: usize = 256 << 10;
 const MESSAGES_PER_PROBE: usize = 256;
 /// The pause while a shard is busy or has no lease.
 const RETRY: Duration = Duration::from_millis(50);
+/// Stores that had no majority count as full until shortly after the lease is back. So long, a refusal is not final.
+const RECOVERY: Duration = Duration::from_secs(10);
+/// The pause after such a refusal, since other subscribers get the events each time.
+const RECOVERY_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) fn start(
     node: Arc<str>,
@@ -56,6 +61,7 @@ pub(super) fn start(
                 node,
                 shards,
                 reader,
+                cut_off_at: Cell::default(),
             })
             .await;
     })
@@ -65,6 +71,8 @@ struct Topics<'a> {
     node: Arc<str>,
     shards: Vec<Sender<Probe>>,
     reader: &'a Reader,
+    /// When a shard last had no lease.
+    cut_off_at: Cell<Option<Instant>>,
 }
 
 impl Sink for Topics<'_> {
@@ -99,13 +107,24 @@ impl Topics<'_> {
             let sent = loop {
                 let (reply_to, answer) = oneshot::channel();
                 shard.push(Probe::Publish(messages.clone(), reply_to));
-                match answer.await {
+                let is_recovering = || {
+                    self.cut_off_at
+                        .get()
+                        .is_some_and(|at| at.elapsed() < RECOVERY)
+                };
+                let pause = match answer.await {
                     Ok(Response::Done) => break messages.len(),
+                    Ok(Response::Refused(Refusal::Quota)) if is_recovering() => RECOVERY_RETRY,
                     // one subscriber's full queue must not hold up the other subscribers
                     Ok(Response::Refused(Refusal::Quota)) => break 0,
-                    _ => metrics.retried.fetch_add(messages.len() as u64, Relaxed),
+                    Ok(Response::Refused(Refusal::NoLease)) => {
+                        self.cut_off_at.set(Some(Instant::now()));
+                        RETRY
+                    }
+                    _ => RETRY,
                 };
-                tokio::time::sleep(RETRY).await;
+                metrics.retried.fetch_add(messages.len() as u64, Relaxed);
+                tokio::time::sleep(pause).await;
             };
             metrics.sent.fetch_add(sent as u64, Relaxed);
             metrics
