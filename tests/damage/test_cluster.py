@@ -5,6 +5,7 @@ import contextlib
 import functools
 import os
 import shutil
+import signal
 import time
 
 import pytest
@@ -128,8 +129,11 @@ def test_an_owner_is_replaced_when_a_returning_follower_needs_its_damaged_log(st
     segment = own_log(cluster, PLACE, PLACE)
     end, numbers = len(segment.read_bytes().rstrip(b"\0")), range(MESSAGES + 20_000)
     send(cluster.nodes[PLACE], topics[PLACE], numbers[MESSAGES:])
+    # a running node may find the damage, and replace its files, while they are copied
+    cluster.nodes[PLACE].process.send_signal(signal.SIGSTOP)
     flip(segment, end + 1000)
     copy = shutil.copytree(cluster.directory / f"{PLACE}/store", cluster.directory / "copy")
+    cluster.nodes[PLACE].process.send_signal(signal.SIGCONT)
     assert segment.name in offline("check", *store_flags(store, copy)).stdout
     cluster.bring_back(2)
     cluster.await_copies(PLACE, HEALING_SECONDS)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a cluster without load is at rest: ready, idle, quiet, and about as large as it was before the faults."""
 
+import collections
+import contextlib
 import shutil
 import time
 from dataclasses import dataclass
@@ -40,6 +42,14 @@ def descriptors_of(pid):
     return sum(each.parent.name not in ("tables", "blobs") for each in files)
 
 
+def largest_directories(root):
+    sizes = collections.Counter()
+    for path in root.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):
+            sizes[str(path.parent.relative_to(root))] += path.stat().st_blocks * 512
+    return {name: size // MIB for name, size in sizes.most_common(15)}
+
+
 def measure(testbed):
     """The highest usage of the members during a window, and the first line that each of them has logged in it."""
     nodes, began = testbed.members, time.monotonic()
@@ -64,6 +74,8 @@ def unrest(testbed, first):
     signs = [f"{name} still logs: {line}" for name, line in logged.items()]
     signs += [f"{name} is above {most}: {usage}" for name, most in vars(first.near).items() if getattr(usage, name) > most]
     for node in testbed.members:
+        if shutil.disk_usage(node.disk).used > first.near.disk:
+            signs.append(f"{node.name} has these MiB on its disk: {largest_directories(node.data)}")
         if (answer := node.ask("/readyz?copies=complete"))[0] != 200 or answer[1]["store"] != "ok":
             signs.append(f"{node.name} is not ready: {answer}")
         if held := node.metric("corqtt_outbox_bytes"):
