@@ -152,6 +152,9 @@ mqtt:
       # URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks
       # takes a list of texts; default: none
       #address:
+      # HTTP proxy that the connection goes through, as http://[USER:PASSWORD@]HOST:PORT
+      # takes a URL that begins with http:// or https://; default: none
+      #proxy:
       # MQTT version towards the remote
       # takes 3.1, 3.1.1, 5/5.0
       #protocol: 3.1.1
@@ -170,32 +173,51 @@ mqtt:
       # time between pings; a link that is silent for 1.5 times as long is given up
       # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 65535 seconds
       #keepalive: 60s
+      # time for an acknowledgement of the remote, after which the bridge reconnects
+      # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
+      #ack-timeout: 15s
       # whether the session at the remote ends with each connection
       # takes true or false
       #clean-session: false
+      # in 5.0, how long the remote is asked to keep the session without a connection
+      # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 4294967295 seconds;
+      # default: never
+      #session-expiry:
       # before 5.0, whether CONNECT announces a bridge, which gets no echo of its own messages
       # takes true or false
       #try-private: true
+      # in 5.0, whether CONNECT and messages have the user property corqtt-via, which ends loops
+      # takes true or false
+      #via: true
       # highest QoS on the link
       # takes a whole number from 0 to 2
       #max-qos: 2
       # unacknowledged messages to the remote, if its Receive Maximum is not lower
       # takes a whole number from 1 to 8192; default: 2048; before 5.0, at most 20 of them at QoS 2
       #max-inflight:
-      # largest packet sent; a larger message is counted and skipped; 0 = what the remote announces
+      # largest packet sent; a larger message becomes a dead letter; 0 = what the remote announces
       # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 268435460 bytes
       #max-packet-size: 0
       # messages per second to the remote; 0 = no limit
       # takes a whole number from 0 to 100000000
       #rate: 0
+      # bytes of messages per second to the remote; 0 = no limit
+      # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1099511627776 bytes
+      #rate-bytes: 0
       # false clears the retain flag of messages to the remote
       # takes true or false
       #retain: true
-      # whether both brokers get 1 or 0 at $SYS/broker/connection/<client-id>/state
+      # whether the brokers get a retained 1 or 0 at notification-topic
       # takes true or false
       #notifications: true
+      # topic of the bridge's state
+      # takes a text; default: $SYS/broker/connection/<client-id>/state
+      #notification-topic:
+      # true keeps the state, and its will, from the remote
+      # takes true or false
+      #notifications-local-only: false
       #tls:
-        # authorities of the remote's certificate, in place of the system's
+        # authorities of the remote's certificate, or that certificate itself, in place of the system's
         # takes a path; default: none
         #ca-cert:
         # certificate that the bridge shows to the remote
@@ -308,6 +330,9 @@ mqtt:
     # time between two updates of $SYS
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
     #sys-topic-resend-interval: 10s
+    # whether $SYS has mosquitto's topics too, and its forms where both have a topic
+    # takes true or false
+    #mosquitto-sys-topics: false
     # accepted and unused (a server has no inline client): an embedder's client in the process
     # takes true or false
     #inline-client: false
@@ -537,9 +562,12 @@ events:
   # publish connects and disconnects below $SYS/brokers/NODE/clients/
   # takes true or false; flag --event-topics
   #topics: false
-  # directory of the webhooks' buffers, and of a single broker's record of reported connections
+  # directory of the webhooks' buffers, the dead letters, and a single broker's record of reported connections
   # takes a path; default: <storage-path>/events
   #path:
+  # dead letters of all bridges and webhooks on a node; beyond it the oldest are dropped
+  # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1125899906842624 bytes
+  #dead-letter-bytes: 256MiB
   #webhooks:
       # name of the webhook in the API, the metrics and the log, and of its buffer
       # takes a text; default: none
@@ -547,6 +575,9 @@ events:
       # where the events are posted
       # takes a URL that begins with http:// or https://; default: none
       #url:
+      # HTTP proxy that the requests go through, as http://[USER:PASSWORD@]HOST:PORT
+      # takes a URL that begins with http:// or https://; default: none
+      #proxy:
       # the events that are sent; there are also session.subscribed, session.unsubscribed and message.publish
       # takes a list of texts
       #events: client.connected, client.disconnected
@@ -569,7 +600,7 @@ events:
       # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 300 seconds
       #timeout: 10s
       #tls:
-        # PEM file with the authorities of the receiver's certificate
+        # PEM file with the authorities of the receiver's certificate, or that certificate itself
         # takes a path; default: the system's authorities
         #ca-cert:
         # PEM file with the certificate that the broker shows

@@ -167,6 +167,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The bridge {{ $labels.bridge }} of {{ $labels.instance }} cannot reach its remote"
+      - alert: CorqttMqttBridgeProblem
+        expr: corqtt_mqtt_bridge_problems > 0 and corqtt_mqtt_bridge_connected == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The bridge {{ $labels.bridge }} of {{ $labels.instance }} is connected, but has a problem that the Bridges page names"
+      - alert: CorqttDeadLetters
+        expr: corqtt_dead_letters > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dead letters; send them again or delete them"
       - alert: CorqttLinkDown
         expr: corqtt_link_up == 0
         for: 2m

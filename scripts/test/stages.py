@@ -218,7 +218,8 @@ def cluster(full: bool) -> Iterator[Job]:
 @stage
 def events(full: bool) -> Iterator[Job]:
     """presence topics and webhooks, through take-overs, dead nodes and failing receivers"""
-    yield pytest("events", Variant(2, "epoll"), load=Load.EXCLUSIVE, without=full_only(full), workers=2 if full else 4)
+    needs, workers = [tools.TINYPROXY], 2 if full else 4
+    yield pytest("events", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=workers)
 
 
 @stage
@@ -279,9 +280,10 @@ def mosquitto(full: bool) -> Iterator[Job]:
 
 
 @stage
-def bridges(_full: bool) -> Iterator[Job]:
+def bridges(full: bool) -> Iterator[Job]:
     """bridges to mosquitto and to corqtt"""
-    yield pytest("bridges", Variant(2, "epoll"), needs=[tools.MOSQUITTO], load=Load.EXCLUSIVE)
+    needs = [tools.MOSQUITTO, tools.TINYPROXY]
+    yield pytest("bridges", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=4)
 
 
 @stage

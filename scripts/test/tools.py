@@ -52,6 +52,7 @@ PROMETHEUS = debian("prometheus", "prometheus", service="prometheus")
 PYTHON_VENV = Package("python3-venv", lambda: importlib.util.find_spec("ensurepip") is not None)
 REDIS = debian("redis-server", "redis-server", service="redis-server")
 SHELLCHECK = debian("shellcheck", "shellcheck")
+TINYPROXY = debian("tinyproxy-bin", "tinyproxy")
 
 # With a test among the targets, the dependencies get the features that the unit tests need too.
 BROKER = Job("build", ["cargo", "build", *CARGO_FLAGS, "--bins", "--test", "tidy"], Load.SETUP)

@@ -15,6 +15,7 @@ use corqtt_bridges::{self as bridges, Host, MqttBridges};
 use corqtt_cluster::{
     forget_if_removed, is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
+use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::kafka::{self, KafkaSink};
 use corqtt_events::{self as events, Events};
 use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
@@ -107,6 +108,7 @@ impl Broker {
             settings,
             probes.clone(),
             bridge.as_ref().map(KafkaSink::input),
+            DeadLetters::open(settings)?,
         );
         events.apply(of_events)?;
         // open the store late, because opening it stops any other broker that uses the same Redis keys
@@ -135,7 +137,7 @@ impl Broker {
         if node.cluster.is_none() && node.store_thread.is_some() {
             open_to_clients(&node.inboxes);
         }
-        let mqtt_bridges = node.start_mqtt_bridges(admission)?;
+        let mqtt_bridges = node.start_mqtt_bridges(admission, &events)?;
         let admin = node.start_admin(
             &events,
             http,
@@ -382,13 +384,18 @@ impl<'a> Node<'a> {
         .map(Some)
     }
 
-    fn start_mqtt_bridges(&self, admission: Arc<Admission>) -> anyhow::Result<Arc<MqttBridges>> {
+    fn start_mqtt_bridges(
+        &self,
+        admission: Arc<Admission>,
+        events: &Events,
+    ) -> anyhow::Result<Arc<MqttBridges>> {
         let host = Host {
             probes: self.probes.clone(),
             owner: Box::new(owner(&self.config)),
             cluster: self.cluster.as_ref().map(Cluster::proposer),
             admission,
             topic_levels_max: self.settings.limits.topic_levels,
+            dead_letters: events.dead_letters(),
         };
         let bridges = MqttBridges::start(host, &self.settings.mqtt_bridges)?;
         if self.cluster.is_none() {
@@ -436,6 +443,8 @@ impl<'a> Node<'a> {
             inboxes: self.inboxes.clone(),
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
+            has_mosquitto_sys_topics: settings.has_mosquitto_sys_topics,
+            dead_letters: events.dead_letters(),
             api: ApiState::new(
                 settings.comqtt_api,
                 self.probes.clone(),

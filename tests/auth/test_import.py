@@ -37,7 +37,7 @@ def test_limits_and_the_log(migration):
                 {"kind": "ws", "address": "0.0.0.0:8080"},
             ],
             "limits": {"queue-messages": 50, "queue-bytes": 9000, "queue-full": "drop-new", "memory-max": 99000000},
-            "options": {"sys-topic-resend-interval": 5, "capabilities": capabilities},
+            "options": {"mosquitto-sys-topics": True, "sys-topic-resend-interval": 5, "capabilities": capabilities},
         },
     }
     assert all(note in printed for note in (":7: message_size_limit", ":13: log_dest", ":16: max_qos"))
@@ -63,7 +63,9 @@ def test_the_options_of_a_bridge(migration):
         "clean-session": True,
         "try-private": False,
         "retain": False,
-        "notifications": False,
+        "max-inflight": 20,
+        "notifications": True,
+        "notification-topic": "state",
         "tls": {"alpn": ["mqtt"]},
         "topics": [
             {"filter": "", "direction": "in", "qos": 2, "local-prefix": "here", "remote-prefix": "there"},
@@ -109,6 +111,12 @@ def test_a_bridge_that_would_lose_a_protection_is_commented_out(migration, line)
     printed = migration.run(BRIDGE + line, status=1)
     assert f":4: {line.split()[0]}: " in printed and "abc123" not in printed
     assert migration.settings["mqtt"]["bridges"] is None
+
+
+def test_a_bridge_that_may_not_connect_fails_the_import_and_the_defaults_are_listed(migration):
+    printed = migration.run(f"max_queued_messages 5\n{BRIDGE}bridge_cafile certs/ca.pem\nbridge_insecure true", status=1)
+    assert all(words in printed for words in (":6: bridge_insecure", "name that certificate itself", "8,192 messages in flight"))
+    assert "1,000 messages" not in printed
 
 
 @pytest.mark.parametrize(

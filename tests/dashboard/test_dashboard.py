@@ -21,7 +21,7 @@ acl:
   "plant/#": 3
 """
 PAGES = ("bridges", "overview", "nodes", "clients", "subscriptions", "retained", "publish", "auth", "acl", "profile")
-PAGES += ("traces", "topics", "bans", "system", "webhooks")
+PAGES += ("traces", "topics", "bans", "system", "webhooks", "dead-letters")
 ADMINISTRATIVE_ACTION, BANNED = 0x98, 0x8A
 
 

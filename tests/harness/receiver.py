@@ -15,6 +15,8 @@ from .transport import LOOPBACK
 
 SECRET = "whsec_" + base64.b64encode(b"a secret of the webhooks' tests.").decode()
 ANSWER = "the receiver's private words"
+HANG_UP, LATE, TWICE = "hang up", "late", "twice"
+LATE_SECONDS = 0.3
 
 
 @dataclass
@@ -32,7 +34,7 @@ class Request:
 
 class Receiver:
     """Refuses connections until `open`. `answer` maps a request to a status, to a status and a header, or to None, which
-    leaves the request without an answer."""
+    leaves the request without an answer. It may also give one of `HANG_UP`, `LATE` and `TWICE`; the last two accept."""
 
     def __init__(self, tls=None, delay=0.0, host=LOOPBACK):
         self._host = host
@@ -86,14 +88,18 @@ class Receiver:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, asyncio.CancelledError):
             while True:
                 line, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
-                headers = dict(each.split(": ", 1) for each in lines)
+                headers = {name.lower(): value for name, value in (each.split(": ", 1) for each in lines)}
                 request = Request(line, headers, await reader.readexactly(int(headers["content-length"])), time.monotonic())
                 answer = self.answer(request)
                 self.requests.append(request)
                 if answer is None:
                     continue
+                if answer == HANG_UP:
+                    return
+                delay, copies = LATE_SECONDS if answer == LATE else self._delay, 1 + (answer == TWICE)
+                answer = 200 if answer in (LATE, TWICE) else answer
                 status, *more = answer if isinstance(answer, tuple) else (answer,)
                 if status < 300:
                     self.accepted.append(request)
                 response = "\r\n".join([f"HTTP/1.1 {status} X", f"Content-Length: {len(ANSWER)}", *more, "", ANSWER])
-                asyncio.get_running_loop().call_later(self._delay, writer.write, response.encode())
+                asyncio.get_running_loop().call_later(delay, writer.write, copies * response.encode())

@@ -54,7 +54,7 @@ impl Shard {
         client_id: &str,
     ) -> Option<Question> {
         if !self.access.is_on() && connect.authentication_method.is_none()
-            || self.connections[slot].is_own_bridge()
+            || !self.connections[slot].privileges.needs_login()
         {
             return None;
         }

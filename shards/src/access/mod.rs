@@ -12,5 +12,6 @@ pub(crate) mod ban_table;
 pub(crate) mod deleted_owner;
 pub(crate) mod judge;
 pub(crate) mod login;
+pub(crate) mod privileges;
 pub(crate) mod renewal;
 pub(crate) mod table;

@@ -11,6 +11,7 @@ use corqtt_session::Session;
 use crate::config::Config;
 use crate::limits::admission::Admission;
 use crate::limits::memory::Memory;
+use crate::limits::paced_windows::PacedWindows;
 use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
 use crate::limits::queue_scan::QueueScan;
@@ -29,6 +30,7 @@ pub(crate) struct Limiters {
     queue_scan: QueueScan,
     rates: PublishRates,
     paths: Paths,
+    windows: PacedWindows,
 }
 
 impl Limiters {
@@ -46,7 +48,17 @@ impl Limiters {
             queue_scan: QueueScan::default(),
             rates: PublishRates::new(config.limits.publishes_per_sec),
             paths: Paths::default(),
+            windows: PacedWindows::default(),
         }
+    }
+
+    #[inline]
+    pub(crate) const fn windows(&self) -> &PacedWindows {
+        &self.windows
+    }
+
+    pub(super) const fn windows_mut(&mut self) -> &mut PacedWindows {
+        &mut self.windows
     }
 
     /// The node-wide limits, shared by all shards.

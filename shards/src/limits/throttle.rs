@@ -12,7 +12,7 @@ impl Shard {
     /// connection for a while. Acknowledgements and pings behind the PUBLISH wait too.
     pub(crate) fn may_publish(&mut self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
-        if connection.stage != Stage::Live || connection.is_own_bridge() {
+        if connection.stage != Stage::Live || !connection.privileges.is_limited() {
             return true;
         }
         let Err(wait_ns) = self

@@ -10,9 +10,10 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Opening, Session, Will};
 
+use crate::access::privileges::Privileges;
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
-use crate::mqtt::bridge_port::{VIA_PROPERTY, is_bridge_id};
+use crate::mqtt::bridge_port::VIA_PROPERTY;
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
@@ -371,7 +372,8 @@ impl Shard {
             _ => u32::MAX,
         };
         let maximum = self.config.capabilities.session_expiry_max_secs;
-        let is_granted = wanted <= maximum || is_bridge_id(connect.client_id);
+        let is_granted =
+            wanted <= maximum || !Privileges::of_client_id(connect.client_id).is_limited();
         (if is_granted { wanted } else { maximum }, wanted)
     }
 
@@ -388,8 +390,9 @@ impl Shard {
         let too_long = keep_alive_max > 0
             && (connect.keep_alive_secs == 0 || connect.keep_alive_secs > keep_alive_max);
         // a client before 5.0 cannot be told a different keep-alive
-        let sends_keep_alive =
-            too_long && connect.version.is_v5() && !is_bridge_id(connect.client_id);
+        let sends_keep_alive = too_long
+            && connect.version.is_v5()
+            && Privileges::of_client_id(connect.client_id).is_limited();
         let keep_alive_secs = if sends_keep_alive {
             // [MQTT5-3.1.2-21] [MQTT5-3.2.2-21]
             keep_alive_max
@@ -503,6 +506,7 @@ impl Shard {
             self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
         }
         let expiry_secs = terms.opening.session_expiry_secs;
+        let has_no_window = terms.opening.receive_maximum == u16::MAX;
         let state = &mut self.sessions[session].session;
         let was_longer = state.session_expiry_secs() > expiry_secs;
         state.open(terms.opening);
@@ -515,8 +519,11 @@ impl Shard {
         let state = &self.sessions[session].session;
         let peer = self.connections[slot].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
-        self.record_connect(slot, terms.clean_start);
+        self.record_connect(slot, terms.clean_start, terms.session_present);
         self.report_connected(slot, terms.clean_start);
+        if terms.session_present && has_no_window {
+            self.begin_slow_start(slot);
+        }
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] retransmissions go out at once, before a commit can release newer packets
         self.send_queued(session);
         self.take_up_pages(slot, session);

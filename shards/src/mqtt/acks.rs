@@ -77,6 +77,10 @@ impl Shard {
         before: usize,
         may_pump: bool,
     ) {
+        if !self.limits.windows().is_empty() {
+            let acks = before.saturating_sub(self.sessions[session].session.inflight_len());
+            self.pace_window(slot, session, acks);
+        }
         let entry = &mut self.sessions[session];
         if may_pump {
             entry.activity.note_ack();

@@ -8,7 +8,8 @@ use corqtt_codec::{Connect, MessageRef, QoS, TopicName};
 use corqtt_session::{Grant, Outgoing, Will};
 use corqtt_topics::Stamp;
 
-use crate::mqtt::bridge_port::{BridgeRequest, BridgeSession, is_bridge_id, is_own_state};
+use crate::access::privileges::Privileges;
+use crate::mqtt::bridge_port::{BridgeRequest, BridgeSession};
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::net::listener::Peer;
 use crate::route::routed::Routed;
@@ -80,10 +81,11 @@ impl Shard {
 
     /// The will on the client's own state topic, reduced to the broker's capabilities.
     pub(super) fn state_will(&self, connect: &Connect<'_>) -> Option<Will> {
-        let will = connect
-            .will
-            .as_ref()
-            .filter(|will| is_own_state(connect.client_id, will.topic.as_str(), will.payload))?;
+        let will = connect.will.as_ref().filter(|will| {
+            let privileges = Privileges::of_client_id(connect.client_id);
+            privileges.has_state_will()
+                || privileges.may_write_state(connect.client_id, will.topic.as_str(), will.payload)
+        })?;
         let mut will = Will::new(will);
         will.message.qos = will.message.qos.min(self.config.capabilities.maximum_qos);
         will.message.retain &= self.config.capabilities.retain;
@@ -102,7 +104,7 @@ impl Shard {
         qos: QoS,
         routed: &Routed,
     ) -> bool {
-        if qos > QoS::AtMostOnce || !is_bridge_id(self.sessions[session].session.client_id()) {
+        if qos > QoS::AtMostOnce || !self.sessions[session].privileges.mirrors_retained() {
             return false;
         }
         let qos = QoS::AtLeastOnce;
@@ -134,7 +136,7 @@ impl Shard {
         stamp: Stamp,
     ) {
         let slot = self.sessions[session].connection;
-        if slot != ConnectionSlot::NONE && self.connections[slot].is_own_bridge() {
+        if slot != ConnectionSlot::NONE && self.sessions[session].privileges.mirrors_retained() {
             self.remember_live(slot, topic, stamp);
         }
     }

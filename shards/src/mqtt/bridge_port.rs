@@ -5,7 +5,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use corqtt_codec::{PacketId, QoS};
-use corqtt_topics::bridge_of_state_topic;
 use futures_channel::oneshot;
 
 /// The start of the client id of a bridge's local session.
@@ -36,14 +35,4 @@ pub struct BridgeSession {
     pub unreleased: Vec<PacketId>,
     /// The ids of the messages in flight to the bridge lie shortly before this one.
     pub next_packet_id: u16,
-}
-
-pub(crate) fn is_bridge_id(client_id: &str) -> bool {
-    client_id.starts_with(BRIDGE_ID_PREFIX)
-}
-
-/// Whether a message says `1` or `0` on the client's own state topic, or clears that topic.
-pub(crate) fn is_own_state(client_id: &str, topic: &str, payload: &[u8]) -> bool {
-    bridge_of_state_topic(topic).is_some_and(|id| id == client_id || is_bridge_id(client_id))
-        && matches!(payload, b"" | b"0" | b"1")
 }

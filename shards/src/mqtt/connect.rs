@@ -11,8 +11,8 @@ use corqtt_port::kernel;
 use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
+use crate::access::privileges::Privileges;
 use crate::limits::limited::Limited;
-use crate::mqtt::bridge_port::is_bridge_id;
 use crate::mqtt::pending::{Admitted, Pending, connect_of};
 use crate::net::connection::Stage;
 use crate::net::deadline::ANSWER_MS;
@@ -50,14 +50,11 @@ pub(crate) fn stored_will(will: &Will) -> store::Will {
 /// client's own when it is sent, and any other is ignored.
 #[inline]
 pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
-    let is_state = |id: &str| {
-        id == connect.client_id
-            || is_bridge_id(connect.client_id)
-            || !id.is_empty() && !id.contains('/')
-    };
+    let is_state = |id: &str| id == connect.client_id || !id.is_empty() && !id.contains('/');
     let will = connect.will.as_ref();
     will.filter(|will| {
         !corqtt_topics::bridge_of_state_topic(will.topic.as_str()).is_some_and(is_state)
+            && !Privileges::of_client_id(connect.client_id).has_state_will()
     })
 }
 
@@ -95,13 +92,12 @@ impl Shard {
         self.budget.spend(connect_work(size));
         let connection = &mut self.connections[slot];
         connection.version = connect.version;
-        connection.bridge = connect.bridge;
         connection.has_bytes_after_connect = rest.len() > size;
         if connection.connect_number == 0 {
             connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
-            if !connection.is_own_bridge()
+            if connection.privileges.is_limited()
                 && let Err(limit) = self.limits.admission().connect(self.now.mono_ms)
             {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
@@ -117,10 +113,11 @@ impl Shard {
         {
             return self.refuse(slot, &connect, ReasonCode::BANNED, why);
         }
-        if is_bridge_id(connect.client_id) && !self.connections[slot].is_own_bridge() {
+        let Some(privileges) = self.connections[slot].privileges.at_connect(&connect) else {
             let why = "client ids that begin with $bridge: belong to the broker's own bridges";
             return self.refuse(slot, &connect, ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, why);
-        }
+        };
+        self.connections[slot].privileges = privileges;
         let assigned = match self.check_connect(&connect) {
             Ok(assigned) => assigned,
             Err(refused) => {

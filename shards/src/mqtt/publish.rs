@@ -12,7 +12,6 @@ use corqtt_topics::{Publisher, Stamp};
 
 use crate::access::table::Rules;
 use crate::limits::limited::Limited;
-use crate::mqtt::bridge_port::is_own_state;
 use crate::mqtt::pending::Pending;
 use crate::persist::forwards::Forward;
 use crate::route::completion::REFUSED;
@@ -188,21 +187,21 @@ impl Shard {
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         received: Received<'_>,
-        run: Option<&mut PublishRun<'_>>,
+        mut run: Option<&mut PublishRun<'_>>,
     ) {
         let name = topic.as_str();
         // with a topic alias, a short packet can have a long topic
         self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
-        if corqtt_topics::is_system(name)
-            && !is_own_state(
-                self.sessions[self.connections[slot].session]
-                    .session
-                    .client_id(),
-                name,
-                publish.payload,
-            )
-        {
-            return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
+        if corqtt_topics::is_system(name) {
+            let entry = &self.sessions[self.connections[slot].session];
+            if !entry
+                .privileges
+                .may_write_state(entry.session.client_id(), name, publish.payload)
+            {
+                return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
+            }
+            // a run would not check its further payloads
+            run = None;
         }
         let levels_max = self.config.limits.topic_levels_max;
         // a topic has at most one level more than it has bytes

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
-use crate::mqtt::bridge_port::is_bridge_id;
+use crate::access::privileges::Privileges;
 use crate::observe::activity::Activity;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;
@@ -42,6 +42,7 @@ pub(crate) struct SessionEntry {
     /// A shared copy of the client id, made on first use.
     name: Option<Arc<str>>,
     pub(crate) used: bool,
+    pub(crate) privileges: Privileges,
     pub(crate) activity: Activity,
 }
 
@@ -133,7 +134,8 @@ impl Sessions {
             .free
             .pop()
             .unwrap_or_else(|| SessionSlot::new(self.slots.len()));
-        if is_bridge_id(session.client_id()) {
+        let privileges = Privileges::of_client_id(session.client_id());
+        if privileges == Privileges::OwnBridge {
             self.bridges.push(slot);
         }
         self.begun += 1;
@@ -152,6 +154,7 @@ impl Sessions {
                 old.effects = 0;
                 old.name = None;
                 old.used = true;
+                old.privileges = privileges;
                 old.activity = Activity::default();
             }
             None => {
@@ -169,6 +172,7 @@ impl Sessions {
                     effects: 0,
                     name: None,
                     used: true,
+                    privileges,
                     activity: Activity::default(),
                 });
             }

@@ -230,8 +230,11 @@ impl Shard {
         verdict: &Verdict,
     ) {
         let connection = &self.connections[slot];
-        let (session, version, bridge) =
-            (connection.session, connection.version, connection.bridge);
+        let (session, version, bridge) = (
+            connection.session,
+            connection.version,
+            connection.privileges.subscribes_as_bridge(),
+        );
         let mut asked = 0;
         let mut granted = Vec::new();
         let rest = SubscribeFilters::trusted(&filters[under_way.done..], version);
@@ -410,7 +413,7 @@ impl Shard {
         slot: ConnectionSlot,
         filter: TopicFilter<'a>,
     ) -> Result<TopicFilter<'a>, ReasonCode> {
-        if self.connections[slot].is_own_bridge() {
+        if !self.connections[slot].privileges.is_limited() {
             return Ok(filter);
         }
         let capabilities = &self.config.capabilities;

@@ -20,8 +20,8 @@ use corqtt_topics::acl::{Action, Names};
 use corqtt_topics::{ShardId, Stamp};
 
 use crate::access::judge::Ruling;
+use crate::access::privileges::Privileges;
 use crate::access::table::{Judged, Rules};
-use crate::mqtt::bridge_port::is_bridge_id;
 use crate::mqtt::connect::stored_will;
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;
@@ -76,7 +76,9 @@ impl Shard {
         if will.name != 0 {
             self.wills.begin(identity.client_id.clone());
         }
-        if !self.access.is_on() || rules == Rules::Unrestricted || is_bridge_id(&identity.client_id)
+        if !self.access.is_on()
+            || rules == Rules::Unrestricted
+            || !Privileges::of_client_id(&identity.client_id).needs_login()
         {
             self.trace_will(&identity, &will, None);
             return self.release_will(identity.client_id, will);

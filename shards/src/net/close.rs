@@ -27,7 +27,7 @@ impl Shard {
     pub(crate) fn forget(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         let address = connection.peer.ip().filter(|_| connection.address_counted);
-        if !connection.is_own_bridge() {
+        if connection.privileges.is_limited() {
             self.limits.admission().leave(connection.listener, address);
         }
         if connection.stage == Stage::Lingering {

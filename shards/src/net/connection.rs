@@ -7,6 +7,7 @@ use corqtt_codec::Version;
 use corqtt_session::Output;
 use corqtt_transport::Carry;
 
+use crate::access::privileges::Privileges;
 use crate::mqtt::pending::Pending;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
@@ -42,8 +43,8 @@ pub(crate) struct Connection {
     pub(crate) session: SessionSlot,
     pub(crate) stage: Stage,
     pub(crate) version: Version,
-    /// The client is a bridge: its protocol level has the bit 0x80.
-    pub(crate) bridge: bool,
+    /// Until CONNECT, those of its listener.
+    pub(crate) privileges: Privileges,
     /// On the list of connections with output to flush.
     pub(crate) dirty: bool,
     /// On a list of connections to read.
@@ -92,10 +93,6 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) const fn is_own_bridge(&self) -> bool {
-        self.listener == BRIDGE_LISTENER
-    }
-
     /// A TLS handshake is under way.
     #[inline]
     pub(crate) fn is_handshaking(&self) -> bool {

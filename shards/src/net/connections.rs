@@ -19,7 +19,8 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
-use crate::net::connection::{Connection, Stage};
+use crate::access::privileges::Privileges;
+use crate::net::connection::{BRIDGE_LISTENER, Connection, Stage};
 use crate::net::layers::{LayerScratch, Layered};
 use crate::net::listener::Peer;
 use crate::net::reason::{Close, Why};
@@ -143,7 +144,10 @@ impl Connections {
             session: SessionSlot::NONE,
             stage: Stage::Opening,
             version: Version::V311,
-            bridge: false,
+            privileges: match listener {
+                BRIDGE_LISTENER => Privileges::OwnBridge,
+                _ => Privileges::Client,
+            },
             dirty: false,
             ready: false,
             readable: false,

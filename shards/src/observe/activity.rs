@@ -56,12 +56,22 @@ impl Meter {
     }
 }
 
+/// What a connection has found of its client's session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Start {
+    #[default]
+    Resumed,
+    /// The client has asked to resume one, and there was none.
+    Missing,
+    Clean,
+}
+
 /// A session's counters, and its current or last connection.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     pub(crate) connected_at_ms: u64,
     pub(crate) keep_alive_secs: u16,
-    pub(crate) is_clean: bool,
+    pub(crate) start: Start,
     pub(crate) reconnects: u16,
     pub(crate) received: Meter,
     pub(crate) sent: Meter,

@@ -7,7 +7,7 @@ use corqtt_port::inspect::{ClientDetails, Scan, Scanned, Search};
 use crate::access::judge::{names_of, ruling};
 use crate::access::table::Judged;
 use crate::net::listener::Peer;
-use crate::observe::activity::Traffic;
+use crate::observe::activity::{Start, Traffic};
 use crate::observe::listing::{COPY_COST, Cost, is_wanted};
 use crate::observe::probe::{ClientReport, Measure, Ranking, Subscriber};
 use crate::shard::Shard;
@@ -216,7 +216,7 @@ impl Shard {
             subscriptions,
             subscription_count: self.router.topics().subscription_count(session.key()),
             protocol_version: state.version() as u8,
-            is_clean: activity.is_clean,
+            is_clean: activity.start == Start::Clean,
             will: state.will().map(|will| will.message.clone()),
             inflight: state.inflight_len(),
             queued: state.queue_len(),
@@ -245,6 +245,7 @@ impl Shard {
             },
             refused: activity.refused(),
             reconnects: activity.reconnects,
+            is_new_session: activity.start != Start::Resumed,
             unacknowledged_secs: activity.unacknowledged_secs(),
         }
     }

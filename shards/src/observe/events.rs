@@ -294,6 +294,7 @@ impl Shard {
     ) {
         if let Some(feed) = self.observers.feed()
             && feed.dispatch().is_some_and(Dispatch::takes_subscriptions)
+            && self.sessions[session].privileges.reports_subscriptions()
             && let Some(subscription) = self.router.topics().subscription(session.key(), filter)
         {
             let (filter, qos) = (filter.full(), subscription.qos.bits());

@@ -10,6 +10,7 @@ use corqtt_topics::{Publisher, Subscription};
 
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
+use crate::observe::activity::Start;
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep};
 use crate::observe::operators::{Caller, Waiting};
 use crate::observe::problems::shortened;
@@ -116,7 +117,12 @@ impl Shard {
     }
 
     /// Records for operators that the connection in `slot` has got its CONNACK.
-    pub(crate) fn record_connect(&mut self, slot: ConnectionSlot, is_clean: bool) {
+    pub(crate) fn record_connect(
+        &mut self,
+        slot: ConnectionSlot,
+        is_clean: bool,
+        is_resumed: bool,
+    ) {
         let connection = &self.connections[slot];
         let entry = &mut self.sessions[connection.session];
         let activity = &mut entry.activity;
@@ -126,7 +132,11 @@ impl Shard {
             self.now.mono_ms,
         );
         activity.keep_alive_secs = connection.keep_alive_secs;
-        activity.is_clean = is_clean;
+        activity.start = match (is_clean, is_resumed) {
+            (true, _) => Start::Clean,
+            (_, true) => Start::Resumed,
+            _ => Start::Missing,
+        };
     }
 
     /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check.

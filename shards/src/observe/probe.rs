@@ -73,6 +73,8 @@ pub struct ClientReport {
     /// Refused publishes and subscriptions.
     pub refused: u64,
     pub reconnects: u16,
+    /// The session began with its current or last connection.
+    pub is_new_session: bool,
     /// For at least so long, the client has had messages in flight and has acknowledged none.
     pub unacknowledged_secs: u8,
 }

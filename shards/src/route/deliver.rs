@@ -170,7 +170,7 @@ impl Shard {
                 // a client that is still connecting is about to empty the queue, and so is a bridge that is still dialling
                 if connection != ConnectionSlot::NONE
                     && self.connections[connection].stage == Stage::Live
-                    && !self.connections[connection].is_own_bridge()
+                    && self.connections[connection].privileges.is_limited()
                 {
                     self.connections.close_soon(connection, close);
                 }

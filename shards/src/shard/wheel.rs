@@ -23,6 +23,8 @@ pub(crate) enum Timer {
     Session(SessionSlot),
     /// Session slot: renewal or lapse of its access rules, expiry of its credentials.
     Access(SessionSlot),
+    /// Session slot: the end of its client's slow start.
+    SlowStart(SessionSlot),
     /// Resumes paused listeners.
     Accept,
     /// Disconnects the next clients of a drained node.

@@ -23,6 +23,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use corqtt_bridges::MqttBridges;
 use corqtt_cluster::Proposer;
+use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::kafka;
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
@@ -37,10 +38,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::guard::Guard;
 use crate::http::ApiState;
 use crate::http::api::{peers, traces};
-use crate::http::{Access, Login, LoginTask, Maxima, Sources};
+use crate::http::{Access, Login, LoginTask, Maxima, Sources, problems};
 use crate::metrics::Node;
 use crate::shard_queries::{ANSWER_MAX, Phase, ShardQueries, WrapReplies};
-use crate::sys_topics::System;
+use crate::sys_topics::{Mosquitto, System};
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
 const END_MAX: Duration = Duration::from_secs(2);
@@ -51,7 +52,9 @@ pub struct Parts {
     pub inboxes: Vec<Sender<ToShard>>,
     pub clients: Arc<Clients>,
     pub sys_topic_interval: Duration,
+    pub has_mosquitto_sys_topics: bool,
     pub api: ApiState,
+    pub dead_letters: Arc<DeadLetters>,
     pub mqtt_bridges: Arc<MqttBridges>,
     pub has_dashboard: bool,
     pub http: Option<Http>,
@@ -368,7 +371,10 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         node,
         phases,
     )?);
-    let mut system = System::new(queries.clone(), parts.cluster.clone());
+    let mosquitto = parts
+        .has_mosquitto_sys_topics
+        .then(|| Mosquitto::new(parts.store.clone()));
+    let mut system = System::new(queries.clone(), parts.cluster.clone(), mosquitto);
     if system.publish().await
         && let Err(silent) = queries.settle().await
     {
@@ -402,7 +408,10 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),
         settings: parts.settings.subscribe(),
         maxima: parts.maxima,
+        dead_letters: Some(parts.dead_letters),
+        losses: http::losses::Losses::default(),
     });
+    tokio::spawn(problems::watch_losses(sources.clone()));
     tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {

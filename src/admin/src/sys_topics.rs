@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The broker's own topics, `$SYS/broker/...`: retained, published anew at an interval, values as plain text.
 
+mod mosquitto;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use corqtt_codec::{Message, QoS};
 use corqtt_port::admin::ShardMetrics;
 use tokio::time::{MissedTickBehavior, interval};
 
+pub(crate) use self::mosquitto::Mosquitto;
 use crate::metrics::{Snapshot, total_of};
 use crate::shard_queries::{Phase, ShardQueries};
 
@@ -120,11 +123,17 @@ pub(crate) struct System {
     cluster: Option<Proposer>,
     /// The cluster topics that may have a retained message.
     published: BTreeSet<String>,
+    mosquitto: Option<Mosquitto>,
 }
 
 impl System {
-    pub(crate) const fn new(queries: Arc<ShardQueries>, cluster: Option<Proposer>) -> Self {
+    pub(crate) const fn new(
+        queries: Arc<ShardQueries>,
+        cluster: Option<Proposer>,
+        mosquitto: Option<Mosquitto>,
+    ) -> Self {
         Self {
+            mosquitto,
             queries,
             cluster,
             published: BTreeSet::new(),
@@ -147,6 +156,11 @@ impl System {
         });
         let cluster = cluster.unwrap_or_default();
         if let Some(first) = all.first_mut() {
+            for (topic, value) in self.mosquitto.iter_mut().flat_map(|of| of.rows(&snapshot)) {
+                let message = Arc::new(message(&topic, value));
+                first.retain(|other| other.topic != message.topic);
+                first.push_back(message);
+            }
             let rows = cluster.iter();
             first.extend(rows.map(|(topic, value)| Arc::new(message(topic, value.clone()))));
         }

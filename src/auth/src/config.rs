@@ -177,8 +177,8 @@ impl SourceFile {
         );
         let source: Box<dyn Source> = match kind {
             AuthSource::Redis => Box::new(source::Redis::read(root, timeout)?),
-            AuthSource::Mysql => Box::new(source::mysql(root, timeout)),
-            AuthSource::Postgresql => Box::new(source::postgres(root, timeout)),
+            AuthSource::Mysql => Box::new(source::mysql(root, timeout, &mut warnings)),
+            AuthSource::Postgresql => Box::new(source::postgres(root, timeout, &mut warnings)),
             AuthSource::Http => Box::new(source::Http::read(
                 root,
                 auth_mode,

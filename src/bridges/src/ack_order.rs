@@ -19,6 +19,11 @@ const OVERTAKEN_MAX: usize = 4;
 pub(super) struct AckOrder(VecDeque<(u8, PacketId)>);
 
 impl AckOrder {
+    /// The packet id of the oldest message that waits for PUBREL.
+    pub(super) fn awaited(&self) -> Option<u64> {
+        self.0.front().map(|(_, id)| id.value().into())
+    }
+
     /// Writes a PUBREC or PUBCOMP at once, and a PUBACK in its turn.
     pub(super) fn send(&mut self, kind: u8, id: PacketId, output: &mut Vec<u8>) {
         // only a remote that reuses open packet ids gets beyond that length

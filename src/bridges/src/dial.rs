@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use corqtt_codec::{PropertiesBuf, QoS, ReasonCode};
+use corqtt_codec::{PropertiesBuf, QoS, ReasonCode, UserProperties};
 use corqtt_platform::blocking::blocking;
 use corqtt_settings::bridges::{Endpoint, MqttBridgeSettings};
-use corqtt_settings::{Host, side_file};
+use corqtt_settings::{Address, Host, side_file};
 use corqtt_shards::VIA_PROPERTY;
 use corqtt_tls as tls;
 use rustls::pki_types::ServerName;
@@ -25,10 +25,11 @@ use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Socket, Stream};
 use super::placement::Placement;
+use super::proxy;
 
 /// For each IP address of a name.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
-/// For the TLS and WebSocket handshakes together, and again for CONNACK.
+/// For a name, for the handshakes of proxy, TLS and WebSocket together, and again for CONNACK.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 const INFLIGHT_DEFAULT: usize = 2048;
 /// mosquitto's default `max_inflight_messages`. MQTT 3 cannot announce such a limit, nor refuse what exceeds it.
@@ -95,23 +96,27 @@ impl Dialer {
         let mut connect = handshake::connect(
             settings.version,
             &settings.client_id,
-            settings.state_topic.as_deref(),
+            settings.remote_state_topic(),
         );
         connect.bridge = settings.try_private && !settings.version.is_v5();
         connect.clean_start = settings.clean_session;
-        connect
-            .session_expiry_secs
-            .take_if(|_| settings.clean_session);
+        connect.session_expiry_secs =
+            (!settings.clean_session).then_some(settings.session_expiry_secs);
         connect.keep_alive_secs = settings.keep_alive_secs;
         connect.username = settings.username.as_deref();
         connect.password = password.as_deref().map(str::as_bytes);
         connect.receive_maximum =
             NonZeroU16::new(self.local.inflight_max as u16).unwrap_or(NonZeroU16::MAX);
-        connect.user_properties = via.user_properties();
+        let mut has_via = settings.has_via && settings.version.is_v5();
         if let Some(will) = &mut connect.will {
             (will.qos, will.retain) = (will.qos.min(settings.qos_max), settings.retain);
         }
         loop {
+            connect.user_properties = if has_via {
+                via.user_properties()
+            } else {
+                UserProperties::EMPTY
+            };
             let stream = self.open(&settings.endpoints[endpoint]).await?;
             // a node that was paused must not take the remote session from its successor
             ensure!(
@@ -142,6 +147,13 @@ impl Dialer {
                 ),
                 Err(Failure::Io(error)) => {
                     *is_in_doubt = true;
+                    let has_closed = matches!(
+                        error.kind(),
+                        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+                    );
+                    if has_closed && std::mem::take(&mut has_via) {
+                        continue;
+                    }
                     return Err(no_connack(&error, &settings.endpoints[endpoint]));
                 }
             };
@@ -155,6 +167,23 @@ impl Dialer {
                 (ReasonCode::QOS_NOT_SUPPORTED, Some(will)) if will.qos > QoS::AtMostOnce => {
                     will.qos = QoS::AtMostOnce
                 }
+                // Azure Event Grid takes no user properties in CONNECT
+                (
+                    ReasonCode::UNSPECIFIED_ERROR
+                    | ReasonCode::MALFORMED_PACKET
+                    | ReasonCode::PROTOCOL_ERROR
+                    | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
+                    _,
+                ) if has_via => has_via = false,
+                (ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED, _)
+                    if password
+                        .as_ref()
+                        .is_some_and(|password| password.trim() != password) =>
+                {
+                    bail!(
+                        "refused with {text}; the password begins or ends with a space or tab; if that is a mistake, remove it"
+                    )
+                }
                 _ => bail!("refused with {text}; {}", advice(reason)),
             }
         }
@@ -167,8 +196,15 @@ impl Dialer {
         } else {
             None
         };
-        let mut socket: Box<dyn Socket> = Box::new(tcp(endpoint).await?);
+        let mut socket = match &self.settings.proxy {
+            Some(proxy) => tcp(proxy.address.clone(), "proxy").await?,
+            None => tcp(endpoint.address.clone(), "address").await?,
+        };
         let layers = async {
+            if let Some(proxy) = &self.settings.proxy {
+                proxy::tunnel(&mut socket, proxy, &endpoint.address).await?;
+            }
+            let mut socket: Box<dyn Socket> = Box::new(socket);
             if let Some(config) = tls {
                 let name = match &endpoint.address.host {
                     Host::Ip(ip) => ServerName::from(*ip),
@@ -205,12 +241,13 @@ impl Dialer {
     }
 }
 
-async fn tcp(endpoint: &Endpoint) -> anyhow::Result<TcpStream> {
-    let address = endpoint.address.clone();
-    let resolved = blocking(move || address.resolve()).await;
+/// `key` is the setting that has the address.
+async fn tcp(address: Address, key: &str) -> anyhow::Result<TcpStream> {
+    let resolved = timeout(HANDSHAKE_TIMEOUT, blocking(move || address.resolve())).await;
+    let resolved = resolved.map_err(|_| anyhow!("the name is not resolved in time; check DNS"))?;
     let mut failure = io::Error::from(io::ErrorKind::TimedOut);
     for address in resolved
-        .map_err(|error| anyhow!("cannot resolve the name ({error}); check address and DNS"))?
+        .map_err(|error| anyhow!("cannot resolve the name ({error}); check {key} and DNS"))?
     {
         match timeout(TCP_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(socket)) => {
@@ -221,7 +258,7 @@ async fn tcp(endpoint: &Endpoint) -> anyhow::Result<TcpStream> {
             Err(_) => {}
         }
     }
-    bail!("cannot connect ({failure}); check address, the firewall, and that the remote is running")
+    bail!("cannot connect ({failure}); check {key}, the firewall, and that the server is running")
 }
 
 /// Lowers the limits of the remote's CONNACK to those of the settings.
@@ -291,17 +328,10 @@ fn tls_config(settings: &MqttBridgeSettings) -> anyhow::Result<Arc<rustls::Clien
 }
 
 fn tls_failure(error: &io::Error) -> anyhow::Error {
-    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    if let Some(why) = tls::distrust(error) {
+        return anyhow!(why);
+    }
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        // the library's text has the current time, so each attempt would look like a new error
-        Some(rustls::Error::InvalidCertificate(
-            ExpiredContext { .. } | NotValidYetContext { .. },
-        )) => anyhow!(
-            "the remote's certificate has expired or is not valid yet; renew it, or check this machine's clock"
-        ),
-        Some(rustls::Error::InvalidCertificate(why)) => anyhow!(
-            "the remote's certificate is not trusted ({why}); check tls.ca-cert and the host name in address"
-        ),
         Some(rustls::Error::AlertReceived(alert)) => anyhow!(
             "the remote refuses TLS ({alert:?}); check the certificate in tls.client-cert, and tls.alpn"
         ),
@@ -338,7 +368,14 @@ pub(super) const fn advice(reason: ReasonCode) -> &'static str {
             "choose a client-id that no other client of the remote has"
         }
         ReasonCode::TOPIC_NAME_INVALID => "check the prefixes, or set notifications: false",
-        ReasonCode::MESSAGE_RATE_TOO_HIGH => "lower rate",
+        ReasonCode::MESSAGE_RATE_TOO_HIGH | ReasonCode::QUOTA_EXCEEDED => {
+            "set or lower rate and rate-bytes"
+        }
+        ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED => {
+            "add the other server to address"
+        }
+        ReasonCode::QOS_NOT_SUPPORTED => "lower max-qos",
+        ReasonCode::RETAIN_NOT_SUPPORTED => "set retain: false",
         ReasonCode::PACKET_TOO_LARGE => "set max-packet-size",
         _ => "if this lasts, see the remote's log",
     }

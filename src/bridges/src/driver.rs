@@ -10,10 +10,12 @@ use corqtt_port::kernel;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::dial::{Dialer, Round};
+use super::flow::Blame;
+use super::letters::Resend;
 use super::pacing::BACKOFF;
 use super::relay::{LeftOpen, Lost, Relay};
 
@@ -67,6 +69,7 @@ impl<'a> Driver<'a> {
     pub(super) async fn run(
         &mut self,
         orders: &mut watch::Receiver<Order>,
+        resends: &mut mpsc::Receiver<Resend>,
     ) -> Result<Order, String> {
         self.dial_after(Duration::ZERO);
         let mut ticks = interval(TICK);
@@ -98,7 +101,11 @@ impl<'a> Driver<'a> {
                     }
                     order => return Ok(order),
                 },
-                _ = ticks.tick() => self.relay.handle_tick(now_ms()),
+                _ = ticks.tick() => self.relay.handle_tick(now_ms()).await,
+                Some(resend) = resends.recv(), if self.relay.takes_resend() => {
+                    self.relay.resend(resend);
+                    Ok(())
+                }
                 dialing = &mut self.dialing => self.handle_dialing(dialing).await,
                 exchanged = poll_fn(|cx| self.relay.poll_exchange(cx)) => exchanged,
                 () = &mut paced, if next_ms.is_some() => Ok(()),
@@ -182,10 +189,11 @@ impl<'a> Driver<'a> {
             self.fail(round.errors.join(". "));
             return Ok(());
         };
+        self.relay.status.dialed();
         if dialed.endpoint == 0 {
             (self.dialing, self.return_interval) = (pending().boxed(), RETURN_MIN);
         } else {
-            self.relay.status.warn(round.errors.join(". "));
+            self.relay.status.notice(round.errors.join(". "));
             let (dialer, pause) = (self.dialer.clone(), self.return_interval);
             self.dialing = Box::pin(async move {
                 loop {
@@ -196,17 +204,21 @@ impl<'a> Driver<'a> {
                 }
             });
         }
-        self.relay.attach(dialed, now_ms());
+        self.relay.attach(dialed, now_ms()).await;
         Ok(())
     }
 
     fn handle_lost(&mut self, lost: Lost) -> Result<(), String> {
-        let (why, may_blame) = match lost {
+        let (why, blame) = match lost {
             Lost::Local(why) => return Err(why),
-            Lost::Remote { why, may_blame } => (why, may_blame),
+            Lost::Remote { why, blame } => (why, blame),
         };
-        if let Some(remote) = self.relay.detach(may_blame, now_ms()) {
-            let why = self.relay.blame().filter(|_| may_blame).unwrap_or(why);
+        if let Some((remote, is_planned)) = self.relay.detach(blame, now_ms()) {
+            let why = self
+                .relay
+                .obstacle()
+                .filter(|_| blame != Blame::Nobody && is_planned)
+                .unwrap_or(why);
             if remote.is_established {
                 self.failures = 0;
             }
@@ -214,6 +226,9 @@ impl<'a> Driver<'a> {
                 "{}: {why}",
                 self.dialer.settings.endpoints[remote.endpoint]
             ));
+            if is_planned {
+                self.dial_after(Duration::ZERO);
+            }
         }
         Ok(())
     }
@@ -227,10 +242,9 @@ impl<'a> Driver<'a> {
 
     fn retry_now(&mut self) {
         self.failures = 0;
+        self.relay.retry_requests();
         if self.dials_at > Instant::now() {
             self.dial_after(Duration::ZERO);
-        } else if self.relay.is_established() {
-            self.relay.subscribe(false, now_ms());
         }
     }
 

@@ -5,8 +5,11 @@
 //! * The source gets its acknowledgements in order, each after the sink's.
 //! * A message that goes on at QoS 0 counts as acknowledged when the sink answers a later ping.
 
+mod loops;
 #[cfg(test)]
 mod tests;
+mod topics;
+mod verdicts;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -14,6 +17,10 @@ use std::num::NonZeroU16;
 use corqtt_codec::packet_type::{PUBACK, PUBREC};
 use corqtt_codec::{Message, Packet, PacketId, QoS, ReasonCode, Version, encode};
 
+use self::loops::Loops;
+pub(super) use self::verdicts::Blame;
+use self::verdicts::Verdicts;
+use super::letters::Letter;
 use super::limits::Limits;
 use super::pacing::{BACKOFF, Rate};
 use super::releases::write;
@@ -26,15 +33,6 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 /// No message is added to an output of this size, so that acknowledgements and pings do not wait long.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
-/// A sink that closes so soon after a PUBLISH may have closed because of it.
-const BLAME_MS: u64 = 5000;
-/// After so many such closes, a message is sent alone.
-const CLOSES_ALONE: u8 = 2;
-/// After so many, it is a *suspect*: a different message is tried, and if that passes, the next close skips the suspect.
-const CLOSES_SUSPECT: u8 = 4;
-/// Without a different message, a suspect is sent again at this interval.
-const SUSPECT_PAUSE_MS: u64 = 30_000;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Due,
@@ -42,11 +40,17 @@ enum Step {
     Sent(u8),
     /// Waits for the answer to the ping with this number.
     Unconfirmed(u64),
+    /// Waits for what the sink says to the later messages.
+    Refused(ReasonCode),
+    /// Waits until the batch of dead letters with this number is stored.
+    SetAside(u64),
     Done,
 }
 
 #[derive(Debug)]
 struct Entry {
+    /// The place in the order of arrival.
+    seq: u64,
     id: PacketId,
     /// The type of the acknowledgement that the source waits for.
     ack: Option<u8>,
@@ -64,6 +68,15 @@ impl Entry {
 
     const fn is_in_flight(&self) -> bool {
         matches!(self.step, Step::Sent(_) | Step::Unconfirmed(_))
+    }
+
+    const fn is_open(&self) -> bool {
+        !matches!(self.step, Step::SetAside(_) | Step::Done)
+    }
+
+    /// Whether it is due, and the sink would answer it.
+    fn awaits_trial(&self) -> bool {
+        self.step == Step::Due && self.ack.is_some()
     }
 }
 
@@ -92,19 +105,35 @@ pub(super) struct Flow {
     pings_sent: u64,
     pings_answered: u64,
     needs_ping: bool,
+    /// Counts the acknowledgements, and the times that all pings were answered.
+    answers: u64,
+    arrivals: u64,
+    /// How many acknowledgements the source has got.
+    acknowledged: u64,
     rate: Rate,
     /// The pauses for lack of room since a message was last accepted.
     refusals: u32,
     paused_until_ms: u64,
-    /// The sink has accepted another message since the first became a suspect.
-    takes_others: bool,
+    /// The sink has no rules for the bridge, so each refusal is about its message.
+    trusts_refusals: bool,
+    verdicts: Verdicts,
+    loops: Loops,
+    /// The next batch of dead letters, and its number.
+    letters: (Vec<Letter>, u64),
     counts: Counts,
 }
 
 impl Flow {
-    pub(super) fn new(messages_per_sec: Option<u64>) -> Self {
+    pub(super) fn outbound(rate: Rate) -> Self {
         Self {
-            rate: Rate::new(messages_per_sec),
+            rate,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn inbound() -> Self {
+        Self {
+            trusts_refusals: true,
             ..Self::default()
         }
     }
@@ -116,6 +145,7 @@ impl Flow {
         id: Option<PacketId>,
         dup: bool,
         message: Result<Message, Skip>,
+        now_ms: u64,
     ) {
         let ack = id.map(|_| {
             if qos == QoS::ExactlyOnce {
@@ -134,6 +164,23 @@ impl Flow {
         {
             return;
         }
+        let is_echo = message
+            .as_ref()
+            .is_ok_and(|message| self.loops.is_echo(message, now_ms));
+        self.push(id, ack, dup, message);
+        // the evidence for a loop is no proof, so the message is kept
+        if is_echo {
+            self.begun.append(&mut self.waiting);
+            self.set_aside(self.begun.len() - 1, Skip::Loop, None);
+        }
+    }
+
+    /// Takes a message of the bridge itself, for which nobody waits.
+    pub(super) fn handle_own(&mut self, message: Message) {
+        self.push(PacketId(NonZeroU16::MAX), None, false, Ok(message));
+    }
+
+    fn push(&mut self, id: PacketId, ack: Option<u8>, dup: bool, message: Result<Message, Skip>) {
         let (message, step) = match message {
             Ok(message) => (message, Step::Due),
             Err(why) => {
@@ -144,7 +191,9 @@ impl Flow {
                 (Message::placeholder(), Step::Done)
             }
         };
+        self.arrivals += 1;
         let entry = Entry {
+            seq: self.arrivals,
             id,
             ack,
             message,
@@ -154,6 +203,7 @@ impl Flow {
             sent_ms: 0,
         };
         if step == Step::Due {
+            self.judge_arrival(&entry.message);
             self.bytes[usize::from(entry.is_qos0())] += entry.message.size();
             self.qos0_count += usize::from(entry.is_qos0());
         }
@@ -172,6 +222,7 @@ impl Flow {
             .begun
             .iter()
             .position(|entry| entry.id == id && entry.step == Step::Sent(kind))?;
+        self.answers += 1;
         self.inflight -= 1;
         self.qos2_inflight -= usize::from(kind == PUBREC);
         let entry = &mut self.begun[at];
@@ -191,13 +242,14 @@ impl Flow {
                 self.refusals = self.refusals.saturating_add(1);
             }
         } else {
-            self.skip(at, Skip::Refused);
+            self.judge_refusal(at, reason);
         }
         None
     }
 
     pub(super) fn handle_pingresp(&mut self, now_ms: u64) {
         self.pings_answered = self.pings_sent.min(self.pings_answered + 1);
+        self.answers += u64::from(self.pings_answered == self.pings_sent);
         for at in 0..self.begun.len() {
             if self.begun[at].step == Step::Unconfirmed(self.pings_answered) {
                 self.inflight -= 1;
@@ -206,19 +258,15 @@ impl Flow {
         }
     }
 
-    /// The connection to the sink has ended. `may_blame`: the sink has closed it, and a message may be the cause.
-    pub(super) fn handle_sink_lost(&mut self, may_blame: bool, now_ms: u64) {
+    /// The connection to the sink has ended. Returns whether the next one should follow at once.
+    pub(super) fn handle_sink_lost(&mut self, blame: Blame, now_ms: u64) -> bool {
         self.begun.append(&mut self.waiting);
-        let takes_others = std::mem::take(&mut self.takes_others);
+        self.loops.abandon_test();
+        let is_planned = self.judge_loss(blame, now_ms);
         for at in 0..self.begun.len() {
             let entry = &mut self.begun[at];
             if entry.is_in_flight() {
-                let is_blamed = may_blame && now_ms < entry.sent_ms + BLAME_MS;
                 (entry.step, entry.dup) = (Step::Due, true);
-                entry.closes = entry.closes.saturating_add(is_blamed.into());
-                if is_blamed && takes_others && at == 0 {
-                    self.skip(at, Skip::Undeliverable);
-                }
             } else if entry.step == Step::Due && entry.is_qos0() {
                 self.skip(at, Skip::Offline);
             }
@@ -226,10 +274,12 @@ impl Flow {
         self.begun.retain(|entry| entry.ack.is_some());
         (self.cursor, self.inflight, self.qos2_inflight) = (0, 0, 0);
         (self.pings_answered, self.needs_ping) = (self.pings_sent, false);
+        is_planned
     }
 
     /// The connection to the source has ended. The source sends again what it has no acknowledgement for.
     pub(super) fn handle_source_lost(&mut self) {
+        self.loops.abandon_test();
         self.begun.append(&mut self.waiting);
         for at in 0..self.begun.len() {
             if self.begun[at].ack.is_some() && self.begun[at].step == Step::Due {
@@ -246,7 +296,11 @@ impl Flow {
 
     /// Writes as many messages as the sink's limits and the rate allow.
     pub(super) fn send(&mut self, sink: &mut Sink<'_>, now_ms: u64) {
-        while self.paused_until_ms <= now_ms
+        let is_held = self
+            .loops
+            .holds(self.bytes() + self.qos0_bytes() >= BYTES_MAX / 2, now_ms);
+        while !is_held
+            && self.paused_until_ms <= now_ms
             && sink.output.len() < OUTPUT_BYTES_MAX
             && self.rate.next_ms() <= now_ms
             && let Some(at) = self.next_due(now_ms)
@@ -272,19 +326,72 @@ impl Flow {
 
     /// The type and packet id of the next acknowledgement for the source.
     pub(super) fn poll_ack(&mut self) -> Option<(u8, PacketId)> {
+        if self.loops.deadline_ms().is_some() {
+            return None;
+        }
         while let Some(entry) = self.begun.pop_front_if(|entry| entry.step == Step::Done) {
             self.cursor = self.cursor.saturating_sub(1);
-            self.takes_others = false;
             if let Some(kind) = entry.ack {
+                self.acknowledged += 1;
                 return Some((kind, entry.id));
             }
         }
         None
     }
 
-    /// When the rate allows the next message, if one waits for that.
+    /// When to call [`Self::send`] again, if a wait ends before the next tick may.
     pub(super) fn poll_timeout(&self, now_ms: u64) -> Option<u64> {
-        Some(self.rate.next_ms()).filter(|at_ms| *at_ms > now_ms && !self.is_empty())
+        let paced = Some(self.rate.next_ms()).filter(|_| !self.is_empty());
+        [paced, self.loops.deadline_ms()]
+            .into_iter()
+            .flatten()
+            .filter(|at_ms| *at_ms > now_ms)
+            .min()
+    }
+
+    /// The messages that were set aside. [`Self::handle_stored`] follows before the next call.
+    pub(super) fn take_letters(&mut self) -> Vec<Letter> {
+        self.letters.1 += 1;
+        std::mem::take(&mut self.letters.0)
+    }
+
+    pub(super) const fn has_letters(&self) -> bool {
+        !self.letters.0.is_empty()
+    }
+
+    pub(super) fn handle_stored(&mut self) {
+        for at in 0..self.begun.len() {
+            if matches!(self.begun[at].step, Step::SetAside(batch) if batch < self.letters.1) {
+                self.finish(at);
+            }
+        }
+    }
+
+    /// Keeps a message for which the source no longer waits.
+    pub(super) fn add_letter(&mut self, letter: Letter) {
+        self.counts.skipped[letter.why as usize] += 1;
+        self.counts.set_aside[letter.why as usize] += 1;
+        self.letters.0.push(letter);
+    }
+
+    /// A number that stays the same while the same message is the oldest without an answer.
+    pub(super) fn awaited_message(&self) -> Option<u64> {
+        let oldest = self.begun.iter().find(|entry| entry.is_in_flight())?;
+        Some(oldest.seq + oldest.sent_ms)
+    }
+
+    /// A number that stays the same while a ping is open and the sink acknowledges nothing.
+    pub(super) fn awaited_ping(&self) -> Option<u64> {
+        (self.pings_sent > self.pings_answered).then_some(self.answers)
+    }
+
+    /// How many pings were sent, and how many answered.
+    pub(super) const fn pings(&self) -> (u64, u64) {
+        (self.pings_sent, self.pings_answered)
+    }
+
+    pub(super) const fn acknowledged(&self) -> u64 {
+        self.acknowledged
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -293,15 +400,6 @@ impl Flow {
 
     pub(super) const fn inflight(&self) -> usize {
         self.inflight
-    }
-
-    /// The message at which the sink keeps closing.
-    pub(super) fn suspect(&self) -> Option<&Message> {
-        let first = self
-            .begun
-            .front()
-            .filter(|entry| entry.step == Step::Due && entry.closes >= CLOSES_SUSPECT);
-        first.map(|entry| &entry.message)
     }
 
     /// Whether the sink has no room at present.
@@ -326,6 +424,7 @@ impl Flow {
     }
 
     pub(super) fn take_counts(&mut self) -> Counts {
+        self.counts.looping_topic = self.loops.take_found();
         std::mem::take(&mut self.counts)
     }
 
@@ -335,35 +434,22 @@ impl Flow {
 
     /// The index in `begun` of the message to send next.
     fn next_due(&mut self, now_ms: u64) -> Option<usize> {
-        loop {
-            if self.cursor == self.begun.len() {
-                self.begun.push_back(self.waiting.pop_front()?);
-            }
-            if self.begun[self.cursor].step == Step::Due {
-                break;
-            }
-            self.cursor += 1;
-        }
-        let (first, next) = (&self.begun[0], &self.begun[self.cursor]);
-        if self.inflight > 0 && (self.is_refused() || first.closes.max(next.closes) >= CLOSES_ALONE)
-        {
+        if self.inflight > 0 && self.is_refused() {
             return None;
         }
-        if self.cursor > 0
-            || first.closes < CLOSES_SUSPECT
-            || self.takes_others
-            || first.sent_ms + SUSPECT_PAUSE_MS <= now_ms
-        {
-            return Some(self.cursor);
-        }
-        self.begun.append(&mut self.waiting);
-        let suspect = &self.begun[0].message;
-        // a message like the suspect would prove nothing about the suspect, and would overtake it
-        let differs =
-            |other: &Message| other.topic != suspect.topic || other.size() < suspect.size();
-        self.begun.iter().position(|entry| {
-            entry.step == Step::Due && entry.closes < CLOSES_SUSPECT && differs(&entry.message)
-        })
+        let next = loop {
+            if self.cursor == self.begun.len() {
+                let Some(entry) = self.waiting.pop_front() else {
+                    break None;
+                };
+                self.begun.push_back(entry);
+            }
+            if self.begun[self.cursor].step == Step::Due {
+                break Some(self.cursor);
+            }
+            self.cursor += 1;
+        };
+        self.choose(next, now_ms)
     }
 
     /// `[MQTT5-3.3.4-7]`
@@ -374,19 +460,23 @@ impl Flow {
     }
 
     fn transmit(&mut self, at: usize, sink: &mut Sink<'_>, now_ms: u64) {
-        let entry = &mut self.begun[at];
-        if (sink.has_seen)(&entry.message) {
+        if (sink.has_seen)(&self.begun[at].message) {
             return self.skip(at, Skip::Loop);
         }
+        if !self.judge_attempt(at, now_ms) {
+            return;
+        }
+        let (entry, written) = (&mut self.begun[at], sink.output.len());
         let qos =
             match sink
                 .limits
                 .publish(&entry.message, entry.id, entry.dup, now_ms, sink.output)
             {
                 Ok(qos) => qos,
-                Err(why) => return self.skip(at, why),
+                Err(Skip::Expired) => return self.skip(at, Skip::Expired),
+                Err(why) => return self.set_aside(at, why, None),
             };
-        self.rate.take(now_ms);
+        self.rate.take(sink.output.len() - written, now_ms);
         entry.sent_ms = now_ms;
         entry.step = match qos {
             QoS::AtMostOnce if entry.ack.is_none() => {
@@ -404,11 +494,26 @@ impl Flow {
 
     fn accept(&mut self, at: usize, now_ms: u64) -> Message {
         self.counts.forwarded += u64::from(self.begun[at].ack.is_some());
-        self.takes_others = at > 0 && self.suspect().is_some();
+        self.judge_acceptance(at);
         if self.paused_until_ms <= now_ms {
             self.refusals = 0;
         }
         self.finish(at)
+    }
+
+    /// Makes a dead letter of a message that its source keeps until it is acknowledged, and skips any other.
+    fn set_aside(&mut self, at: usize, why: Skip, reason: Option<ReasonCode>) {
+        let entry = &mut self.begun[at];
+        if entry.ack.is_none() {
+            return self.skip(at, why);
+        }
+        entry.step = Step::SetAside(self.letters.1);
+        let message = entry.message.clone();
+        self.add_letter(Letter {
+            why,
+            reason,
+            message,
+        });
     }
 
     fn skip(&mut self, at: usize, why: Skip) {

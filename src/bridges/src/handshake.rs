@@ -12,16 +12,18 @@ use corqtt_shards::VIA_PROPERTY;
 
 use super::limits::Limits;
 use super::link::{Incoming, Link};
+use super::status::shown;
 
 /// An MQTT 3 CONNACK with return code 1, which is no valid packet in 5.0.
 const WRONG_VERSION: [u8; 4] = [0x20, 2, 0, 1];
-const REASON_STRING_CHARS_MAX: usize = 200;
 
 /// What a broker has said in its CONNACK.
 pub(super) struct Accepted {
     pub(super) has_session: bool,
     pub(super) limits: Limits,
     pub(super) keep_alive_secs: Option<u16>,
+    pub(super) session_expiry_secs: Option<u32>,
+    pub(super) server_reference: Option<String>,
     /// The broker's name in [`VIA_PROPERTY`], if it is a corqtt.
     pub(super) broker_id: Option<String>,
 }
@@ -86,7 +88,8 @@ pub(super) async fn perform(link: &mut Link, connect: Connect<'_>) -> Result<Acc
     loop {
         link.exchange().await.map_err(Failure::Io)?;
         if link.input.rest().starts_with(&WRONG_VERSION) {
-            return Err(refused(ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, None));
+            let reason = ReasonCode::UNSUPPORTED_PROTOCOL_VERSION;
+            return Err(Failure::Refused(reason, describe(reason, None)));
         }
         if link
             .input
@@ -112,7 +115,8 @@ pub(super) async fn perform(link: &mut Link, connect: Connect<'_>) -> Result<Acc
 fn accepted(ack: &ConnAck<'_>, version: Version) -> Result<Accepted, Failure> {
     let of = &ack.properties;
     if ack.reason.is_error() {
-        return Err(refused(ack.reason, of.reason_string));
+        let text = describe(ack.reason, of.reason_string) + &referral(of.server_reference);
+        return Err(Failure::Refused(ack.reason, text));
     }
     let inflight_max = usize::from(of.receive_maximum.map_or(u16::MAX, NonZeroU16::get));
     Ok(Accepted {
@@ -127,7 +131,10 @@ fn accepted(ack: &ConnAck<'_>, version: Version) -> Result<Accepted, Failure> {
                 .maximum_packet_size
                 .unwrap_or(u32::MAX)
                 .min(PACKET_BYTES_MAX),
+            levels_max: None,
         },
+        session_expiry_secs: of.session_expiry_secs,
+        server_reference: of.server_reference.map(shown),
         keep_alive_secs: of.server_keep_alive_secs.filter(|secs| *secs > 0),
         broker_id: of
             .user_properties
@@ -137,20 +144,16 @@ fn accepted(ack: &ConnAck<'_>, version: Version) -> Result<Accepted, Failure> {
     })
 }
 
-fn refused(reason: ReasonCode, text: Option<&str>) -> Failure {
-    Failure::Refused(reason, describe(reason, text))
+/// The bridge does not follow a Server Reference: it would take its password to any host that the remote names.
+pub(super) fn referral(reference: Option<&str>) -> String {
+    reference.map_or_else(String::new, |server| {
+        format!(", and names the server {:?}", shown(server))
+    })
 }
 
 /// A reason code for people, with the start of the broker's Reason String.
 pub(super) fn describe(reason: ReasonCode, text: Option<&str>) -> String {
-    let text = text.map(|text| {
-        format!(
-            " ({:?})",
-            text.chars()
-                .take(REASON_STRING_CHARS_MAX)
-                .collect::<String>()
-        )
-    });
+    let text = text.map(|text| format!(" ({:?})", shown(text)));
     format!(
         "{reason} {}{}",
         reason.name().replace('-', " "),

@@ -6,20 +6,25 @@
 //! ```
 
 mod ack_order;
+mod deadlines;
 mod dial;
 mod driver;
 mod flow;
 mod handshake;
+mod letters;
 mod limits;
 mod link;
 mod local;
 mod mapping;
 mod pacing;
 mod placement;
+mod proxy;
 mod relay;
 mod releases;
 mod remote;
 mod repeats;
+mod requests;
+mod retained;
 mod status;
 mod subscriptions;
 mod task;
@@ -30,14 +35,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
+use corqtt_codec::Message;
 use corqtt_shards::{BridgeRequest, Probe};
 use futures_channel::oneshot;
 use ring::digest::{SHA256, digest};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::driver::Order;
+use self::letters::Resend;
 use self::status::Status;
 pub use self::status::{BridgeReport, BridgeState, BridgeTraffic};
 pub use self::task::Host;
@@ -48,14 +55,15 @@ use corqtt_settings::reload::Outcome;
 
 /// How long a start, a reload or a shutdown waits for the bridges.
 const SETTLE_MAX: Duration = Duration::from_secs(4);
-/// How long a report waits for a shard.
-const SHARD_MAX: Duration = Duration::from_secs(1);
+/// How long a dead letter waits for its turn and for the remote.
+const RESEND_MAX: Duration = Duration::from_secs(12);
 
 /// The handle to one bridge's task.
 #[derive(Clone)]
 struct Bridge {
     orders: watch::Sender<Order>,
     report: watch::Sender<BridgeReport>,
+    resends: mpsc::Sender<Resend>,
 }
 
 impl Bridge {
@@ -135,10 +143,8 @@ impl MqttBridges {
     pub async fn reports(&self) -> Vec<BridgeReport> {
         let reports = self.all().into_iter().map(|bridge| async move {
             let mut report = bridge.report.borrow().clone();
-            let (reply_to, session) = oneshot::channel();
-            self.host.probes[(self.host.owner)(&report.session)]
-                .push(Probe::Client(report.session.as_str().into(), reply_to));
-            if let Ok(Ok(Some(session))) = timeout(SHARD_MAX, session).await {
+            let shard = &self.host.probes[(self.host.owner)(&report.session)];
+            if let Some(session) = local::describe_session(shard, &report.session).await {
                 report.queued = (session.details.queued + session.details.inflight) as u64;
                 report.queued_bytes = session.queued_bytes as u64;
                 report.queue_dropped = session.details.dropped;
@@ -146,6 +152,29 @@ impl MqttBridges {
             report
         });
         futures_util::future::join_all(reports).await
+    }
+
+    /// Sends a dead letter to the remote of a bridge that this node runs, and waits for the answer.
+    ///
+    /// # Errors
+    /// Why the remote may not have the message.
+    pub async fn resend(&self, name: &str, message: Message) -> Result<(), String> {
+        let bridge = self.lock().get(name).cloned();
+        let bridge = bridge.filter(|bridge| bridge.report.borrow().state == BridgeState::Connected);
+        let bridge = bridge.ok_or("the bridge is not connected")?;
+        let (reply_to, answer) = oneshot::channel();
+        let answered = async {
+            bridge
+                .resends
+                .send(Resend { message, reply_to })
+                .await
+                .ok()?;
+            answer.await.ok()
+        };
+        let answer = timeout(RESEND_MAX, answered).await.ok().flatten();
+        answer.unwrap_or_else(|| {
+            Err("the remote has closed the connection, or has not answered".to_owned())
+        })
     }
 
     /// Returns the bridges that have got an order.
@@ -157,13 +186,16 @@ impl MqttBridges {
                 bridge.order(order);
                 continue;
             }
+            let (resend_to, resends) = mpsc::channel(1);
             let bridge = Bridge {
+                resends: resend_to,
                 orders: watch::Sender::new(order),
                 report: watch::Sender::default(),
             };
             let task = Task {
                 host: self.host.clone(),
                 orders: bridge.orders.subscribe(),
+                resends,
                 left_open: Vec::new(),
                 status: Status::new(settings, bridge.report.clone()),
             };

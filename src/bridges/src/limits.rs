@@ -14,6 +14,7 @@ pub(super) struct Limits {
     pub(super) qos_max: QoS,
     pub(super) retain: bool,
     pub(super) packet_bytes_max: u32,
+    pub(super) levels_max: Option<u16>,
 }
 
 impl Limits {
@@ -31,12 +32,19 @@ impl Limits {
         if !dup && message.expires_at_ms.is_some_and(|at_ms| at_ms < now_ms) {
             return Err(Skip::Expired);
         }
+        let topic = TopicName::parse(&message.topic).map_err(|_| Skip::InvalidTopic)?;
+        if self
+            .levels_max
+            .is_some_and(|max| topic.level_count() > usize::from(max))
+        {
+            return Err(Skip::InvalidTopic);
+        }
         let header = PublishHeader {
             version: self.version,
             dup: dup && qos > QoS::AtMostOnce,
             qos,
             retain: message.retain && self.retain,
-            topic: Some(TopicName::trusted(&message.topic)),
+            topic: Some(topic),
             packet_id: (qos > QoS::AtMostOnce).then_some(id),
             properties: &message.properties,
             message_expiry_secs: message

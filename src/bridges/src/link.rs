@@ -217,6 +217,13 @@ impl Link {
         }
     }
 
+    /// Whether a packet that takes several reads or writes is under way.
+    pub(super) fn has_large_packet(&self) -> bool {
+        self.output.len() > 2 * CHUNK_BYTES
+            || self.input.rest().len() > CHUNK_BYTES
+            || self.input.start > self.input.bytes.len()
+    }
+
     /// Whether the peer has sent something since the last call, or has made room in a full socket.
     pub(super) fn take_sign_of_life(&mut self) -> bool {
         std::mem::take(&mut self.is_alive)

@@ -4,18 +4,32 @@
 use std::num::NonZeroU16;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use corqtt_codec::{PACKET_BYTES_MAX, PacketId, Version};
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::bridges::MqttBridgeSettings;
-use corqtt_shards::{BridgeRequest, BridgeSession, Probe};
+use corqtt_shards::{BridgeRequest, BridgeSession, ClientReport, Probe};
 use futures_channel::oneshot;
+use tokio::time::timeout;
 
 use super::handshake::{self, Accepted, Failure};
 use super::limits::Limits;
 use super::link::{Link, Stream};
 use super::subscriptions::Change;
+
+/// How long a question waits for a shard.
+const SHARD_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn describe_session(
+    shard: &Sender<Probe>,
+    client_id: &str,
+) -> Option<ClientReport> {
+    let (reply_to, session) = oneshot::channel();
+    shard.push(Probe::Client(client_id.into(), reply_to));
+    timeout(SHARD_MAX, session).await.ok()?.ok()?
+}
 
 pub(super) struct Local {
     pub(super) link: Link,
@@ -73,6 +87,15 @@ impl Local {
             },
             session,
         ))
+    }
+
+    /// How many messages the session has for the remote.
+    pub(super) fn queued(&self) -> impl Future<Output = Option<u64>> + use<> {
+        let (shard, client_id) = (self.window.shard.clone(), self.window.client_id.clone());
+        async move {
+            let details = describe_session(&shard, &client_id).await?.details;
+            Some((details.queued + details.inflight) as u64)
+        }
     }
 
     pub(super) fn change(&mut self, change: &Change, retain_as_published: bool) {

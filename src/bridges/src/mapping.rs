@@ -2,7 +2,7 @@
 //! Turns a PUBLISH from one broker into the message for the other: its topic, and the brokers that it has passed.
 
 use bytes::Bytes;
-use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties, TopicName};
+use corqtt_codec::{Message, PropertiesBuf, Publish, PublishProperties};
 use corqtt_settings::bridges::Rule;
 use corqtt_shards::VIA_PROPERTY;
 
@@ -11,7 +11,6 @@ use super::status::Skip;
 /// One direction of a bridge.
 pub(super) struct Mapping {
     rules: Vec<Rule>,
-    levels_max: Option<u16>,
     /// The name of the broker that the messages come from, if it has one.
     source: Option<String>,
     /// `source` as an encoded user property.
@@ -19,10 +18,9 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
-    pub(super) const fn new(rules: Vec<Rule>, levels_max: Option<u16>) -> Self {
+    pub(super) const fn new(rules: Vec<Rule>) -> Self {
         Self {
             rules,
-            levels_max,
             source: None,
             via: PropertiesBuf::new(),
         }
@@ -46,7 +44,7 @@ impl Mapping {
         {
             return Err(Skip::Loop);
         }
-        let message = Message {
+        Ok(Message {
             topic: parts.into_iter().collect(),
             qos: publish.qos,
             retain: publish.retain,
@@ -56,15 +54,7 @@ impl Mapping {
                 .message_expiry_secs
                 .map(|secs| now_ms + u64::from(secs) * 1000),
             payload: Bytes::copy_from_slice(publish.payload),
-        };
-        let topic = TopicName::parse(&message.topic).map_err(|_| Skip::InvalidTopic)?;
-        if self
-            .levels_max
-            .is_some_and(|max| topic.level_count() > usize::from(max))
-        {
-            return Err(Skip::InvalidTopic);
-        }
-        Ok(message)
+        })
     }
 
     /// Whether a message from [`Self::apply`] had passed a broker before it came to its source.

@@ -14,17 +14,20 @@ pub(super) const BACKOFF: Backoff = Backoff {
 const CATCH_UP_MS: u64 = 20;
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Spaces messages evenly. The default has no limit.
+/// Spaces messages evenly, by their number and their size. The default has no limit.
 #[derive(Debug, Default)]
 pub(super) struct Rate {
-    interval_ns: u64,
+    message_ns: u64,
+    byte_ns: u64,
     next_ns: u64,
 }
 
 impl Rate {
-    pub(super) fn new(per_sec: Option<u64>) -> Self {
+    pub(super) fn new(messages_per_sec: Option<u64>, bytes_per_sec: Option<u64>) -> Self {
+        let interval_ns = |per_sec: u64| (1000 * NS_PER_MS).div_ceil(per_sec);
         Self {
-            interval_ns: per_sec.map_or(0, |per_sec| (1000 * NS_PER_MS).div_ceil(per_sec)),
+            message_ns: messages_per_sec.map_or(0, interval_ns),
+            byte_ns: bytes_per_sec.map_or(0, interval_ns),
             next_ns: 0,
         }
     }
@@ -33,10 +36,10 @@ impl Rate {
         self.next_ns / NS_PER_MS
     }
 
-    pub(super) const fn take(&mut self, now_ms: u64) {
+    pub(super) fn take(&mut self, bytes: usize, now_ms: u64) {
         if self.next_ms() + CATCH_UP_MS < now_ms {
             self.next_ns = now_ms * NS_PER_MS;
         }
-        self.next_ns += self.interval_ns;
+        self.next_ns += self.message_ns.max(bytes as u64 * self.byte_ns);
     }
 }

@@ -5,34 +5,38 @@
 //! acknowledged message: each broker sends again what it has in flight.
 
 mod packets;
+mod session;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use corqtt_codec::{Disconnect, Packet, PacketId, QoS, ReasonCode, Version};
+use corqtt_codec::{Disconnect, Packet, PacketId, ReasonCode};
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::BridgeSession;
 
-use super::dial::Dialed;
-use super::flow::{BYTES_MAX, Flow, Sink};
+use super::deadlines::{Awaited, Missed};
+use super::flow::{BYTES_MAX, Blame, Flow, Sink};
 use super::handshake::state_message;
+use super::letters::{self, Resend};
 use super::limits::Limits;
 use super::link::Link;
 use super::local::Local;
 use super::mapping::Mapping;
+use super::pacing::Rate;
 use super::releases;
 use super::remote::Remote;
-use super::status::Status;
+use super::requests::Retries;
+use super::retained::Resync;
+use super::status::{Status, no_room};
 use super::subscriptions::Subscriptions;
+use super::task::Host;
 
 /// The session sends ahead of the remote's window, so that its commits overlap with the round trip.
 const LOCAL_WINDOW_MIN: usize = 64;
-/// How far the bridge looks for a different message behind one at which the remote closes.
+/// How far the bridge looks for a different message behind those that the remote does not take.
 const LOOK_AHEAD_BYTES: usize = 64 << 20;
-const TOPIC_CHARS_SHOWN: usize = 200;
-/// How long a session that may be an empty one can stay silent before the bridge subscribes again.
-const DOUBT_MS: u64 = 30_000;
+const LOOK_AHEAD_MESSAGES: usize = 16_384;
 
 /// By address: the QoS 2 packet ids that were open when its last connection ended.
 pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
@@ -40,18 +44,33 @@ pub(super) type LeftOpen = Vec<BTreeSet<PacketId>>;
 /// Why a connection has ended.
 pub(super) enum Lost {
     Local(String),
-    Remote {
-        why: String,
-        /// A message may be the cause.
-        may_blame: bool,
-    },
+    Remote { why: String, blame: Blame },
 }
 
 impl Lost {
     fn remote(why: impl Into<String>) -> Self {
         Self::Remote {
             why: why.into(),
-            may_blame: false,
+            blame: Blame::Nobody,
+        }
+    }
+}
+
+impl From<Missed> for Lost {
+    fn from(
+        Missed {
+            awaited,
+            is_ignored,
+        }: Missed,
+    ) -> Self {
+        let may_blame = is_ignored && matches!(awaited, Awaited::Request | Awaited::Message);
+        Self::Remote {
+            why: awaited.complaint().to_owned(),
+            blame: if may_blame {
+                Blame::Oldest
+            } else {
+                Blame::Nobody
+            },
         }
     }
 }
@@ -71,6 +90,9 @@ pub(super) struct Relay<'a> {
     outbound: Direction<releases::Outbound>,
     inbound: Direction<releases::Inbound>,
     subscriptions: Subscriptions,
+    retries: Retries,
+    resync: Resync,
+    letters: letters::Writer,
     /// The packet id of the local session's latest message.
     message_id: u16,
     last_endpoint: Option<usize>,
@@ -86,24 +108,28 @@ impl<'a> Relay<'a> {
     pub(super) fn new(
         settings: Arc<MqttBridgeSettings>,
         status: &'a mut Status,
-        (local, session): (Local, BridgeSession),
+        (mut local, session): (Local, BridgeSession),
         broker_id: &str,
-        levels_max: Option<u16>,
+        host: &Host,
         mut left_open: LeftOpen,
     ) -> Self {
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
+        local.limits.levels_max = host.topic_levels_max;
         let mut relay = Self {
             outbound: Direction {
-                mapping: Mapping::new(settings.outbound.clone(), None),
-                flow: Flow::new(settings.messages_per_sec),
+                mapping: Mapping::new(settings.outbound.clone()),
+                flow: Flow::outbound(Rate::new(settings.messages_per_sec, settings.bytes_per_sec)),
                 releases: releases::Outbound::default(),
             },
             inbound: Direction {
-                mapping: Mapping::new(settings.inbound.clone(), levels_max),
-                flow: Flow::new(None),
+                mapping: Mapping::new(settings.inbound.clone()),
+                flow: Flow::inbound(),
                 releases: releases::Inbound::new(session.unreleased),
             },
             subscriptions: Subscriptions::new(&settings, session.subscriptions),
+            retries: Retries::default(),
+            resync: Resync::new(&settings),
+            letters: letters::Writer::new(host.dead_letters.clone(), &settings.name),
             left_open,
             settings,
             status,
@@ -116,15 +142,12 @@ impl<'a> Relay<'a> {
             connected_ms: 0,
             is_draining: false,
         };
-        relay.outbound.mapping.set_source(Some(broker_id));
+        relay
+            .outbound
+            .mapping
+            .set_source(relay.settings.has_via.then_some(broker_id));
         relay.publish_local_state("0");
         relay
-    }
-
-    pub(super) fn is_established(&self) -> bool {
-        self.remote
-            .as_ref()
-            .is_some_and(|remote| remote.is_established)
     }
 
     /// Whether the local session has confirmed all subscriptions.
@@ -135,6 +158,7 @@ impl<'a> Relay<'a> {
     /// Whether nothing is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.inbound.flow.is_empty()
+            && self.letters.is_idle()
             && self.remote.as_ref().is_none_or(|remote| {
                 remote.requests.is_empty()
                     && self.outbound.flow.inflight() + self.outbound.releases.len() == 0
@@ -149,122 +173,57 @@ impl<'a> Relay<'a> {
         self.is_draining = true;
     }
 
-    pub(super) fn attach(&mut self, dialed: Dialed, now_ms: u64) {
-        let (settings, endpoint, is_present) = (
-            &*self.settings,
-            dialed.endpoint,
-            dialed.accepted.has_session,
-        );
-        // 3.1 has no Session Present flag
-        let has_session = is_present || settings.version == Version::V31 && !settings.clean_session;
-        if dialed.echoes
-            && settings.outbound.iter().any(|out| {
-                settings
-                    .inbound
-                    .iter()
-                    .any(|back| out.target().overlaps(back.source()))
-            })
-        {
-            self.status.warn("the remote does not know this client as a bridge, and returns its messages; use protocol 5, or separate the directions".to_owned());
-        }
-        let mut remote = Remote::new(dialed, settings.keep_alive_secs, now_ms);
-        let is_first = self.last_endpoint.is_none();
-        let has_moved = self
-            .last_endpoint
-            .replace(endpoint)
-            .is_some_and(|last| last != endpoint);
-        let open = self.open_ids();
-        let sends_qos2 = self
-            .settings
-            .outbound
-            .iter()
-            .any(|rule| rule.qos().min(remote.limits.qos_max) == QoS::ExactlyOnce);
-        if is_first
-            && is_present
-            && sends_qos2
-            && !self.local.has_session
-            && self.left_open[endpoint].is_empty()
-        {
-            self.status.warn("the remote has an older session than this broker, where unfinished QoS 2 messages can block new ones; if that session ended in a crash, connect once with clean-session: true".to_owned());
-        }
-        if has_session && (has_moved || is_first) {
-            for id in self.left_open[endpoint].difference(&open) {
-                remote.release(*id, now_ms);
-            }
-        }
-        self.outbound
-            .releases
-            .handle_connected(has_session, has_moved);
-        self.inbound
-            .releases
-            .handle_connected(has_session, has_moved, &mut self.local.link.output);
-        self.inbound.mapping.set_source(remote.broker_id.as_deref());
-        if !has_session {
-            self.subscriptions.forget(endpoint, |_| true);
-        }
-        (self.remote, self.connected_ms, self.is_draining) = (Some(remote), now_ms, false);
-        self.subscribe(!is_present || self.settings.version.is_v5(), now_ms);
-        self.publish_remote_state("1", now_ms);
-    }
-
-    /// Sends the remote the subscriptions that it lacks, or with `repeats` all.
-    pub(super) fn subscribe(&mut self, repeats: bool, now_ms: u64) {
-        let Some(remote) = &mut self.remote else {
-            return;
-        };
-        self.is_in_doubt &= !repeats;
-        let qos_max = remote.limits.qos_max.min(self.local.limits.qos_max);
-        for change in self.subscriptions.remote_changes(
-            remote.endpoint,
-            &self.settings.inbound,
-            qos_max,
-            repeats,
-        ) {
-            remote.change(change, self.message_id, now_ms);
-        }
-    }
-
-    /// Keeps the remote from collecting messages for a bridge that is being removed.
-    pub(super) fn unsubscribe(&mut self, now_ms: u64) {
-        Arc::make_mut(&mut self.settings).inbound.clear();
-        self.subscribe(false, now_ms);
-    }
-
-    /// Gives up the remote connection, and returns it.
-    pub(super) fn detach(&mut self, may_blame: bool, now_ms: u64) -> Option<Remote> {
+    /// Gives up the remote connection. Returns it, and whether the next one should follow at once.
+    pub(super) fn detach(&mut self, mut blame: Blame, now_ms: u64) -> Option<(Remote, bool)> {
         let remote = self.remote.take()?;
-        self.outbound.flow.handle_sink_lost(may_blame, now_ms);
+        let mut is_planned = false;
+        if blame != Blame::Nobody && !remote.requests.is_empty() {
+            (is_planned, blame) = (self.blame_request(&remote, now_ms), Blame::Nobody);
+        }
+        is_planned |= self.outbound.flow.handle_sink_lost(blame, now_ms);
         self.inbound.flow.handle_source_lost();
         self.left_open[remote.endpoint] = self.open_ids();
         if remote.is_established {
             self.publish_local_state("0");
         }
-        Some(remote)
+        Some((remote, is_planned))
     }
 
     /// As [`Self::detach`], with the last packets in the link's output.
     pub(super) fn disconnect_remote(&mut self, ends_session: bool, now_ms: u64) -> Option<Link> {
         self.publish_remote_state("0", now_ms);
-        let mut link = self.detach(false, now_ms)?.link;
+        let mut link = self.detach(Blame::Nobody, now_ms)?.0.link;
         link.send(&disconnect(ends_session));
         Some(link)
     }
 
     /// Ends a relay whose local connection is lost.
     pub(super) fn abandon(mut self, now_ms: u64) -> LeftOpen {
-        self.detach(false, now_ms);
+        self.detach(Blame::Nobody, now_ms);
         self.report();
         self.left_open
     }
 
-    /// Names the message at which the remote keeps closing.
-    pub(super) fn blame(&self) -> Option<String> {
-        let message = self.outbound.flow.suspect()?;
-        let topic: String = message.topic.chars().take(TOPIC_CHARS_SHOWN).collect();
-        Some(format!(
-            "the remote keeps closing at a message of {} bytes to {topic:?}; set max-packet-size, or check the remote's access rules and queues",
-            message.size()
-        ))
+    /// Names the message that the remote does not take.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        self.outbound.flow.obstacle()
+    }
+
+    pub(super) fn takes_resend(&self) -> bool {
+        self.remote
+            .as_ref()
+            .is_none_or(|remote| remote.resend.is_none())
+    }
+
+    /// Without a connection, it is dropped unanswered.
+    pub(super) fn resend(&mut self, resend: Resend) {
+        if let Some(remote) = self
+            .remote
+            .as_mut()
+            .filter(|_| !resend.reply_to.is_canceled())
+        {
+            remote.resend = Some(resend);
+        }
     }
 
     pub(super) fn disconnect_local(mut self, ends_session: bool) -> Link {
@@ -275,17 +234,17 @@ impl<'a> Relay<'a> {
 
     pub(super) fn publish_local_state(&mut self, state: &'static str) {
         if let Some(topic) = &self.settings.state_topic {
-            self.inbound.flow.handle_publish(
-                QoS::AtMostOnce,
-                None,
-                false,
-                Ok(state_message(topic, state)),
-            );
+            self.inbound.flow.handle_own(state_message(topic, state));
         }
     }
 
-    /// Ready when either link has made progress.
+    /// Ready when either link has made progress, or dead letters are stored.
     pub(super) fn poll_exchange(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Lost>> {
+        if self.letters.poll_stored(cx).is_ready() {
+            self.outbound.flow.handle_stored();
+            self.inbound.flow.handle_stored();
+            return Poll::Ready(Ok(()));
+        }
         let local = self
             .local
             .link
@@ -302,7 +261,7 @@ impl<'a> Relay<'a> {
         };
         let closed = |_| Lost::Remote {
             why: format!("the connection was closed; if this repeats, check {advice}"),
-            may_blame: true,
+            blame: Blame::Recent,
         };
         let remote = remote.link.poll_exchange(cx, reads).map_err(closed)?;
         if local.is_ready() { local } else { remote }.map(Ok)
@@ -320,37 +279,47 @@ impl<'a> Relay<'a> {
             self.status
                 .connected(self.settings.endpoints[remote.endpoint].to_string());
             self.publish_local_state("1");
+            self.report();
         }
         for change in self.subscriptions.take_local_changes() {
             self.local.change(&change, self.settings.retain);
         }
         self.send_inbound(now_ms);
         self.send_outbound(now_ms);
+        let (outbound, inbound) = (&mut self.outbound.flow, &mut self.inbound.flow);
+        if self.letters.is_idle() && (outbound.has_letters() || inbound.has_letters()) {
+            self.letters
+                .begin(outbound.take_letters(), inbound.take_letters());
+        }
         Ok(())
     }
 
     pub(super) fn poll_timeout(&self, now_ms: u64) -> Option<u64> {
-        self.outbound.flow.poll_timeout(now_ms)
+        [&self.outbound.flow, &self.inbound.flow]
+            .into_iter()
+            .filter_map(|flow| flow.poll_timeout(now_ms))
+            .min()
     }
 
     /// To be called several times a second.
-    pub(super) fn handle_tick(&mut self, now_ms: u64) -> Result<(), Lost> {
+    pub(super) async fn handle_tick(&mut self, now_ms: u64) -> Result<(), Lost> {
         self.report();
         let reads = self.reads_remote();
         let Some(remote) = &mut self.remote else {
             return Ok(());
         };
-        if remote.handle_timeout(reads, now_ms).map_err(Lost::remote)? {
-            self.outbound.flow.ping(&mut remote.link.output);
-        }
+        remote.handle_timeout(
+            &mut self.outbound.flow,
+            &self.outbound.releases,
+            reads,
+            now_ms,
+        )?;
         if remote.has_gap && self.inbound.flow.is_empty() {
             return Err(Lost::remote(
                 "reconnecting to get the messages for which this broker had no room",
             ));
         }
-        if self.is_in_doubt && now_ms > self.connected_ms + DOUBT_MS {
-            self.subscribe(true, now_ms);
-        }
+        self.tend_session(now_ms).await;
         Ok(())
     }
 
@@ -359,6 +328,22 @@ impl<'a> Relay<'a> {
             &self.outbound.flow.take_counts(),
             &self.inbound.flow.take_counts(),
         );
+        let flows = [
+            ("the remote", &self.outbound.flow),
+            ("this broker", &self.inbound.flow),
+        ];
+        let full = flows
+            .into_iter()
+            .filter(|(_, flow)| flow.is_refused() && !flow.is_empty());
+        let is_late = self.remote.as_ref().is_some_and(Remote::is_late);
+        let late = is_late
+            .then(|| "the remote is slow to answer; check the network and its log".to_owned());
+        let problems = full
+            .map(|(receiver, _)| no_room(receiver))
+            .chain(self.obstacle())
+            .chain(late)
+            .chain(self.retries.problems());
+        self.status.set_problems(problems.collect());
     }
 
     /// A broker without room may get it only through the remote's acknowledgements, so then the reading goes on.
@@ -389,16 +374,22 @@ impl<'a> Relay<'a> {
     }
 
     fn send_outbound(&mut self, now_ms: u64) {
+        if self.remote.as_ref().is_some_and(|remote| remote.resend.is_some() && remote.requests.is_empty())
+            // QoS 2 messages behind one that waits may fill the window for good
+            && (self.has_room_for_request() || self.outbound.flow.inflight() == 0)
+            && let Some(remote) = &mut self.remote
+        {
+            remote.publish_resend(&mut self.outbound.flow, self.message_id, now_ms);
+        }
         let Direction {
             mapping,
             flow,
             releases,
         } = &mut self.outbound;
         let mut window = 0;
-        let bytes_max = if flow.suspect().is_some() {
-            LOOK_AHEAD_BYTES
-        } else {
-            BYTES_MAX
+        let (window_min, bytes_max) = match flow.looks_ahead() {
+            true => (LOOK_AHEAD_MESSAGES, LOOK_AHEAD_BYTES),
+            false => (LOCAL_WINDOW_MIN, BYTES_MAX),
         };
         flow.acknowledge(&mut self.local.link.output);
         if let Some(remote) = &mut self.remote
@@ -406,7 +397,7 @@ impl<'a> Relay<'a> {
         {
             let (limits, output) = (&remote.limits, &mut remote.link.output);
             releases.send(limits, now_ms, output, &mut self.local.link.output);
-            if !self.is_draining {
+            if !self.is_draining && remote.resend.is_none() {
                 let has_seen = |message: &_| {
                     remote
                         .broker_id
@@ -424,7 +415,7 @@ impl<'a> Relay<'a> {
                 );
                 flow.acknowledge(&mut self.local.link.output);
                 if flow.bytes() + releases.bytes() < bytes_max + BYTES_MAX {
-                    window = LOCAL_WINDOW_MIN.max(2 * limits.inflight_max);
+                    window = window_min.max(2 * limits.inflight_max);
                 }
             }
         }
@@ -432,17 +423,23 @@ impl<'a> Relay<'a> {
     }
 
     fn publish_remote_state(&mut self, state: &'static str, now_ms: u64) {
-        let open = self.outbound.flow.inflight() + self.open_ids().len();
-        if let Some((remote, topic)) = self.remote.as_mut().zip(self.settings.state_topic.as_ref())
+        let message_id = self.has_room_for_request().then_some(self.message_id);
+        if let Some((remote, topic)) = self.remote.as_mut().zip(self.settings.remote_state_topic())
+            && !self.retries.is_waiting(topic, now_ms)
         {
-            // a broker may count the QoS 2 messages of an earlier connection against its Receive Maximum
-            let has_room = open
-                < remote
-                    .limits
-                    .inflight_max
-                    .min(remote.limits.qos2_inflight_max);
-            remote.publish_state(topic, state, has_room.then_some(self.message_id), now_ms);
+            remote.publish_state(topic, state, message_id, now_ms);
         }
+    }
+
+    /// A broker may count the QoS 2 messages of an earlier connection against its Receive Maximum.
+    fn has_room_for_request(&self) -> bool {
+        let open = self.outbound.flow.inflight() + self.open_ids().len();
+        self.remote.as_ref().is_some_and(|remote| {
+            open < remote
+                .limits
+                .inflight_max
+                .min(remote.limits.qos2_inflight_max)
+        })
     }
 
     fn open_ids(&self) -> BTreeSet<PacketId> {

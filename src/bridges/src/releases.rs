@@ -67,15 +67,23 @@ impl Outbound {
         });
     }
 
-    /// The remote's answer to a message that was published again.
-    pub(super) fn handle_ack(&mut self, id: PacketId) {
-        if let Some(release) = self
+    /// The packet id of the oldest message for which the remote owes an answer.
+    pub(super) fn awaited(&self) -> Option<u64> {
+        let oldest = self
+            .open
+            .iter()
+            .find(|release| matches!(release.step, Step::Republished | Step::Releasing))?;
+        Some(oldest.id.value().into())
+    }
+
+    /// The remote's answer to a message that was published again. Returns that message.
+    pub(super) fn handle_ack(&mut self, id: PacketId) -> Option<&Message> {
+        let release = self
             .open
             .iter_mut()
-            .find(|release| release.id == id && release.step == Step::Republished)
-        {
-            (release.step, self.has_work) = (Step::Received, true);
-        }
+            .find(|release| release.id == id && release.step == Step::Republished)?;
+        (release.step, self.has_work) = (Step::Received, true);
+        release.message.as_ref()
     }
 
     pub(super) fn handle_pubrel(&mut self, id: PacketId) {

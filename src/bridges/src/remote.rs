@@ -1,25 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A bridge's connection to the other broker: its keep-alive, and the bridge's own requests.
-//!
-//! The local session chooses the packet ids of messages. A request takes an id half the range away from those, and no message
-//! is sent while a request is open.
-
-use std::collections::BTreeMap;
-use std::num::NonZeroU16;
+//! A bridge's connection to the other broker: its keep-alive, its deadlines, and the bridge's own requests.
 
 use corqtt_codec::packet_type::PUBREL;
 use corqtt_codec::{PacketId, QoS};
+use corqtt_settings::bridges::MqttBridgeSettings;
 
 use super::ack_order::AckOrder;
+use super::deadlines::{Awaited, Deadlines, Missed};
 use super::dial::Dialed;
+use super::flow::Flow;
 use super::handshake::state_message;
+use super::letters::Resend;
 use super::limits::Limits;
 use super::link::Link;
 use super::releases;
+use super::requests::{Request, Requests};
 use super::subscriptions::Change;
-
-/// How long a request may stay unanswered while the remote sends no message either.
-const REQUEST_MS: u64 = 30_000;
 
 pub(super) struct Remote {
     pub(super) link: Link,
@@ -27,73 +23,52 @@ pub(super) struct Remote {
     pub(super) endpoint: usize,
     pub(super) broker_id: Option<String>,
     pub(super) requests: Requests,
+    /// Waits for room in the remote's window.
+    pub(super) resend: Option<Resend>,
     /// The requests that follow CONNACK have been answered.
     pub(super) is_established: bool,
     /// Messages were ignored while this broker had no room. Only a new connection brings them again.
     pub(super) has_gap: bool,
+    /// A dead letter that went at QoS 0, and the number of the ping whose answer confirms it.
+    unconfirmed: Option<(PacketId, u64)>,
     keep_alive_ms: u64,
     ack_order: AckOrder,
+    deadlines: Deadlines,
     heard_ms: u64,
     pinged_ms: u64,
 }
 
-#[derive(Default)]
-pub(super) struct Requests {
-    /// `None`: a PUBLISH or a PUBREL.
-    open: BTreeMap<PacketId, Option<Change>>,
-    deadline_ms: u64,
-}
-
-impl Requests {
-    pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
-    }
-
-    pub(super) fn answer(&mut self, id: PacketId) -> Option<Option<Change>> {
-        self.open.remove(&id)
-    }
-
-    /// An answer may wait behind a long queue of messages.
-    pub(super) const fn postpone(&mut self, now_ms: u64) {
-        self.deadline_ms = now_ms + REQUEST_MS;
-    }
-
-    fn free_id(&self, message_id: u16) -> PacketId {
-        let first = message_id.wrapping_add(u16::MAX / 2);
-        let mut ids = (self.open.len() as u16..=u16::MAX)
-            .filter_map(|offset| PacketId::new(first.wrapping_add(offset)));
-        ids.find(|id| !self.open.contains_key(id))
-            .unwrap_or(PacketId(NonZeroU16::MAX))
-    }
-
-    fn add(&mut self, id: PacketId, change: Option<Change>, now_ms: u64) {
-        self.open.insert(id, change);
-        self.postpone(now_ms);
-    }
-}
-
 impl Remote {
-    pub(super) fn new(dialed: Dialed, keep_alive_secs: u16, now_ms: u64) -> Self {
+    pub(super) fn new(dialed: Dialed, settings: &MqttBridgeSettings, now_ms: u64) -> Self {
         let Dialed {
             link,
             accepted,
             endpoint,
             ..
         } = dialed;
+        // [MQTT5-3.1.2-21]
+        let keep_alive_ms =
+            1000 * u64::from(accepted.keep_alive_secs.unwrap_or(settings.keep_alive_secs));
         Self {
             link,
             limits: accepted.limits,
             endpoint,
             broker_id: accepted.broker_id,
             requests: Requests::default(),
+            resend: None,
+            unconfirmed: None,
             is_established: false,
             has_gap: false,
             ack_order: AckOrder::default(),
-            // [MQTT5-3.1.2-21]
-            keep_alive_ms: 1000 * u64::from(accepted.keep_alive_secs.unwrap_or(keep_alive_secs)),
+            deadlines: Deadlines::new(settings.ack_timeout, keep_alive_ms * 3 / 2),
+            keep_alive_ms,
             heard_ms: now_ms,
             pinged_ms: now_ms,
         }
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.deadlines.is_late()
     }
 
     pub(super) fn acknowledge(&mut self, kind: u8, id: PacketId) {
@@ -101,10 +76,10 @@ impl Remote {
     }
 
     /// `message_id` is the packet id of the latest message.
-    pub(super) fn change(&mut self, change: Change, message_id: u16, now_ms: u64) {
+    pub(super) fn change(&mut self, change: Change, message_id: u16) {
         let id = self.requests.free_id(message_id);
         change.encode(id, true, self.limits.version, &mut self.link.output);
-        self.requests.add(id, Some(change), now_ms);
+        self.requests.add(id, Request::Change(change));
     }
 
     /// Without `message_id`, the state is sent at QoS 0.
@@ -125,43 +100,91 @@ impl Remote {
             .publish(&message, id, false, now_ms, &mut self.link.output)
             == Ok(QoS::AtLeastOnce)
         {
-            self.requests.add(id, None, now_ms);
+            self.requests.add(id, Request::State(topic.to_owned()));
         }
+    }
+
+    /// Sends the dead letter that waits, at QoS 1: no session would finish QoS 2 after a lost connection.
+    pub(super) fn publish_resend(&mut self, flow: &mut Flow, message_id: u16, now_ms: u64) {
+        let Some(Resend {
+            mut message,
+            reply_to,
+        }) = self.resend.take()
+        else {
+            return;
+        };
+        let id = self.requests.free_id(message_id);
+        message.qos = QoS::AtLeastOnce;
+        match self
+            .limits
+            .publish(&message, id, false, now_ms, &mut self.link.output)
+        {
+            Ok(qos) => {
+                if qos == QoS::AtMostOnce {
+                    flow.ping(&mut self.link.output);
+                    self.unconfirmed = Some((id, flow.pings().0));
+                }
+                self.requests.add(id, Request::Resend(reply_to));
+            }
+            Err(why) => drop(reply_to.send(Err(format!(
+                "the remote's limits still forbid it ({})",
+                why.name()
+            )))),
+        }
+    }
+
+    pub(super) fn take_confirmed(&mut self, pings_answered: u64) -> Option<Request> {
+        let (id, _) = self
+            .unconfirmed
+            .take_if(|(_, ping)| *ping <= pings_answered)?;
+        self.requests.answer(id)
     }
 
     /// Frees a QoS 2 packet id that no message has any more.
-    pub(super) fn release(&mut self, id: PacketId, now_ms: u64) {
+    pub(super) fn release(&mut self, id: PacketId) {
         releases::write(PUBREL, id, &mut self.link.output);
-        self.requests.add(id, None, now_ms);
+        self.requests.add(id, Request::Release);
     }
 
-    /// Whether a ping is due. `is_read`: the bridge reads the link, so silence is the remote's fault.
-    ///
-    /// # Errors
-    /// The remote does not answer.
+    /// Sends a ping if one is due. `is_read`: the bridge reads the link, so silence is the remote's fault.
     pub(super) fn handle_timeout(
         &mut self,
+        flow: &mut Flow,
+        releases: &releases::Outbound,
         is_read: bool,
         now_ms: u64,
-    ) -> Result<bool, &'static str> {
+    ) -> Result<(), Missed> {
         if self.link.take_sign_of_life() || !is_read {
             self.heard_ms = now_ms;
+            if self.link.has_large_packet() {
+                self.deadlines.note_busy(now_ms);
+            }
         }
         if !is_read {
-            self.requests.postpone(now_ms);
+            self.deadlines.restart();
         }
         if now_ms > self.heard_ms + self.keep_alive_ms * 3 / 2 {
-            return Err("the remote answers no ping; check the network, or raise keepalive");
+            return Err(Missed {
+                awaited: Awaited::Ping,
+                is_ignored: false,
+            });
         }
-        if !self.requests.is_empty() && now_ms > self.requests.deadline_ms {
-            return Err(
-                "the remote answers no SUBSCRIBE or state message; see its log, or set notifications: false",
-            );
-        }
-        let is_due = now_ms >= self.pinged_ms + self.keep_alive_ms * 3 / 4;
-        if is_due {
+        let owed = [
+            (
+                Awaited::Request,
+                self.requests.oldest().map(|(number, _)| *number),
+            ),
+            (Awaited::Message, flow.awaited_message()),
+            (Awaited::Pubcomp, releases.awaited()),
+            (Awaited::Pubrel, self.ack_order.awaited()),
+            (Awaited::Ping, flow.awaited_ping()),
+        ];
+        if self.deadlines.check(owed, flow.pings(), now_ms)?
+            || now_ms >= self.pinged_ms + self.keep_alive_ms * 3 / 4
+        {
             self.pinged_ms = now_ms;
+            flow.ping(&mut self.link.output);
         }
-        Ok(is_due)
+        Ok(())
     }
 }

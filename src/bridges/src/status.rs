@@ -2,7 +2,7 @@
 //! What operators see of a bridge: its state, counters and last error, and the log lines about them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use corqtt_settings::bridges::MqttBridgeSettings;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,17 @@ use utoipa::ToSchema;
 
 /// How many different errors are remembered, so that none is logged twice.
 const LOGGED_MAX: usize = 32;
+const CHARS_SHOWN: usize = 200;
+/// How long a loss stays a problem, and how long a connection has to last before earlier errors are logged again.
+const RECENT: Duration = Duration::from_secs(60);
+/// So many connections in a row, each shorter than [`STABLE`], are a problem.
+const FLAPS_MAX: u32 = 3;
+const STABLE: Duration = Duration::from_secs(10);
+
+/// The start of a text that another party has chosen.
+pub(super) fn shown(text: &str) -> String {
+    text.chars().take(CHARS_SHOWN).collect()
+}
 
 /// Why a message was not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +36,12 @@ pub(super) enum Skip {
     TooLarge,
     Refused,
     Undeliverable,
+}
+
+impl Skip {
+    pub(super) const fn name(self) -> &'static str {
+        SKIPS[self as usize].0
+    }
 }
 
 /// By [`Skip`]: its name, and the warning if an operator should act.
@@ -53,7 +70,7 @@ const SKIPS: [(&str, Option<&str>); 10] = [
     (
         "undeliverable",
         Some(
-            "the remote closes the connection at one message and takes others; check max-packet-size and its access rules",
+            "the remote closes the connection at one message, or ignores it, and takes others; check max-packet-size and its access rules",
         ),
     ),
 ];
@@ -65,6 +82,10 @@ pub(super) struct Counts {
     pub(super) skipped: [u64; SKIPS.len()],
     /// Refusals after which the message is sent again.
     pub(super) postponed: u64,
+    /// A message with this topic was found to circulate.
+    pub(super) looping_topic: Option<String>,
+    /// Of the skipped messages, those that became dead letters.
+    pub(super) set_aside: [u64; SKIPS.len()],
 }
 
 #[derive(
@@ -122,7 +143,7 @@ pub struct BridgeReport {
     /// The size of the queue, without the messages in flight.
     pub queued_bytes: u64,
     /// Messages that the local session has dropped, for example from a full queue.
-    pub(crate) queue_dropped: u64,
+    pub queue_dropped: u64,
     pub connects: u64,
     /// Failed attempts to connect, and lost connections.
     pub failures: u64,
@@ -132,6 +153,9 @@ pub struct BridgeReport {
     pub inbound: BridgeTraffic,
     last_error: Option<String>,
     last_error_at: Option<String>,
+    /// What is wrong now, each with the next step.
+    #[serde(default)]
+    pub problems: Vec<String>,
     /// The local subscriptions are those of the settings, or are not this node's concern.
     #[serde(skip)]
     pub(super) is_settled: bool,
@@ -143,6 +167,16 @@ pub(super) struct Status {
     report: watch::Sender<BridgeReport>,
     logged: VecDeque<String>,
     sampled_at: Instant,
+    /// Why the bridge is not connected, or was not last.
+    failure: Option<String>,
+    /// The log has a line about a failure, and none yet about the connection after it.
+    owes_line: bool,
+    connected_at: Option<Instant>,
+    flaps: u32,
+    /// What the remote has said on this connection that the operator should act on.
+    notices: Vec<String>,
+    /// Messages that are gone, and when that last happened.
+    losses: BTreeMap<String, Instant>,
 }
 
 impl Status {
@@ -152,6 +186,12 @@ impl Status {
             report,
             logged: VecDeque::new(),
             sampled_at: Instant::now(),
+            failure: None,
+            owes_line: true,
+            connected_at: None,
+            flaps: 0,
+            notices: Vec::new(),
+            losses: BTreeMap::new(),
         };
         status.report.send_modify(|report| report.since = now());
         status.describe(settings);
@@ -176,8 +216,10 @@ impl Status {
     }
 
     pub(super) fn connected(&mut self, address: String) {
-        log::info!(bridge = self.name, address = address; "bridge connected");
-        self.logged.clear();
+        if std::mem::take(&mut self.owes_line) || self.flaps < FLAPS_MAX {
+            log::info!(bridge = self.name, address = address; "bridge connected");
+        }
+        self.connected_at = Some(Instant::now());
         self.enter(BridgeState::Connected);
         self.report.send_modify(|report| {
             report.address = address;
@@ -189,17 +231,44 @@ impl Status {
     pub(super) fn failed(&mut self, error: String) {
         self.report.send_modify(|report| report.failures += 1);
         self.enter(BridgeState::Disconnected);
+        self.notices.clear();
+        if let Some(lasted) = self.connected_at.take().map(|at| at.elapsed()) {
+            self.flaps = if lasted < STABLE { self.flaps + 1 } else { 0 };
+            if lasted >= RECENT {
+                self.logged.clear();
+            }
+        }
+        self.owes_line |= !self.logged.contains(&error);
+        self.failure = Some(error.clone());
         self.log_once(
             "bridge disconnected; messages wait, and it keeps trying",
             error,
         );
+        self.set_problems(Vec::new());
+    }
+
+    /// The bridge should run on this node, but cannot.
+    pub(super) fn blocked(&mut self, error: String) {
+        self.report
+            .send_modify(|report| report.problems = vec![error.clone()]);
+        self.warn(error);
+    }
+
+    /// Another node runs the bridge.
+    pub(super) fn stand_by(&self) {
+        self.report.send_modify(|report| report.problems.clear());
+        self.settle();
     }
 
     /// This node no longer runs the bridge.
-    pub(super) fn stopped(&self, cause: &str) {
+    pub(super) fn stopped(&mut self, cause: &str) {
+        (self.failure, self.connected_at, self.flaps, self.owes_line) = (None, None, 0, true);
+        self.notices.clear();
+        self.logged.clear();
         log::info!(bridge = self.name, cause = cause; "bridge stopped on this node");
         self.enter(BridgeState::Standby);
         self.report.send_modify(|report| {
+            report.problems.clear();
             (report.outbound.per_second, report.inbound.per_second) = (0.0, 0.0)
         });
     }
@@ -207,6 +276,45 @@ impl Status {
     /// Something is wrong, but the state stays.
     pub(super) fn warn(&mut self, error: String) {
         self.log_once("bridge has a problem", error);
+    }
+
+    /// A problem that lasts as long as the connection.
+    pub(super) fn notice(&mut self, problem: String) {
+        if !self.notices.contains(&problem) && self.notices.len() < LOGGED_MAX {
+            self.notices.push(problem.clone());
+        }
+        self.warn(problem);
+    }
+
+    /// Forgets the notices of the last connection.
+    pub(super) fn dialed(&mut self) {
+        self.notices.clear();
+    }
+
+    /// Publishes all problems. `present` are those that the relay sees now.
+    pub(super) fn set_problems(&mut self, mut present: Vec<String>) {
+        present.truncate(LOGGED_MAX / 2);
+        for problem in &present {
+            if !self.logged.contains(problem) {
+                self.warn(problem.clone());
+            }
+        }
+        let failure = self.failure.clone();
+        let connection = match self.connected_at {
+            None => Some(failure.unwrap_or_else(|| "it is not connected yet".to_owned())),
+            Some(at) if self.flaps >= FLAPS_MAX && at.elapsed() < STABLE => {
+                failure.map(|why| format!("it keeps losing its connection: {why}"))
+            }
+            Some(_) => None,
+        };
+        self.losses.retain(|_, at| at.elapsed() < RECENT);
+        let lasting = self.notices.iter().chain(self.losses.keys()).cloned();
+        let problems = connection
+            .into_iter()
+            .chain(present)
+            .chain(lasting)
+            .collect();
+        self.report.send_modify(|report| report.problems = problems);
     }
 
     pub(super) fn count(&mut self, outbound: &Counts, inbound: &Counts) {
@@ -239,17 +347,36 @@ impl Status {
             ("out", "the remote", outbound),
             ("in", "this broker", inbound),
         ] {
-            for warning in SKIPS
-                .iter()
-                .zip(counts.skipped)
-                .filter_map(|((_, warning), count)| warning.filter(|_| count > 0))
+            for (((_, warning), skipped), set_aside) in
+                SKIPS.iter().zip(counts.skipped).zip(counts.set_aside)
             {
-                self.warn(format!("skipped on the way {direction}: {warning}"));
+                match warning {
+                    Some(warning) if skipped > set_aside => {
+                        self.lost(format!("skipped on the way {direction}: {warning}"))
+                    }
+                    Some(warning) if skipped > 0 => self.warn(format!(
+                        "skipped on the way {direction}, and kept as a dead letter: {warning}"
+                    )),
+                    _ => {}
+                }
             }
             if counts.postponed > 0 {
-                self.warn(format!("{receiver} has no room for a message, so the messages wait; check its queues, store and limits"));
+                self.warn(no_room(receiver));
+            }
+            if let Some(topic) = &counts.looping_topic {
+                self.lost(format!(
+                    "a loop: a message to {:?} keeps coming back on the way {direction}, so its repeats are held back, at QoS 1 and 2 as dead letters; remove the rule that returns it, or use protocol 5 on all bridges",
+                    shown(topic)
+                ));
             }
         }
+    }
+
+    fn lost(&mut self, problem: String) {
+        if self.losses.len() < LOGGED_MAX || self.losses.contains_key(&problem) {
+            self.losses.insert(problem.clone(), Instant::now());
+        }
+        self.warn(problem);
     }
 
     fn enter(&self, state: BridgeState) {
@@ -270,6 +397,12 @@ impl Status {
             (report.last_error, report.last_error_at) = (Some(error), Some(now()))
         });
     }
+}
+
+pub(super) fn no_room(receiver: &str) -> String {
+    format!(
+        "{receiver} has no room for a message, so the messages wait; check its queues, store and limits"
+    )
 }
 
 fn now() -> String {

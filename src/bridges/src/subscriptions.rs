@@ -14,15 +14,37 @@ use corqtt_codec::{
 use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 
 const RECORD_PREFIX: &str = "$SYS/bridge/";
+/// The record that the remote has yet to get the retained messages again.
+const OWES_RETAINED: &str = "$SYS/bridge/retained";
 
 /// A SUBSCRIBE, or without a QoS an UNSUBSCRIBE, for one filter.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) filter: String,
     pub(super) qos: Option<QoS>,
+    pub(super) retain_handling: RetainHandling,
 }
 
 impl Change {
+    fn new(filter: impl Into<String>, qos: Option<QoS>) -> Self {
+        Self {
+            filter: filter.into(),
+            qos,
+            retain_handling: RetainHandling::SendIfNew,
+        }
+    }
+
+    /// Subscribes again, to get the retained messages.
+    pub(super) fn for_retained(rules: &[Rule], qos_max: QoS) -> impl Iterator<Item = Self> {
+        let changes = wanted(rules, qos_max)
+            .into_iter()
+            .map(|(filter, qos)| Self::new(filter, Some(qos)));
+        changes.map(|change| Self {
+            retain_handling: RetainHandling::Send,
+            ..change
+        })
+    }
+
     pub(super) fn encode(
         &self,
         packet_id: PacketId,
@@ -49,7 +71,7 @@ impl Change {
             // [MQTT5-3.8.3-4]
             no_local: !TopicFilter::trusted(&self.filter).is_shared(),
             retain_as_published,
-            retain_handling: RetainHandling::SendIfNew,
+            retain_handling: self.retain_handling,
         };
         let mut filters = SubscribeFiltersBuf::new(version);
         let filters = filters.push(&self.filter, options).filters();
@@ -70,30 +92,28 @@ pub(super) struct Subscriptions {
     /// The start of the records of each address.
     prefixes: Vec<String>,
     records: BTreeMap<String, QoS>,
+    owes_retained: bool,
     local_changes: Vec<Change>,
 }
 
 impl Subscriptions {
     /// `existing` are the local session's subscriptions.
     pub(super) fn new(settings: &MqttBridgeSettings, existing: Vec<(String, QoS)>) -> Self {
-        let (records, plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
+        let (records, mut plain): (BTreeMap<_, _>, BTreeMap<_, _>) = existing
             .into_iter()
             .partition(|(filter, _)| recorded_filter(filter).is_some());
-        // messages wait for a remote that takes only QoS 0, too
-        let wanted = wanted(&settings.outbound, settings.qos_max.max(QoS::AtLeastOnce));
+        let owes_retained = plain.remove(OWES_RETAINED).is_some();
+        let wanted = wanted(&settings.outbound, local_qos_max(settings));
         // new filters first, so that a rule that was widened misses nothing
         let mut local_changes: Vec<_> = wanted
             .iter()
-            .map(|(filter, qos)| Change {
-                filter: (*filter).to_owned(),
-                qos: Some(*qos),
-            })
+            .map(|(filter, qos)| Change::new(*filter, Some(*qos)))
             .collect();
         local_changes.extend(
             plain
                 .into_keys()
                 .filter(|filter| !wanted.contains_key(&**filter))
-                .map(|filter| Change { filter, qos: None }),
+                .map(|filter| Change::new(filter, None)),
         );
         let prefixes = settings.endpoints.iter().map(|endpoint| {
             format!(
@@ -104,6 +124,7 @@ impl Subscriptions {
         Self {
             prefixes: prefixes.collect(),
             records,
+            owes_retained,
             local_changes,
         }
     }
@@ -130,10 +151,7 @@ impl Subscriptions {
             .map(|(filter, qos)| (*filter, Some(*qos)))
             .chain(removed.map(|filter| (filter, None)));
         changes
-            .map(|(filter, qos)| Change {
-                filter: filter.to_owned(),
-                qos,
-            })
+            .map(|(filter, qos)| Change::new(filter, qos))
             .collect()
     }
 
@@ -146,10 +164,7 @@ impl Subscriptions {
         self.forget(endpoint, |recorded| recorded == change.filter);
         if let Some(qos) = change.qos {
             self.records.insert(filter.clone(), qos);
-            self.local_changes.push(Change {
-                filter,
-                qos: Some(qos),
-            });
+            self.local_changes.push(Change::new(filter, Some(qos)));
         }
     }
 
@@ -160,8 +175,29 @@ impl Subscriptions {
         });
         for filter in gone.cloned().collect::<Vec<_>>() {
             self.records.remove(&filter);
-            self.local_changes.push(Change { filter, qos: None });
+            self.local_changes.push(Change::new(filter, None));
         }
+    }
+
+    pub(super) const fn owes_retained(&self) -> bool {
+        self.owes_retained
+    }
+
+    pub(super) fn set_owes_retained(&mut self, is_owed: bool) {
+        if std::mem::replace(&mut self.owes_retained, is_owed) != is_owed {
+            self.local_changes.push(Change::new(
+                OWES_RETAINED,
+                is_owed.then_some(QoS::AtMostOnce),
+            ));
+        }
+    }
+
+    pub(super) fn send_retained_again(&mut self, settings: &MqttBridgeSettings) {
+        self.local_changes.extend(Change::for_retained(
+            &settings.outbound,
+            local_qos_max(settings),
+        ));
+        self.set_owes_retained(false);
     }
 
     pub(super) fn take_local_changes(&mut self) -> Vec<Change> {
@@ -176,6 +212,11 @@ impl Subscriptions {
                 .iter()
                 .any(|prefix| record.starts_with(prefix))
     }
+}
+
+/// Messages wait for a remote that takes only QoS 0, too.
+fn local_qos_max(settings: &MqttBridgeSettings) -> QoS {
+    settings.qos_max.max(QoS::AtLeastOnce)
 }
 
 fn recorded_filter(record: &str) -> Option<&str> {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_cluster::Proposer;
+use corqtt_events::dead_letters::DeadLetters;
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::{Admission, Probe};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::dial::Dialer;
 use super::driver::{Driver, Order};
+use super::letters::Resend;
 use super::local::Local;
 use super::placement::Placement;
 use super::relay::{LeftOpen, Relay};
@@ -30,11 +32,13 @@ pub struct Host {
     pub cluster: Option<Proposer>,
     pub admission: Arc<Admission>,
     pub topic_levels_max: Option<u16>,
+    pub dead_letters: Arc<DeadLetters>,
 }
 
 pub(super) struct Task {
     pub(super) host: Arc<Host>,
     pub(super) orders: watch::Receiver<Order>,
+    pub(super) resends: mpsc::Receiver<Resend>,
     pub(super) status: Status,
     /// Of the last relay. If its session has been ended, only the next relay can release these at the remote.
     pub(super) left_open: LeftOpen,
@@ -58,7 +62,7 @@ impl Task {
                 (None, _) => {}
                 (Some(_), None) => {
                     vacant_since = None;
-                    self.status.settle();
+                    self.status.stand_by();
                 }
                 (Some(broker_id), Some(delay)) => {
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
@@ -83,7 +87,7 @@ impl Task {
             Ok(connected) => connected,
             Err(error) => {
                 self.status
-                    .warn(format!("cannot open its local session yet: {error:#}"));
+                    .blocked(format!("cannot open its local session yet: {error:#}"));
                 self.status.settle();
                 return LOCAL_PAUSE;
             }
@@ -103,12 +107,12 @@ impl Task {
             &mut self.status,
             (local, session),
             &dialer.broker_id,
-            self.host.topic_levels_max,
+            &self.host,
             std::mem::take(&mut self.left_open),
         );
         let began = Instant::now();
         let mut driver = Driver::new(relay, dialer);
-        match driver.run(&mut self.orders).await {
+        match driver.run(&mut self.orders, &mut self.resends).await {
             Ok(order) => {
                 driver.close(&order).await;
                 Duration::ZERO

@@ -8,6 +8,7 @@ mod access;
 mod authorities;
 mod bridges;
 mod conf;
+mod defaults;
 mod directive;
 mod files;
 mod general;
@@ -44,7 +45,8 @@ files and certificates are used where they are. Relative paths in FILE begin at 
   --out DIR
         is created if it is missing; no file in it is overwritten
 
-The exit code is 1 if a directive that could restrict access was not carried over, or if corqtt would not start.
+The exit code is 1 if a directive that could restrict access was not carried over, if a bridge may not connect, or if
+corqtt would not start.
 
 example: corqtt import mosquitto /etc/mosquitto/mosquitto.conf --out=/etc/corqtt/imported";
 
@@ -112,13 +114,23 @@ impl Command {
 
 fn translate(mut conf: Conf, files: &mut Files, report: &mut Report) -> anyhow::Result<Map> {
     let mut settings = Map::default();
+    defaults::list(&conf, report);
+    let inflight = conf
+        .general
+        .0
+        .iter()
+        .rfind(|line| line.name == "max_inflight_messages");
+    let inflight_max = inflight.map_or(Ok(defaults::INFLIGHT_MESSAGES), |line| {
+        line.number(0..=65_535)
+    })?;
     general::persistence(&mut conf.general, &mut settings, report)?;
     general::log(&mut conf.general, &mut settings, report)?;
     // mosquitto has no HTTP interface, and callers on loopback could publish through it without a login
     settings.set("mqtt.http", "off");
     listeners::translate(&mut conf, &mut settings, files, report)?;
     general::limits(&mut conf.general, &mut settings, report)?;
-    bridges::translate(conf.bridges, &mut settings, files, report)?;
+    settings.set("mqtt.options.mosquitto-sys-topics", true);
+    bridges::translate(conf.bridges, inflight_max, &mut settings, files, report)?;
     leftovers::list(&mut conf.general, report);
     Ok(settings)
 }

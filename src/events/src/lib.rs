@@ -15,11 +15,13 @@ pub mod buffer;
 mod checkpoints;
 mod config;
 mod confirmations;
+pub mod dead_letters;
 mod dispatcher;
 mod intake;
 mod json;
 pub mod kafka;
 mod ledger;
+mod lists;
 mod outlets;
 mod sequencer;
 mod status;
@@ -40,6 +42,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::buffer::{Buffer, Writer};
 pub use config::Config;
+use dead_letters::DeadLetters;
 use intake::{Input, Intake, ShardEnd};
 use ledger::Ledger;
 use outlets::{Outlet, Outlets};
@@ -55,6 +58,7 @@ const LAST_REQUESTS_MAX: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 pub struct Events {
     node: Arc<str>,
+    dead_letters: Arc<DeadLetters>,
     probes: Vec<Sender<Probe>>,
     intake: Arc<Intake>,
     /// Until the events thread runs.
@@ -74,10 +78,12 @@ impl Events {
         settings: &ExtendedSettings,
         probes: Vec<Sender<Probe>>,
         bridge: Option<(Writer, bool)>,
+        dead_letters: Arc<DeadLetters>,
     ) -> Self {
         let (intake, inputs) = Intake::new();
         Self {
             node: settings.node_name.as_str().into(),
+            dead_letters,
             probes,
             intake: Arc::new(intake),
             inputs: Some(inputs),
@@ -94,6 +100,10 @@ impl Events {
 
     pub fn status(&self) -> Arc<Status> {
         self.intake.status().clone()
+    }
+
+    pub fn dead_letters(&self) -> Arc<DeadLetters> {
+        self.dead_letters.clone()
     }
 
     pub const fn is_running(&self) -> bool {
@@ -117,7 +127,11 @@ impl Events {
                 Some((webhook, _)) => webhook.check_change(endpoint)?,
                 None => drop(added.insert(
                     name.clone(),
-                    Webhook::start(self.node.clone(), endpoint.clone())?,
+                    Webhook::start(
+                        self.node.clone(),
+                        endpoint.clone(),
+                        self.dead_letters.clone(),
+                    )?,
                 )),
             }
         }

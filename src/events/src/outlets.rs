@@ -83,7 +83,10 @@ impl Outlet {
         let filters = &self.selection.topics;
         let matches =
             |filter: &String| TopicFilter::trusted(filter).matches(TopicName::trusted(topic));
-        self.takes(EventName::Publish) && (filters.is_empty() || filters.iter().any(matches))
+        // clients write below `$SYS` only the states of bridges
+        self.takes(EventName::Publish)
+            && !topic.starts_with("$SYS/")
+            && (filters.is_empty() || filters.iter().any(matches))
     }
 
     /// Whether a QoS 1 or 2 publish is refused, which is then counted. `bytes` includes all that is on its way here.

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One webhook: its buffer, its current endpoint and its health.
 
+mod courier;
 mod endpoint;
+mod group;
 mod health;
 mod signature;
 mod sink;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -15,21 +18,26 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::buffer::{Buffer, Options, Reader, Writes};
+use crate::dead_letters::DeadLetters;
+use courier::Courier;
 pub use endpoint::Endpoint;
 pub use health::Health;
 use sink::HttpSink;
+use waiting::Waiting;
 
 #[derive(Debug)]
 pub struct Webhook {
     node: Arc<str>,
     endpoint: watch::Sender<Arc<Endpoint>>,
     health: Health,
+    waiting: Waiting,
 }
 
 impl Webhook {
     pub(super) fn start(
         node: Arc<str>,
         endpoint: Arc<Endpoint>,
+        dead_letters: Arc<DeadLetters>,
     ) -> anyhow::Result<(Arc<Self>, Buffer)> {
         let settings = endpoint.settings();
         let options = Options {
@@ -46,15 +54,18 @@ impl Webhook {
         let health = Health::new(&settings.name);
         let webhook = Arc::new(Self {
             node,
+            waiting: Waiting::open(&settings.directory)?,
             endpoint: watch::Sender::new(endpoint),
             health,
         });
         let own = webhook.clone();
         let sink = async move |readers: Vec<Reader>| {
             let reader = &readers[0];
-            reader
-                .feed(HttpSink::new(&own.node, &own.endpoint, &own.health, reader))
-                .await;
+            let courier = Courier::new(&own.endpoint, &own.health, reader, dead_letters);
+            tokio::select! {
+                () = reader.feed(HttpSink::new(&own.node, &courier, &own.waiting, reader)) => {}
+                () = own.waiting.retry(&courier) => {}
+            }
         };
         let buffer = Buffer::start(options, webhook.health.metrics().clone(), sink)?;
         Ok((webhook, buffer))
@@ -72,18 +83,53 @@ impl Webhook {
         &self.health
     }
 
+    /// Whether the last request has failed, or any client's events wait after a failure.
+    pub fn is_failing(&self) -> bool {
+        !self.health.is_up() || self.failing_clients() > 0
+    }
+
+    /// The waiting clients, except those that are catching up.
+    pub fn failing_clients(&self) -> usize {
+        self.waiting.failing_clients()
+    }
+
+    /// The age of the oldest event in the buffer, or for how long some client has been failing.
+    pub fn backlog_age_secs(&self) -> u64 {
+        self.health
+            .metrics()
+            .age_secs()
+            .max(self.waiting.failing_secs())
+    }
+
+    /// The clients whose events fail while those of others arrive.
+    pub fn waiting_clients(&self) -> usize {
+        self.waiting.clients()
+    }
+
+    /// The size of those clients' events.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.waiting.bytes()
+    }
+
     /// Sends the event `webhook.test` once, past the buffer. Returns the status, or why the request has failed.
     pub async fn test(&self) -> Result<u16, String> {
-        let endpoint = self.endpoint();
         let event = json!({"event": "webhook.test", "timestamp": wall_ms(), "node": &*self.node, "clientid": "", "username": ""});
-        let body = if endpoint.settings().batch > 1 {
-            json!([event])
-        } else {
-            event
-        };
         let id = xxh3_128_with_seed(self.node.as_bytes(), wall_ns());
+        let status = self.send_once(id, event.to_string().as_bytes()).await?;
+        // a change of the endpoint ends the pause
+        self.endpoint.send_if_modified(|_| self.health.is_paused());
+        Ok(status)
+    }
+
+    /// As [`Self::test`], for any event's JSON.
+    pub async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, String> {
+        let endpoint = self.endpoint();
+        let body = match endpoint.settings().batch {
+            1 => event.to_vec(),
+            _ => [b"[", event, b"]"].concat(),
+        };
         endpoint
-            .post_test(id, body.to_string().into_bytes())
+            .post_test(id, body)
             .await
             .map_err(|failure| failure.to_string())
     }

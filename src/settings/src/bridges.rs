@@ -7,9 +7,11 @@ mod rule;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_codec::{QoS, Version};
 use corqtt_shards::BRIDGE_ID_PREFIX;
+use percent_encoding::percent_decode_str;
 use url::Url;
 
 pub use self::rule::Rule;
@@ -21,21 +23,27 @@ pub struct MqttBridgeSettings {
     pub name: String,
     /// At least one; the first is preferred.
     pub endpoints: Vec<Endpoint>,
+    pub proxy: Option<Proxy>,
     pub version: Version,
     pub client_id: String,
     pub username: Option<String>,
     pub password: Option<Secret>,
     pub password_file: Option<PathBuf>,
     pub keep_alive_secs: u16,
+    pub ack_timeout: Duration,
     pub clean_session: bool,
+    pub session_expiry_secs: u32,
     pub try_private: bool,
+    pub has_via: bool,
     pub qos_max: QoS,
     pub inflight_max: Option<usize>,
     pub packet_bytes_max: Option<u32>,
     pub messages_per_sec: Option<u64>,
+    pub bytes_per_sec: Option<u64>,
     pub retain: bool,
     /// `None` with `notifications: false`.
     pub state_topic: Option<String>,
+    pub is_state_local: bool,
     pub ca_cert: Option<PathBuf>,
     /// The files of the client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -48,6 +56,35 @@ impl MqttBridgeSettings {
     /// The client id of the bridge's session on this broker.
     pub fn local_id(&self) -> Arc<str> {
         format!("{BRIDGE_ID_PREFIX}{}", self.name).into()
+    }
+
+    /// The topic at the remote that gets the bridge's state.
+    pub fn remote_state_topic(&self) -> Option<&str> {
+        self.state_topic.as_deref().filter(|_| !self.is_state_local)
+    }
+}
+
+/// An HTTP proxy that takes CONNECT requests.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Proxy {
+    pub address: Address,
+    /// `USER:PASSWORD`.
+    pub login: Option<Secret>,
+}
+
+impl Proxy {
+    pub(super) fn read(text: &str) -> Option<Self> {
+        let url = Url::parse(text).ok().filter(|url| url.scheme() == "http")?;
+        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let login = percent_decode_str(&login).decode_utf8().ok()?;
+        Some(Self {
+            address: Address::read(&format!(
+                "{}:{}",
+                url.host_str()?,
+                url.port_or_known_default()?
+            ))?,
+            login: (login != ":").then(|| Secret::new(login.into_owned())),
+        })
     }
 }
 

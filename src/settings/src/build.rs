@@ -155,6 +155,7 @@ impl Builder<'_> {
                 roster_file,
                 replicas,
                 mqtt_bridges,
+                has_mosquitto_sys_topics: values.bool("mqtt.options.mosquitto-sys-topics"),
                 zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,

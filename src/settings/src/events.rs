@@ -13,6 +13,7 @@ use super::value::Secret;
 pub struct EventSettings {
     pub has_topics: bool,
     pub directory: PathBuf,
+    pub dead_letter_bytes: u64,
     pub webhooks: Vec<WebhookSettings>,
 }
 
@@ -20,6 +21,7 @@ pub struct EventSettings {
 pub struct WebhookSettings {
     pub name: String,
     pub url: Secret,
+    pub proxy: Option<Secret>,
     pub selection: Selection,
     pub secret_file: Option<PathBuf>,
     pub headers: Vec<(String, Secret)>,

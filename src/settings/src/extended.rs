@@ -31,6 +31,8 @@ pub struct ExtendedSettings {
     pub zone: Option<String>,
     #[doc(hidden)]
     pub mqtt_bridges: Vec<MqttBridgeSettings>,
+    /// `mqtt.options.mosquitto-sys-topics`.
+    pub has_mosquitto_sys_topics: bool,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
     /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
@@ -108,6 +110,7 @@ impl From<Settings> for ExtendedSettings {
             events: EventSettings {
                 has_topics: false,
                 directory: base.storage.path.join("events"),
+                dead_letter_bytes: 0,
                 webhooks: Vec::new(),
             },
             base,
@@ -117,6 +120,7 @@ impl From<Settings> for ExtendedSettings {
             replicas: None,
             zone: None,
             mqtt_bridges: Vec::new(),
+            has_mosquitto_sys_topics: false,
             access_warnings: Vec::new(),
         }
     }

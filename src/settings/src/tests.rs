@@ -200,6 +200,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Some("events.webhooks[].events") => return "message.publish".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
+        Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),
         Some(key) if key.ends_with("max-record-bytes") => return "1KiB".into(),
         Some("mqtt.listeners[].address") => return "\":4321\"".into(),
         _ => {}

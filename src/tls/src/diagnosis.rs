@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{CertificateError, OtherError};
 use x509_parser::der_parser::parse_der;
+use x509_parser::oid_registry::OID_SIG_ECDSA_WITH_SHA512;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -32,6 +33,8 @@ const UNSUPPORTED: [(&[u8], &str); 8] = [
     ),
 ];
 const RSA_BITS_MIN: usize = 2048;
+const REISSUE: &str = "issue it again with `openssl req -x509 -sha256 -addext basicConstraints=CA:FALSE -subj /CN=NAME -key my.key \
+                       -CA ca.pem -CAkey ca.key -days 365 -out my.pem`";
 
 /// The error for a key that the TLS library refuses.
 pub(super) fn refused_key(path: &Path, key: &PrivateKeyDer<'_>) -> anyhow::Error {
@@ -112,7 +115,15 @@ fn client_fault(der: &[u8]) -> Option<String> {
     };
     let kind = short_rsa.map(|bits| format!("an RSA key of {bits} bits"));
     match kind.or_else(|| unsupported_type(key.raw).map(str::to_owned)) {
-        Some(kind) => Some(format!("it has {kind}; supported are RSA with at least 2048 bits, ECDSA P-256 and P-384, and Ed25519")),
-        None => certificate.is_ca().then(|| "it is the certificate of a CA; issue one with basicConstraints=CA:FALSE for the client".to_owned()),
+        Some(kind) => Some(format!(
+            "it has {kind}; supported are RSA with at least 2048 bits, ECDSA P-256 and P-384, and Ed25519"
+        )),
+        None if certificate.is_ca() => Some(format!(
+            "it is the certificate of a CA, with basicConstraints=CA:TRUE; {REISSUE}"
+        )),
+        None if certificate.signature_algorithm.algorithm == OID_SIG_ECDSA_WITH_SHA512 => {
+            Some(format!("it is signed with ECDSA and SHA-512; {REISSUE}"))
+        }
+        None => None,
     }
 }

@@ -5,6 +5,7 @@ mod diagnosis;
 pub mod expiry;
 mod listener;
 pub mod pem;
+mod server_trust;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -26,6 +27,8 @@ use rustls::{
 };
 
 pub use self::listener::ListenerCertificates;
+use self::server_trust::ServerTrust;
+pub use self::server_trust::distrust;
 use corqtt_settings::{LinkTlsSettings, TlsSettings, TlsVersion};
 
 /// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.
@@ -236,16 +239,20 @@ pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
     )?)
 }
 
-/// A TLS client configuration that trusts the CAs in `authorities`, or else the system's CAs. `identity` names the files
-/// with the client's own certificate and key.
+/// A TLS client configuration that trusts the CAs and servers in `authorities`, or else the system's CAs. `identity` names the
+/// files with the client's own certificate and key.
 pub fn client(
     authorities: Option<&Path>,
     identity: Option<(&Path, &Path)>,
 ) -> anyhow::Result<Arc<rustls::ClientConfig>> {
     let roots = authorities.map_or_else(system_roots, roots)?;
-    let builder = rustls::ClientConfig::builder_with_provider(ring::default_provider().into())
+    let pinned = authorities.map_or(Ok(Vec::new()), pem::certificates)?;
+    let provider = Arc::new(ring::default_provider());
+    let trust = Arc::new(ServerTrust::new(roots, pinned, &provider)?);
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots);
+        .dangerous()
+        .with_custom_certificate_verifier(trust);
     let Some((chain, own_key)) = identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };

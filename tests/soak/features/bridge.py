@@ -29,7 +29,7 @@ class Bridge(Feature):
         here, there = testbed.places[0], testbed.services_place
 
         def is_connected():
-            return any(bridge["state"] == "connected" for bridge in testbed.members[0].ask("/api/v1/bridges")[1])
+            return all(bridge["state"] == "connected" for bridge in testbed.members[0].ask("/api/v1/bridges")[1])
 
         testbed.until(is_connected, "the bridge is connected")
         outgoing = Source(soak, here, "out", "pub-out", RATE, roams=True)

@@ -8,7 +8,7 @@ use corqtt_events as events;
 use corqtt_port::mailbox::Sender;
 use corqtt_shards::Probe;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
 
 use super::scan_cache::ScanCache;
@@ -30,6 +30,8 @@ pub struct ApiState {
     pub(super) events: Arc<events::Status>,
     /// `/readyz?rollout` has answered 200.
     pub(super) has_recovered: AtomicBool,
+    /// Held while dead letters are sent again, so that none is sent twice.
+    pub(super) resending: Mutex<()>,
 }
 
 impl ApiState {
@@ -47,6 +49,7 @@ impl ApiState {
             traces: TraceTable::default(),
             listeners,
             has_recovered: AtomicBool::new(false),
+            resending: Mutex::default(),
             events,
         }
     }

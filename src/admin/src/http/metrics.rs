@@ -15,7 +15,7 @@ use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, StoreStatus, Table
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
-pub(super) use self::events::of_events;
+pub(super) use self::events::{of_dead_letters, of_events};
 use corqtt_events::kafka;
 use corqtt_store::{ScrubStatus, StoreMetrics};
 

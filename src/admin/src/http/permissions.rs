@@ -90,6 +90,9 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/bridges",                     Read,       Api),
         ("GET",         "/api/v1/webhooks",                    Read,       Api),
         ("POST",        "/api/v1/webhooks/{}/test",            Admin,      Api),
+        ("GET",         "/api/v1/dead-letters",                Admin,      Account),
+        ("GET DELETE",  "/api/v1/dead-letters/messages",       Admin,      Account),
+        ("POST",        "/api/v1/dead-letters/resend",         Admin,      Account),
         ("GET",         "/api/v1/bans",                        Read,       Api),
         ("POST DELETE", "/api/v1/bans",                        Admin,      Api),
         ("GET POST",    "/api/v1/traces",                      Admin,      Account),
@@ -163,6 +166,7 @@ const ROWS: &[Row] = {
         ("GET",         "/dashboard/retained",                 Read,       Page),
         ("GET",         "/dashboard/publish",                  Read,       Page),
         ("GET",         "/dashboard/webhooks",                 Read,       Page),
+        ("GET",         "/dashboard/dead-letters",             Read,       Page),
         ("GET",         "/dashboard/auth",                     Read,       Page),
         ("GET",         "/dashboard/acl",                      Read,       Page),
     ]

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use axum::extract::FromRef;
 use corqtt_bridges::{BridgeReport, MqttBridges};
 use corqtt_cluster::Proposer;
+use corqtt_events::dead_letters::DeadLetters;
 use corqtt_store::StoreMetrics;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use super::error::Failure;
 use super::history::History;
 use super::login::Login;
 use super::login::routes::LoginState;
+use super::losses::Losses;
 use super::metrics::Maxima;
 use crate::shard_queries::ShardQueries;
 
@@ -48,6 +50,8 @@ pub(crate) struct Sources {
     pub(crate) api: ApiState,
     pub(crate) mqtt_bridges: Option<Arc<MqttBridges>>,
     pub(crate) login: Arc<Login>,
+    pub(crate) dead_letters: Option<Arc<DeadLetters>>,
+    pub(crate) losses: Losses,
 }
 
 impl Sources {

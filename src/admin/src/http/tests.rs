@@ -33,6 +33,8 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         settings: tokio::sync::watch::channel(json!({"node": "a"})).1,
         maxima: Maxima::default(),
         mqtt_bridges: None,
+        dead_letters: None,
+        losses: losses::Losses::default(),
         api: ApiState::new(false, Vec::new(), Vec::new(), Arc::default()),
         login: Arc::new(Login::closed()),
     })

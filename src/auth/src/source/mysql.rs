@@ -23,7 +23,11 @@ pub(crate) struct MySql {
     tls: Tls,
 }
 
-pub(crate) fn read(root: &mut Block<'_>, timeout: Duration) -> Sql<MySql> {
+pub(crate) fn read(
+    root: &mut Block<'_>,
+    timeout: Duration,
+    warnings: &mut Vec<String>,
+) -> Sql<MySql> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 3306);
     let charset = block
@@ -38,7 +42,7 @@ pub(crate) fn read(root: &mut Block<'_>, timeout: Duration) -> Sql<MySql> {
         charset: charset.unwrap_or_else(|| UTF8.to_owned()),
         tls: Tls::read(&mut block, mode, TlsFiles::default()),
     };
-    Sql::read(root, &mut block, database, timeout)
+    Sql::read(root, &mut block, database, timeout, warnings)
 }
 
 /// The first of a list, as Go's driver takes it.

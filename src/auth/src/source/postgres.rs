@@ -36,7 +36,11 @@ pub(crate) struct Connection {
 }
 
 /// libpq's environment variables only fill in what the file leaves out.
-pub(crate) fn read(root: &mut Block<'_>, timeout: Duration) -> Sql<Postgres> {
+pub(crate) fn read(
+    root: &mut Block<'_>,
+    timeout: Duration,
+    warnings: &mut Vec<String>,
+) -> Sql<Postgres> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 5432);
     let mut config = Config::new();
@@ -70,7 +74,7 @@ pub(crate) fn read(root: &mut Block<'_>, timeout: Duration) -> Sql<Postgres> {
         tls: Tls::read(&mut block, mode, files),
         place: format!("PostgreSQL at {}:{}", dsn.host, dsn.port),
     };
-    Sql::read(root, &mut block, database, timeout)
+    Sql::read(root, &mut block, database, timeout, warnings)
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -63,10 +63,18 @@ impl<D: Database> Sql<D> {
         dsn: &mut Block<'_>,
         database: D,
         timeout: Duration,
+        warnings: &mut Vec<String>,
     ) -> Self {
         let (mut auth, mut acl) = (root.take("auth").block(), root.take("acl").block());
-        for unused in ["publish", "subscribe", "pubsub"] {
-            acl.take(unused);
+        let differs = |(key, number)| {
+            let field = acl.take(key);
+            field.is_present() && field.text().is_some_and(|text| text.trim() != number)
+        };
+        if [("subscribe", "1"), ("publish", "2"), ("pubsub", "3")]
+            .map(differs)
+            .contains(&true)
+        {
+            warnings.push("acl.publish, acl.subscribe and acl.pubsub are ignored, as in comqtt: in the table, 1 means subscribe, 2 publish and 3 both; check its rows, and remove these keys".to_owned());
         }
         let users = Table {
             name: name(&mut auth, "table", "auth"),

@@ -12,6 +12,7 @@ const LIMITS: Limits = Limits {
     qos_max: QoS::ExactlyOnce,
     retain: true,
     packet_bytes_max: 100,
+    levels_max: None,
 };
 const NONE: [u16; 0] = [];
 
@@ -21,16 +22,37 @@ fn id(number: u16) -> PacketId {
 
 /// QoS 1 messages on one topic, with the packet ids 1, 2 and so on.
 fn flow_of(sizes: &[usize]) -> Flow {
-    let mut flow = Flow::new(None);
-    for (number, size) in (1..).zip(sizes) {
-        let message = Message {
-            qos: QoS::AtLeastOnce,
-            payload: vec![0; *size].into(),
-            ..Message::placeholder()
-        };
-        flow.handle_publish(QoS::AtLeastOnce, Some(id(number)), false, Ok(message));
+    let mut flow = Flow::default();
+    for size in sizes {
+        publish(&mut flow, "a", &vec![0; *size], 0);
     }
     flow
+}
+
+fn publish(flow: &mut Flow, topic: &str, payload: &[u8], now_ms: u64) {
+    let message = Message {
+        topic: topic.into(),
+        qos: QoS::AtLeastOnce,
+        payload: payload.to_vec().into(),
+        ..Message::placeholder()
+    };
+    flow.handle_publish(
+        QoS::AtLeastOnce,
+        Some(id(flow.arrivals as u16 + 1)),
+        false,
+        Ok(message),
+        now_ms,
+    );
+}
+
+/// The topics of the dead letters, which are stored then.
+fn stored(flow: &mut Flow) -> Vec<String> {
+    let letters = flow.take_letters();
+    flow.handle_stored();
+    letters
+        .iter()
+        .map(|letter| letter.message.topic.to_string())
+        .collect()
 }
 
 /// The packet ids in `bytes`; 0 for a packet without one.
@@ -74,11 +96,14 @@ fn the_source_is_acknowledged_in_order_and_after_the_sink() {
     flow.handle_ack(PUBACK, id(3), ReasonCode::NOT_AUTHORIZED, 1);
     assert_eq!(acknowledged(&mut flow), NONE);
     flow.handle_ack(PUBACK, id(1), ReasonCode::SUCCESS, 1);
-    assert_eq!(acknowledged(&mut flow), [1, 2, 3]);
+    assert_eq!(acknowledged(&mut flow), [1]);
+    flow.handle_ack(PUBACK, id(4), ReasonCode::SUCCESS, 1);
+    assert_eq!(stored(&mut flow).len(), 2);
+    assert_eq!(acknowledged(&mut flow), [2, 3, 4]);
     let counts = flow.take_counts();
     assert_eq!(
         (counts.forwarded, counts.skipped.iter().sum::<u64>()),
-        (1, 2)
+        (2, 2)
     );
 }
 
@@ -115,7 +140,7 @@ fn a_sink_that_closes_at_every_message_loses_none() {
     let mut flow = flow_of(&[30, 20, 10]);
     for second in 1..500 {
         sent(&mut flow, &LIMITS, second * 1000);
-        flow.handle_sink_lost(true, second * 1000);
+        flow.handle_sink_lost(Blame::Recent, second * 1000);
     }
     assert_eq!(acknowledged(&mut flow), NONE);
     assert_eq!(flow.take_counts(), Counts::default());
@@ -131,4 +156,163 @@ fn a_new_source_gets_no_acknowledgement_of_the_old_one() {
     }
     assert_eq!(acknowledged(&mut flow), NONE);
     assert_eq!((flow.is_empty(), flow.bytes()), (true, 0));
+}
+
+/// Plays a sink for a second, and returns the messages that it has accepted.
+fn answer(flow: &mut Flow, is_refused: impl Fn(u16) -> bool, now_ms: u64) -> Vec<u16> {
+    let mut accepted = Vec::new();
+    while let batch @ [_, ..] = &sent(flow, &LIMITS, now_ms)[..] {
+        for number in batch {
+            let reason = if is_refused(*number) {
+                ReasonCode::NOT_AUTHORIZED
+            } else {
+                ReasonCode::SUCCESS
+            };
+            accepted.extend((!reason.is_error()).then_some(*number));
+            flow.handle_ack(PUBACK, id(*number), reason, now_ms);
+        }
+    }
+    accepted
+}
+
+#[test]
+fn a_sink_that_refuses_every_message_gets_all_later_and_in_order() {
+    let mut flow = Flow::default();
+    for second in 1..=100 {
+        publish(&mut flow, &format!("t/{}", second % 7), b"x", second * 1000);
+        assert_eq!(answer(&mut flow, |_| true, second * 1000), NONE);
+    }
+    assert!(
+        flow.obstacle()
+            .is_some_and(|text| text.contains("refuses every message"))
+    );
+    assert_eq!(
+        answer(&mut flow, |_| false, 200_000),
+        Vec::from_iter(1..=100)
+    );
+    assert_eq!((stored(&mut flow).len(), flow.obstacle()), (0, None));
+}
+
+#[test]
+fn a_long_run_of_refused_messages_holds_up_no_other() {
+    let mut flow = Flow::default();
+    for number in 1..=3000u16 {
+        publish(
+            &mut flow,
+            &format!("no/{}", number % 50),
+            &number.to_be_bytes(),
+            0,
+        );
+    }
+    publish(&mut flow, "yes", b"", 0);
+    assert_eq!(answer(&mut flow, |number| number <= 3000, 1), [3001]);
+    assert_eq!(stored(&mut flow).len(), 3000);
+    assert_eq!(acknowledged(&mut flow).len(), 3001);
+}
+
+#[test]
+fn a_topic_at_which_the_sink_closes_costs_few_connections() {
+    let (mut flow, mut closes, mut letters) = (Flow::default(), 0, Vec::new());
+    for second in 1..=100u64 {
+        let now_ms = second * 1000;
+        for topic in ["no", "yes"] {
+            publish(&mut flow, topic, &second.to_be_bytes(), now_ms);
+        }
+        while let batch @ [_, ..] = &sent(&mut flow, &LIMITS, now_ms)[..] {
+            for number in batch {
+                if number % 2 == 1 {
+                    closes += 1;
+                    flow.handle_sink_lost(Blame::Recent, now_ms);
+                    break;
+                }
+                flow.handle_ack(PUBACK, id(*number), ReasonCode::SUCCESS, now_ms);
+            }
+        }
+        letters.extend(stored(&mut flow));
+        assert_eq!(acknowledged(&mut flow).len(), 2);
+    }
+    assert_eq!((closes, letters), (7, vec!["no".to_owned(); 100]));
+}
+
+/// Runs for a minute, and returns how many messages were sent, and whether a loop was found.
+fn repeat(is_due: impl Fn(u64, usize) -> usize) -> (usize, bool) {
+    let (mut flow, mut count, mut last) = (Flow::default(), 0, 0);
+    for now_ms in (1000..61_000).step_by(5) {
+        for _ in 0..is_due(now_ms, last) {
+            publish(&mut flow, "a", b"same", now_ms);
+        }
+        last = answer(&mut flow, |_| false, now_ms).len();
+        count += last;
+        stored(&mut flow);
+        acknowledged(&mut flow);
+    }
+    (count, flow.take_counts().looping_topic.is_some())
+}
+
+#[test]
+fn a_loop_ends_and_a_publisher_that_repeats_itself_loses_nothing() {
+    for copies in 1..4 {
+        let (count, is_found) = repeat(|now_ms, last| if now_ms == 1000 { copies } else { last });
+        assert!(is_found && count < 60, "{count}");
+    }
+    for (period_ms, burst) in [
+        (5, 1),
+        (50, 1),
+        (150, 1),
+        (150, 20),
+        (200, 3),
+        (400, 1),
+        (1000, 30),
+    ] {
+        let is_due = |now_ms: u64, _| {
+            burst * usize::from(now_ms < 55_000 && now_ms.is_multiple_of(period_ms))
+        };
+        let expected = (1000..61_000)
+            .step_by(5)
+            .map(|now_ms| is_due(now_ms, 0))
+            .sum();
+        assert_eq!(repeat(is_due), (expected, false), "{period_ms} {burst}");
+    }
+}
+
+#[test]
+fn a_topic_that_is_allowed_again_passes_one_that_is_not() {
+    let mut flow = Flow::default();
+    for number in 0..3000u16 {
+        publish(
+            &mut flow,
+            if number < 2500 { "no" } else { "yes" },
+            &number.to_be_bytes(),
+            0,
+        );
+    }
+    assert_eq!(answer(&mut flow, |_| true, 1), NONE);
+    let later = (1..4).flat_map(|round| answer(&mut flow, |number| number <= 2500, round * 30_000));
+    assert_eq!(Vec::from_iter(later), Vec::from_iter(2501..=3000));
+}
+
+#[test]
+fn a_run_of_refused_contents_does_not_hold_up_its_topic() {
+    let mut flow = Flow::default();
+    for number in 0..100u16 {
+        publish(&mut flow, "a", &number.to_be_bytes(), 0);
+    }
+    let accepted =
+        (0..4).flat_map(|round| answer(&mut flow, |number| number <= 40, 1 + round * 30_000));
+    assert_eq!(Vec::from_iter(accepted), Vec::from_iter(41..=100));
+}
+
+#[test]
+fn settings_that_are_corrected_amid_a_slow_round_cost_no_message() {
+    for corrected_ms in (100..6000).step_by(130) {
+        let (mut flow, mut accepted) = (Flow::outbound(Rate::new(Some(100), None)), 0);
+        for number in 0..300 {
+            publish(&mut flow, &format!("t/{number}"), b"", 0);
+        }
+        for now_ms in (100..15_000).step_by(10) {
+            accepted += answer(&mut flow, |_| now_ms < corrected_ms, now_ms).len();
+            acknowledged(&mut flow);
+        }
+        assert_eq!(accepted, 300, "{corrected_ms}");
+    }
 }

@@ -6,9 +6,11 @@ use corqtt_codec::{Disconnect, Packet, QoS, ReasonCode};
 
 use super::{Lost, Relay, acknowledge_inbound};
 use crate::dial::advice;
-use crate::flow::BYTES_MAX;
-use crate::handshake::describe;
+use crate::flow::{BYTES_MAX, Blame};
+use crate::handshake::{describe, referral};
+use crate::letters::Letter;
 use crate::link::Incoming;
+use crate::requests::Request;
 use crate::status::Skip;
 
 impl Relay<'_> {
@@ -37,6 +39,9 @@ impl Relay<'_> {
                         self.message_id = id.value();
                         local.window.note(publish.payload.len());
                     }
+                    if let Some(topic) = publish.topic.filter(|_| publish.retain) {
+                        self.resync.note_change(topic);
+                    }
                     // the shard marks a retained QoS 0 message that it has queued
                     if publish.properties.has_subscription_ids()
                         && let Ok(message) = &mut message
@@ -48,12 +53,13 @@ impl Relay<'_> {
                         publish.packet_id,
                         publish.dup,
                         message,
+                        now_ms,
                     );
                 }
                 Incoming::TooLarge(qos, id) => {
                     outbound
                         .flow
-                        .handle_publish(qos, id, false, Err(Skip::TooLarge))
+                        .handle_publish(qos, id, false, Err(Skip::TooLarge), now_ms)
                 }
                 Incoming::Ack(PUBREL, id, _) => outbound.releases.handle_pubrel(id),
                 Incoming::Ack(PUBCOMP, id, _) => {
@@ -81,6 +87,22 @@ impl Relay<'_> {
     }
 
     pub(super) fn handle_remote_packets(&mut self, now_ms: u64) -> Result<(), Lost> {
+        let mut answers = Vec::new();
+        let outcome = self.read_remote(&mut answers, now_ms);
+        if let Some(endpoint) = self.remote.as_ref().map(|remote| remote.endpoint) {
+            for (request, code, text) in answers {
+                self.handle_answer(endpoint, request, code, text.as_deref(), now_ms);
+            }
+        }
+        outcome
+    }
+
+    /// Collects the answers to requests, each with its code and Reason String.
+    fn read_remote(
+        &mut self,
+        answers: &mut Vec<(Request, ReasonCode, Option<String>)>,
+        now_ms: u64,
+    ) -> Result<(), Lost> {
         let Self {
             local,
             remote: Some(remote),
@@ -101,7 +123,6 @@ impl Relay<'_> {
             match packet {
                 Incoming::Publish(publish) => {
                     self.is_in_doubt = false;
-                    remote.requests.postpone(now_ms);
                     let is_full = inbound.flow.is_refused()
                         && inbound.flow.bytes() + inbound.flow.qos0_bytes() >= BYTES_MAX;
                     let mut is_new = true;
@@ -112,48 +133,73 @@ impl Relay<'_> {
                         }
                         is_new = inbound.releases.handle_publish(id, &publish, to_local);
                     }
-                    let message = if !is_new {
+                    let mut message = if !is_new {
                         Err(Skip::Duplicate)
                     } else if is_full {
                         Err(Skip::Overflow)
                     } else {
                         inbound.mapping.apply(&publish, now_ms)
                     };
+                    let is_v5 = remote.limits.version.is_v5();
+                    if publish.retain
+                        && message.as_ref().is_ok_and(|message| {
+                            self.resync.may_be_outdated(message, is_v5, now_ms)
+                        })
+                    {
+                        message = Err(Skip::Duplicate);
+                    }
                     inbound.flow.handle_publish(
                         publish.qos,
                         publish.packet_id,
                         publish.dup,
                         message,
+                        now_ms,
                     );
                 }
                 Incoming::TooLarge(_, Some(_)) if remote.has_gap => {}
                 Incoming::TooLarge(qos, id) => {
                     inbound
                         .flow
-                        .handle_publish(qos, id, false, Err(Skip::TooLarge))
+                        .handle_publish(qos, id, false, Err(Skip::TooLarge), now_ms)
                 }
                 Incoming::Ack(PUBREL, id, _) => inbound.releases.handle_pubrel(id, to_local),
-                Incoming::Ack(_, id, _) if remote.requests.answer(id).is_some() => {}
-                Incoming::Ack(PUBCOMP, id, _) => outbound.releases.handle_pubcomp(id, to_local),
                 Incoming::Ack(kind, id, reason) => {
-                    match outbound.flow.handle_ack(kind, id, reason, now_ms) {
-                        Some(message) => outbound.releases.add(id, Some(message)),
-                        None => outbound.releases.handle_ack(id),
+                    if let Some(request) = remote.requests.answer(id) {
+                        answers.push((request, reason, None));
+                    } else if kind == PUBCOMP {
+                        outbound.releases.handle_pubcomp(id, to_local);
+                    } else if let Some(message) = outbound.flow.handle_ack(kind, id, reason, now_ms)
+                    {
+                        outbound.releases.add(id, Some(message));
+                    } else if let Some(message) = outbound.releases.handle_ack(id)
+                        && reason.is_error()
+                        && reason != ReasonCode::PACKET_IDENTIFIER_IN_USE
+                    {
+                        outbound.flow.add_letter(Letter {
+                            why: Skip::Refused,
+                            reason: Some(reason),
+                            message: message.clone(),
+                        });
                     }
                     // keeps the next search for a packet id short
                     outbound.flow.acknowledge(to_local);
                 }
                 Incoming::Other(packet) => match *packet {
                     Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
-                        let Some(Some(change)) = remote.requests.answer(ack.packet_id) else {
-                            continue;
-                        };
-                        match ack.codes.first().map(|code| ReasonCode(*code)).filter(|reason| reason.is_error()) {
-                            None => self.subscriptions.record(remote.endpoint, &change),
-                            Some(reason) => self.status.warn(format!("the remote refuses the filter {:?} with {}; allow it there, then send SIGHUP", change.filter, describe(reason, ack.reason_string))),
-                        }
+                        let code = ReasonCode(ack.codes.first().copied().unwrap_or(0));
+                        let request = remote.requests.answer(ack.packet_id);
+                        answers.extend(
+                            request.map(|request| {
+                                (request, code, ack.reason_string.map(str::to_owned))
+                            }),
+                        );
                     }
-                    Packet::PingResp => outbound.flow.handle_pingresp(now_ms),
+                    Packet::PingResp => {
+                        outbound.flow.handle_pingresp(now_ms);
+                        let confirmed = remote.take_confirmed(outbound.flow.pings().1);
+                        answers
+                            .extend(confirmed.map(|request| (request, ReasonCode::SUCCESS, None)));
+                    }
                     Packet::Disconnect(end) => return Err(disconnected(&end)),
                     _ => {
                         return Err(Lost::remote(
@@ -180,22 +226,31 @@ impl Relay<'_> {
 }
 
 fn disconnected(end: &Disconnect<'_>) -> Lost {
+    let may_blame = matches!(
+        end.reason,
+        ReasonCode::UNSPECIFIED_ERROR
+            | ReasonCode::MALFORMED_PACKET
+            | ReasonCode::PROTOCOL_ERROR
+            | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+            | ReasonCode::NOT_AUTHORIZED
+            | ReasonCode::TOPIC_NAME_INVALID
+            | ReasonCode::PACKET_TOO_LARGE
+            | ReasonCode::PAYLOAD_FORMAT_INVALID
+            | ReasonCode::TOPIC_FILTER_INVALID
+            | ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED
+            | ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED
+    );
     Lost::Remote {
         why: format!(
-            "the remote has disconnected with {}; {}",
+            "the remote has disconnected with {}{}; {}",
             describe(end.reason, end.reason_string),
+            referral(end.server_reference),
             advice(end.reason)
         ),
-        may_blame: matches!(
-            end.reason,
-            ReasonCode::UNSPECIFIED_ERROR
-                | ReasonCode::MALFORMED_PACKET
-                | ReasonCode::PROTOCOL_ERROR
-                | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
-                | ReasonCode::NOT_AUTHORIZED
-                | ReasonCode::TOPIC_NAME_INVALID
-                | ReasonCode::PACKET_TOO_LARGE
-                | ReasonCode::PAYLOAD_FORMAT_INVALID
-        ),
+        blame: if may_blame {
+            Blame::Recent
+        } else {
+            Blame::Nobody
+        },
     }
 }

@@ -17,10 +17,12 @@ use super::{authorities, leftovers};
 const NAME_CHARS_MAX: usize = 100;
 /// mosquitto raises a shorter keep-alive to this.
 const KEEPALIVE_SECS_MIN: i64 = 5;
+const INFLIGHT_MAX: i64 = 8192;
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs";
 
 pub(super) fn translate(
     bridges: Vec<(Directive, Section)>,
+    inflight_max: i64,
     settings: &mut Map,
     files: &mut Files,
     report: &mut Report,
@@ -31,7 +33,14 @@ pub(super) fn translate(
         if name != connection.first_word() {
             report.note(&connection, format!("the bridge is named {name}"));
         }
-        let block = bridge(&name, &connection, &mut section, files, report)?;
+        let block = bridge(
+            &name,
+            &connection,
+            &mut section,
+            inflight_max,
+            files,
+            report,
+        )?;
         items.push(Item {
             block,
             is_commented_out: leftovers::list(&mut section, report),
@@ -68,6 +77,7 @@ fn bridge(
     name: &str,
     connection: &Directive,
     section: &mut Section,
+    inflight_max: i64,
     files: &mut Files,
     report: &mut Report,
 ) -> anyhow::Result<Map> {
@@ -111,12 +121,25 @@ fn bridge(
         "max-packet-size",
         packet_bytes.filter(|max| (1..PACKET_BYTES_MAX).contains(max)),
     );
+    // a remote that has worked with mosquitto's window may drop what exceeds it
+    block.set_some(
+        "max-inflight",
+        Some(inflight_max.min(INFLIGHT_MAX)).filter(|max| *max > 0),
+    );
     block.set_some("clean-session", section.switch("cleansession")?);
     block.set_some("try-private", section.switch("try_private")?);
     block.set_some("retain", section.switch("bridge_outgoing_retain")?);
-    block.set("notifications", notifications(section, report)?);
+    block.set(
+        "notifications",
+        section.switch("notifications")?.unwrap_or(true),
+    );
+    block.set_some("notification-topic", section.text("notification_topic")?);
+    block.set_some(
+        "notifications-local-only",
+        section.switch("notifications_local_only")?,
+    );
     if is_tls {
-        tls(section, &mut block, files, report)?;
+        tls(connection, section, &mut block, files, report)?;
     }
     block.set(
         "topics",
@@ -140,20 +163,8 @@ fn urls(line: &Directive, is_tls: bool) -> anyhow::Result<Node> {
     }
 }
 
-/// Off if mosquitto kept its state away from the remote's `$SYS`, since some remotes disconnect a client that writes there.
-fn notifications(section: &mut Section, report: &mut Report) -> anyhow::Result<bool> {
-    let is_on = section.switch("notifications")?.unwrap_or(true);
-    let elsewhere = [
-        section.only("notification_topic")?,
-        section.enabled("notifications_local_only")?,
-    ];
-    for line in elsewhere.iter().flatten().filter(|_| is_on) {
-        report.note(line, "notifications are off; if you turn them on, they go to $SYS/broker/connection/ of both brokers");
-    }
-    Ok(is_on && elsewhere.iter().all(Option::is_none))
-}
-
 fn tls(
+    connection: &Directive,
     section: &mut Section,
     block: &mut Map,
     files: &mut Files,
@@ -164,10 +175,11 @@ fn tls(
     let capath = section
         .only("bridge_capath")?
         .filter(|line| cafile.is_some() || Path::new(&line.value) != Path::new(SYSTEM_AUTHORITIES));
-    block.set_some(
-        "tls.ca-cert",
-        authorities::ca_cert(cafile, capath, files, report)?,
-    );
+    let ca_cert = authorities::ca_cert(cafile, capath, files, report)?;
+    if ca_cert.is_some() {
+        report.note(connection, "if the remote's certificate is of version 1, or has its host only as common name, name that certificate itself in tls.ca-cert");
+    }
+    block.set_some("tls.ca-cert", ca_cert);
     block.set_some("tls.client-cert", section.path("bridge_certfile")?);
     block.set_some("tls.client-key", section.path("bridge_keyfile")?);
     block.set_some(

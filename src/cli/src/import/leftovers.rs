@@ -87,9 +87,10 @@ const ROWS: &[(&str, &[&str], Loss, &str)] = &[
 
     ("bridge_psk bridge_identity", &[], ExposesBridge, "corqtt has no TLS-PSK; use certificates"),
     ("bridge_require_ocsp", OFF, ExposesBridge, "corqtt checks no OCSP status; remove the line to accept that"),
-    ("bridge_tls_version", &["tlsv1.1", "tlsv1.2"], ExposesBridge, "corqtt offers TLS 1.3 and 1.2; remove the line to accept that"),
+    ("bridge_tls_version", &["tlsv1.2"], ExposesBridge, "corqtt offers TLS 1.3 and 1.2; remove the line to accept that"),
     ("bridge_bind_address", &[], ExposesBridge, "the routing table chooses the local address; add a route to the remote"),
-    ("bridge_insecure", OFF, Harmless, "corqtt connects only if the remote's certificate names the host of the address"),
+    ("bridge_insecure", OFF, Doubtful,
+        "corqtt verifies the host name; if the remote's certificate lacks it, name that certificate itself in tls.ca-cert"),
     ("bridge_certfile bridge_keyfile bridge_alpn", &[], Harmless,
         "unused: without bridge_cafile or bridge_capath, the bridge has no TLS"),
     ("bridge_attempt_unsubscribe", ON, Harmless, "corqtt unsubscribes only from rules that you have removed"),

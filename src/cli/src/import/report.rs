@@ -7,11 +7,17 @@ use super::directive::Directive;
 
 #[derive(Default)]
 pub(super) struct Report {
+    defaults: Vec<&'static str>,
     notes: Vec<(Directive, String)>,
     problems: Vec<(Directive, String)>,
 }
 
 impl Report {
+    /// A difference that no line of the file is about.
+    pub(super) fn differing_default(&mut self, text: &'static str) {
+        self.defaults.push(text);
+    }
+
     /// A difference that gives nobody more access.
     pub(super) fn note(&mut self, at: &Directive, text: impl Into<String>) {
         self.notes.push((at.clone(), text.into()));
@@ -29,6 +35,10 @@ impl Report {
 
 impl Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "defaults that differ:")?;
+        for text in &self.defaults {
+            writeln!(f, "  {text}")?;
+        }
         for (title, entries) in [("notes", &self.notes), ("problems", &self.problems)] {
             let mut entries: Vec<_> = entries.iter().collect();
             entries.sort_by_key(|&(at, _)| (&at.file, at.line));

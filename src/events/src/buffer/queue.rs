@@ -123,10 +123,25 @@ impl Queue {
 
     /// Lends about `bytes` of the oldest entries. The queue must not be empty.
     pub(super) fn lend(&mut self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Loan> {
-        let entries = self.read(disk, bytes)?;
-        self.lent_end = self.head() + entries.len() as u64;
+        self.lend_from(self.head(), disk, bytes)
+    }
+
+    /// Lends about `bytes` of the entries behind those that are lent, if there are any and they can be read.
+    pub(super) fn lend_more(&mut self, disk: Option<&Disk>, bytes: usize) -> Option<Loan> {
+        let offset = Some(self.lent_end.max(self.head())).filter(|offset| *offset < self.end)?;
+        self.lend_from(offset, disk, bytes).ok()
+    }
+
+    fn lend_from(
+        &mut self,
+        offset: u64,
+        disk: Option<&Disk>,
+        bytes: usize,
+    ) -> anyhow::Result<Loan> {
+        let entries = self.read(offset, disk, bytes)?;
+        self.lent_end = offset + entries.len() as u64;
         Ok(Loan {
-            offset: self.head(),
+            offset,
             entries,
             head: self.head.clone(),
         })
@@ -148,7 +163,7 @@ impl Queue {
 
     /// Removes the oldest chunk. Returns its bytes, and the number of its entries unless they are lent.
     pub(super) fn drop_oldest(&mut self, disk: Option<&Disk>) -> anyhow::Result<(u64, u64)> {
-        let chunk = self.read(disk, 1)?;
+        let chunk = self.read(self.head(), disk, 1)?;
         let is_lent = self.head() < self.lent_end;
         let entries = if is_lent { 0 } else { count(&chunk) };
         let bytes = self.remove_below(self.head() + chunk.len() as u64);
@@ -158,7 +173,7 @@ impl Queue {
     /// The time of the oldest entry; `None` if the queue is empty or its disk cannot be read.
     pub(super) fn oldest_ms(&mut self, disk: Option<&Disk>) -> Option<u64> {
         if self.oldest_ms.is_none() && self.bytes() > 0 {
-            let chunk = self.read(disk, 1).ok()?;
+            let chunk = self.read(self.head(), disk, 1).ok()?;
             self.oldest_ms = Some(Event::decode(&chunk).map_or(0, |(entry, _)| entry.at_ms));
         }
         self.oldest_ms
@@ -195,14 +210,14 @@ impl Queue {
         self.head.load(Ordering::Relaxed)
     }
 
-    /// Whole chunks from `head` on: at least one, and no more once they have `bytes`.
-    fn read(&self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Vec<u8>> {
-        if self.disk_bytes() > 0 {
+    /// Whole chunks from `offset` on: at least one, and no more once they have `bytes`.
+    fn read(&self, offset: u64, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Vec<u8>> {
+        if offset < self.memory_start() {
             let disk = disk.context("the buffer has no disk")?;
-            return disk.read(&self.name, self.head()..self.memory_start(), bytes);
+            return disk.read(&self.name, offset..self.memory_start(), bytes);
         }
         let mut found = Vec::new();
-        for chunk in &self.memory {
+        for chunk in self.memory.iter().skip_while(|chunk| chunk.offset < offset) {
             found.extend_from_slice(&chunk.entries);
             if found.len() >= bytes {
                 break;

@@ -85,6 +85,17 @@ impl Reader {
         }
     }
 
+    /// Adds about `bytes` of further entries to the current loan, and returns those. `None`: there are none now.
+    pub(crate) async fn more(&self, bytes: usize) -> Option<Loan> {
+        let (queue, (reply, more)) = (self.queue, oneshot::channel());
+        self.inputs.push(Input::More {
+            queue,
+            bytes,
+            reply,
+        });
+        more.await.ok()
+    }
+
     /// Makes an item of each entry of a loan, from its offset, its event and its bytes. Reports a damaged rest.
     pub(crate) fn decode<'a, T>(
         &self,

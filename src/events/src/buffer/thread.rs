@@ -51,6 +51,12 @@ pub(super) enum Input {
         bytes: usize,
         reply: oneshot::Sender<Loan>,
     },
+    /// From the sink of a queue: it wants the entries behind its loan too. The sender is dropped if there are none.
+    More {
+        queue: usize,
+        bytes: usize,
+        reply: oneshot::Sender<Loan>,
+    },
     /// From the sink of a queue: the receiver failed after the broker began to stop.
     Failed { queue: usize },
     /// From the main thread, after the last batch: keep sending, at most until this deadline.
@@ -235,6 +241,15 @@ impl BufferThread {
                 let slot = &mut self.slots[queue];
                 self.metrics.backlog.remove(slot.queue.end_loan());
                 (slot.sink, slot.has_failed) = (Some((bytes, reply)), false);
+            }
+            Input::More {
+                queue,
+                bytes,
+                reply,
+            } => {
+                if let Some(loan) = self.slots[queue].queue.lend_more(self.disk.as_ref(), bytes) {
+                    drop(reply.send(loan));
+                }
             }
             Input::Failed { queue } => self.slots[queue].has_failed = true,
             Input::Stop(deadline) => self.stop_at = Some(deadline),

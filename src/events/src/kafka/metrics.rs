@@ -58,6 +58,10 @@ impl Metrics {
         self.errors[cause as usize].fetch_add(1, Relaxed);
     }
 
+    pub fn buffer(&self) -> &buffer::Metrics {
+        &self.buffer
+    }
+
     pub fn place(&self) -> &str {
         &self.place
     }

@@ -6,11 +6,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use anyhow::Context;
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::WebhookSettings;
 use corqtt_tls as tls;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
-use reqwest::{Client, Response, StatusCode, Url, redirect};
+use reqwest::{Client, ClientBuilder, Proxy, Response, StatusCode, Url, redirect};
 
 use super::signature::Secrets;
 use crate::buffer::Limits;
@@ -50,13 +51,21 @@ impl Endpoint {
         for (name, value) in &settings.headers {
             headers.insert(HeaderName::try_from(name)?, value.expose().try_into()?);
         }
+        let proxy = settings.proxy.as_ref().map(|url| Proxy::all(url.expose()));
+        let proxy = proxy
+            .transpose()
+            .ok()
+            .context("proxy: expected a URL like http://HOST:3128")?;
         let client = |timeout, idle_max| {
-            Client::builder()
+            // the environment's proxy is not used
+            proxy
+                .iter()
+                .cloned()
+                .fold(Client::builder().no_proxy(), ClientBuilder::proxy)
                 .tls_backend_preconfigured(tls.clone())
                 .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
                 .default_headers(headers.clone())
                 .redirect(redirect::Policy::none())
-                .no_proxy()
                 .timeout(timeout)
                 .pool_idle_timeout(IDLE_MAX)
                 .pool_max_idle_per_host(idle_max)
@@ -158,7 +167,10 @@ fn delay(value: &HeaderValue) -> Option<Duration> {
 /// Why a request has failed. It holds neither the URL nor the receiver's answer.
 #[derive(Debug)]
 pub(super) enum Failure {
+    /// With the next step.
     Connection(String),
+    /// The connection has ended without an answer.
+    Closed,
     Timeout,
     Status {
         status: StatusCode,
@@ -167,9 +179,29 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Whether the receiver will never take this body.
+    /// Whether the answer says that the body is wrong. A wrong secret can get the same answer.
     pub(super) const fn is_rejection(&self) -> bool {
         matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+
+    /// Whether the receiver wants no further request.
+    pub(super) const fn is_gone(&self) -> bool {
+        matches!(
+            self,
+            Self::Status {
+                status: StatusCode::GONE,
+                ..
+            }
+        )
+    }
+
+    /// Whether the request's events can be the cause, so that others may pass.
+    pub(super) const fn may_depend_on_events(&self) -> bool {
+        match self {
+            Self::Connection(_) => false,
+            Self::Timeout | Self::Closed => true,
+            Self::Status { status, .. } => !matches!(status.as_u16(), 410 | 429),
+        }
     }
 }
 
@@ -178,25 +210,35 @@ impl From<reqwest::Error> for Failure {
         if error.is_timeout() {
             return Self::Timeout;
         }
+        if !error.is_connect() {
+            return Self::Closed;
+        }
         let error: &dyn Error = &error.without_url();
+        if let Some(why) = tls::distrust(error) {
+            return Self::Connection(why);
+        }
         let cause = std::iter::successors(Some(error), |&error| error.source()).last();
-        Self::Connection(cause.unwrap_or(error).to_string())
+        Self::Connection(format!(
+            "{}; check url, any proxy, and the receiver",
+            cause.unwrap_or(error)
+        ))
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Connection(cause) if cause.contains("certificate") => {
-                write!(f, "{cause}; check url and tls.ca-cert")
-            }
-            Self::Connection(cause) => write!(f, "{cause}; check url and the receiver"),
+            Self::Connection(cause) => f.write_str(cause),
+            Self::Closed => f.write_str("the connection ended without an answer; check the scheme in url, tls.client-cert and the receiver's log"),
             Self::Timeout => f.write_str("no answer in time; check the receiver, or raise timeout"),
             Self::Status { status, .. } => {
                 let advice = match status.as_u16() {
                     300..=399 => "redirects are not followed, so put the final address into url",
                     401 | 403 => "check headers and secret-file",
-                    404 | 405 | 410 => "check url",
+                    400 | 422 => "if every event gets it, check secret-file and batch",
+                    404 | 405 => "check url",
+                    407 => "check the login in proxy",
+                    410 => "the webhook is paused: check url, and then send SIGHUP or a test event",
                     413 => "raise the receiver's limit of size",
                     429 => "lower concurrency, or raise batch",
                     _ => "check the receiver's log",

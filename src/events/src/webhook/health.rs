@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A webhook's state, last error and counters. The log gets at most one line a minute about failures, and one at their end.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use corqtt_port::kernel::wall_ms;
+use tokio::time::Instant;
 
 use super::endpoint::Failure;
 use crate::buffer::{Metrics, Throttle};
@@ -15,6 +17,11 @@ pub struct Health {
     name: String,
     metrics: Arc<Metrics>,
     failures: Mutex<Failures>,
+    is_paused: AtomicBool,
+    /// Events of the current loan have failed, and wait to be sent again.
+    is_held_up: AtomicBool,
+    /// The end of a `Retry-After`, or of a pause.
+    not_before: Mutex<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +45,9 @@ impl Health {
                 ..Metrics::default()
             }),
             failures: Mutex::default(),
+            is_paused: false.into(),
+            is_held_up: false.into(),
+            not_before: Instant::now().into(),
         }
     }
 
@@ -45,9 +55,32 @@ impl Health {
         &self.metrics
     }
 
-    /// False if the last request has failed.
-    pub fn is_up(&self) -> bool {
+    /// False if the last request has failed, or an earlier one has yet to succeed.
+    pub(super) fn is_up(&self) -> bool {
         self.metrics.is_up.load(Relaxed)
+            && !self.is_held_up.load(Relaxed)
+            && *self.not_before() <= Instant::now()
+    }
+
+    pub(super) fn not_before(&self) -> MutexGuard<'_, Instant> {
+        self.not_before
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_held_up(&self, is_held_up: bool) {
+        self.is_held_up.store(is_held_up, Relaxed);
+    }
+
+    /// The receiver has answered 410.
+    pub fn is_paused(&self) -> bool {
+        self.is_paused.load(Relaxed)
+    }
+
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        if !self.is_paused.swap(is_paused, Relaxed) && is_paused {
+            log::error!(webhook = self.name; "a webhook is paused, since its receiver answers 410 Gone; its events wait until SIGHUP or a successful test");
+        }
     }
 
     /// Its time (ms since 1970), and its cause with the next step.
@@ -87,17 +120,18 @@ impl Health {
         }
     }
 
-    pub(super) fn rejected(&self, failure: &Failure) {
-        let total = self.metrics.rejected.fetch_add(1, Relaxed) + 1;
-        if self.record(failure).rejections.is_due() {
-            log::error!(webhook = self.name, error:% = failure, total = total; "a webhook's receiver rejects events, and they are dropped");
+    pub(super) fn rejected(&self, events: usize, reason: &str) {
+        let total = self.metrics.rejected.fetch_add(events as u64, Relaxed) + events as u64;
+        self.metrics.is_up.store(true, Relaxed);
+        if self.failures().rejections.is_due() {
+            log::error!(webhook = self.name, error = reason, total = total; "a webhook's receiver rejects some events, and they become dead letters");
         }
     }
 
     fn record(&self, failure: &Failure) -> MutexGuard<'_, Failures> {
         let mut failures = self.failures();
         match failure {
-            Failure::Connection(_) => failures.connection += 1,
+            Failure::Connection(_) | Failure::Closed => failures.connection += 1,
             Failure::Timeout => failures.timeout += 1,
             Failure::Status { .. } => failures.status += 1,
         }

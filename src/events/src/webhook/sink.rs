@@ -1,212 +1,206 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Delivers a webhook's events over parallel requests.
+//! Delivers a webhook's buffer over parallel requests.
 //!
-//! The events of a loan are split into groups, and a client's events are all in one. A group has one request under way, and
-//! repeats it until it succeeds. That keeps each client's order.
+//! The events of a loan are split into groups, and each *round* tries all that are left. While some keep failing, the loan
+//! grows, so that other clients' events go on. If those arrive, the failing clients' events move to [`Waiting`].
 
 use std::cell::Cell;
-use std::cmp::Reverse;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corqtt_platform::backoff::Backoff;
-use corqtt_port::bridge::Event;
+use corqtt_port::kernel;
 use foldhash::HashMap;
 use futures_util::{StreamExt, stream};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::endpoint::{Endpoint, Failure};
-use super::health::Health;
+use super::courier::Courier;
+use super::group::{Failing, Group, Item, by_client, groups};
+use super::waiting::Waiting;
 use crate::buffer::{Loan, Reader, Sink};
 use crate::json::{self, Medium};
 
-/// The size of a loan with `batch: 1`, and with batches.
+/// The size of a loan with `batch: 1`, with batches, and at most while requests fail.
 const LOAN_BYTES: usize = 128 << 10;
 const BATCHED_LOAN_BYTES: usize = 2 << 20;
-/// A batch takes no further event once its body has this size. Many servers refuse more than 1 MiB.
-const BODY_BYTES: usize = 512 << 10;
+const GROWN_LOAN_BYTES: usize = 4 << 20;
 const BACKOFF: Backoff = Backoff {
     min: Duration::from_millis(50),
     max: Duration::from_secs(5),
 };
+/// A client's events move out of the way after failing for this long.
+const FAILING_MAX: Duration = Duration::from_secs(1);
+/// If so few clients fill a grown loan, their events move although no other's has arrived.
+const FEW_CLIENTS: usize = 8;
+/// Up to this many do so after a longer time. With more, the receiver itself is at fault.
+const MANY_CLIENTS: usize = 256;
+const MANY_FAILING_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct HttpSink<'a> {
     node: &'a str,
-    endpoint: &'a watch::Sender<Arc<Endpoint>>,
-    health: &'a Health,
+    courier: &'a Courier<'a>,
+    waiting: &'a Waiting,
     reader: &'a Reader,
-    /// The end of the longest `Retry-After`, which holds for all groups.
-    not_before: Cell<Instant>,
-}
-
-#[derive(Debug)]
-struct Item<'a> {
-    offset: u64,
-    /// A hash of the node, the offset and the entry, so it is the same after a restart.
-    id: u128,
-    event: Event<'a>,
 }
 
 impl Sink for HttpSink<'_> {
     fn loan_bytes(&self) -> usize {
-        match self.endpoint.borrow().settings().batch {
+        match self.courier.endpoint().settings().batch {
             1 => LOAN_BYTES,
             _ => BATCHED_LOAN_BYTES,
         }
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        let seed = xxh3_64(self.node.as_bytes());
-        let items = self.reader.decode(loan, |offset, event, bytes| Item {
-            offset,
-            id: xxh3_128_with_seed(bytes, seed.wrapping_add(offset)),
-            event,
-        });
-        let endpoint = self.endpoint.borrow().clone();
-        let settings = endpoint.settings();
-        stream::iter(groups(&items, settings.batch))
-            .for_each_concurrent(settings.concurrency, |group| self.send(loan, group))
-            .await;
+        let (mut left, mut lent_bytes, mut fruitless_rounds) = (Vec::new(), loan.bytes(), 0);
+        self.add(loan, &mut left);
+        loop {
+            let (accepted, was_stopping) = (self.courier.accepted(), self.reader.is_stopping());
+            self.round(loan, &mut left).await;
+            self.move_to_waiting(&mut left, lent_bytes >= GROWN_LOAN_BYTES)
+                .await;
+            self.courier
+                .health()
+                .set_held_up(left.iter().any(|group| group.failures() > 1));
+            if left.is_empty() {
+                return;
+            }
+            if self.courier.accepted() > accepted {
+                fruitless_rounds = 0;
+            }
+            let pause = BACKOFF.jittered(fruitless_rounds, kernel::random().unwrap_or_default());
+            fruitless_rounds = fruitless_rounds.saturating_add(1);
+            self.courier.pause(pause, was_stopping).await;
+            if left.iter().any(|group| persists(group).is_some())
+                && let Some(room @ 1..) = GROWN_LOAN_BYTES.checked_sub(lent_bytes)
+                && let Some(more) = self.reader.more(room).await
+            {
+                lent_bytes += more.bytes();
+                self.add(&more, &mut left);
+            }
+        }
     }
 }
 
 impl<'a> HttpSink<'a> {
-    pub(super) fn new(
+    pub(super) const fn new(
         node: &'a str,
-        endpoint: &'a watch::Sender<Arc<Endpoint>>,
-        health: &'a Health,
+        courier: &'a Courier<'a>,
+        waiting: &'a Waiting,
         reader: &'a Reader,
     ) -> Self {
         Self {
             node,
-            endpoint,
-            health,
+            courier,
+            waiting,
             reader,
-            not_before: Cell::new(Instant::now()),
         }
     }
 
-    /// Returns when each event of the group is sent, rejected or dropped.
-    async fn send(&self, loan: &Loan, group: Vec<&Item<'_>>) {
-        let (mut endpoints, metrics) = (self.endpoint.subscribe(), self.reader.metrics());
-        let (mut rest, mut count_max, mut failures) = (&group[..], usize::MAX, 0);
-        while !rest.is_empty() {
-            self.heed_retry_after(&mut endpoints).await;
-            if rest[0].offset < loan.dropped_below() {
-                metrics.backlog.count_dropped(1);
-                rest = &rest[1..];
-                continue;
+    /// Puts a loan's events behind those of their clients, or into new groups.
+    fn add(&self, loan: &Loan, left: &mut Vec<Group>) {
+        let items = left.iter().enumerate().flat_map(|(at, group)| {
+            group
+                .items
+                .iter()
+                .map(move |item| (item.client_id.clone(), at))
+        });
+        let group_of: HashMap<_, _> = items.collect();
+        let (mut new, mut behind, has_waiting) =
+            (Vec::new(), Vec::new(), self.waiting.clients() > 0);
+        for item in self.render(loan) {
+            match group_of.get(&item.client_id) {
+                Some(at) => left[*at].items.push_back(item),
+                None if has_waiting && self.waiting.has(&item.client_id) => behind.push(item),
+                None => new.push(item),
             }
-            let endpoint = endpoints.borrow_and_update().clone();
-            let (count, body) = self.body(
-                &rest[..rest.len().min(count_max)],
-                endpoint.settings().batch,
+        }
+        left.extend(by_client(behind));
+        left.extend(groups(new, self.courier.endpoint().settings().batch));
+    }
+
+    fn render(&self, loan: &Loan) -> Vec<Item> {
+        let (seed, mut text) = (
+            xxh3_64(self.node.as_bytes()),
+            Vec::with_capacity(2 * loan.bytes()),
+        );
+        let mut client_ids = HashMap::<_, Rc<str>>::default();
+        let events = self.reader.decode(loan, |position, event, bytes| {
+            let (id, start) = (
+                xxh3_128_with_seed(bytes, seed.wrapping_add(position)),
+                text.len(),
             );
-            let id = rest[..count].iter().fold(0, |id, item| id ^ item.id);
-            let was_stopping = self.reader.is_stopping();
-            match endpoint.post(id, body).await {
-                Ok(_) => self.health.sent(count),
-                Err(failure) if failure.is_rejection() && count == 1 => {
-                    self.health.rejected(&failure);
-                    count_max = usize::MAX;
+            json::write(&event, self.node, Medium::Webhook { id }, &mut text);
+            let client_id = client_ids
+                .entry(event.client_id)
+                .or_insert_with(|| event.client_id.into());
+            (position, id, client_id.clone(), start..text.len())
+        });
+        let text = Bytes::from(text);
+        let item = |(position, id, client_id, range)| Item {
+            position,
+            id,
+            client_id,
+            json: text.slice(range),
+        };
+        events.into_iter().map(item).collect()
+    }
+
+    /// Tries the groups, those with the fewest failures first. A receiver that takes nothing gets only some.
+    async fn round(&self, loan: &Loan, left: &mut Vec<Group>) {
+        let concurrency = self.courier.endpoint().settings().concurrency;
+        let (accepted, failed) = (self.courier.accepted(), &Cell::new(0));
+        left.sort_by_key(Group::failures);
+        stream::iter(left.iter_mut())
+            .for_each_concurrent(concurrency, |group| async move {
+                let is_down = failed.get() >= concurrency.max(FEW_CLIENTS)
+                    && self.courier.accepted() == accepted;
+                if !is_down && !self.waiting.has(&group.items[0].client_id) {
+                    self.courier.advance(group, || loan.dropped_below()).await;
+                    failed.update(|count| count + usize::from(!group.items.is_empty()));
                 }
-                Err(failure) => {
-                    metrics.retried.fetch_add(count as u64, Relaxed);
-                    if failure.is_rejection() {
-                        // halves the batch until the event at fault is alone
-                        count_max = count.div_ceil(2);
-                    } else {
-                        let pause = self.failed(&failure, failures, id, was_stopping);
-                        failures += 1;
-                        // a clone, so that `heed_retry_after` sees the change too
-                        let mut changes = endpoints.clone();
-                        tokio::select! {
-                            biased;
-                            _ = changes.changed() => {}
-                            () = self.reader.pause(pause, was_stopping) => {}
-                        }
-                    }
-                    continue;
-                }
+            })
+            .await;
+        for group in std::mem::take(left) {
+            match persists(&group) {
+                _ if group.items.is_empty() => {}
+                Some(_) => left.extend(group.split()),
+                None => left.push(group),
             }
-            (rest, failures) = (&rest[count..], 0);
         }
     }
 
-    /// New settings end the wait.
-    async fn heed_retry_after(&self, endpoints: &mut watch::Receiver<Arc<Endpoint>>) {
-        while Instant::now() < self.not_before.get() {
-            if timeout_at(self.not_before.get(), endpoints.changed())
+    async fn move_to_waiting(&self, left: &mut Vec<Group>, is_loan_full: bool) {
+        let are_few = is_loan_full && left.len() <= FEW_CLIENTS;
+        let are_many = is_loan_full && left.len() + self.waiting.clients() <= MANY_CLIENTS;
+        let is_singled_out = |failing: &Failing| {
+            self.courier.accepted() > failing.accepted && !failing.last.is_rejection()
+        };
+        let moves = |group: &mut Group| {
+            self.waiting.has(&group.items[0].client_id)
+                || persists(group).is_some_and(|of| {
+                    of.since.elapsed() >= FAILING_MAX && (are_few || is_singled_out(of))
+                        || are_many && of.since.elapsed() >= MANY_FAILING_MAX
+                })
+        };
+        let moved: Vec<_> = left.extract_if(.., moves).collect();
+        if !moved.is_empty()
+            && !self
+                .waiting
+                .add(&moved, self.courier.endpoint().settings())
                 .await
-                .is_ok()
-            {
-                self.not_before.set(Instant::now());
-            }
-        }
-    }
-
-    /// Returns the pause before the request with this id is repeated.
-    fn failed(&self, failure: &Failure, earlier: u32, id: u128, was_stopping: bool) -> Duration {
-        if let Failure::Status {
-            retry_after: Some(delay),
-            ..
-        } = failure
         {
-            self.not_before.update(|at| at.max(Instant::now() + *delay));
+            left.extend(moved);
         }
-        // a connection can die unnoticed while it is idle
-        if earlier > 0 || !matches!(failure, Failure::Connection(_)) {
-            self.health.failed(failure);
-            if was_stopping {
-                self.reader.give_up();
-            }
-        }
-        // the id is random enough to spread the groups' attempts
-        BACKOFF.jittered(earlier, id as u64)
-    }
-
-    /// The body of the next request, and how many of `items` it has.
-    fn body(&self, items: &[&Item<'_>], batch: usize) -> (usize, Vec<u8>) {
-        let (mut count, mut body) = (0, Vec::with_capacity(512));
-        for Item { id, event, .. } in items.iter().take(batch) {
-            if batch > 1 {
-                body.push(if count == 0 { b'[' } else { b',' });
-            }
-            json::write(event, self.node, Medium::Webhook { id: *id }, &mut body);
-            count += 1;
-            if body.len() >= BODY_BYTES {
-                break;
-            }
-        }
-        body.extend((batch > 1).then_some(b']'));
-        (count, body)
     }
 }
 
-/// Clients share a group as long as it fits into one batch. The longest groups come first, since they take longest.
-fn groups<'a, 'loan>(items: &'a [Item<'loan>], batch: usize) -> Vec<Vec<&'a Item<'loan>>> {
-    let mut by_client = HashMap::<_, Vec<_>>::default();
-    for item in items {
-        by_client
-            .entry(item.event.client_id)
-            .or_default()
-            .push(item);
-    }
-    let mut clients: Vec<_> = by_client.into_values().collect();
-    clients.sort_unstable_by_key(|items| (Reverse(items.len()), items[0].offset));
-    let mut groups: Vec<Vec<_>> = Vec::new();
-    for items in clients {
-        match groups.last_mut() {
-            Some(last) if last.len() + items.len() <= batch => last.extend(items),
-            _ => groups.push(items),
-        }
-    }
-    for group in &mut groups {
-        group.sort_unstable_by_key(|item| item.offset);
-    }
-    groups
+/// The group's failures, if they repeat and may be due to its events.
+fn persists(group: &Group) -> Option<&Failing> {
+    group
+        .failing
+        .as_ref()
+        .filter(|of| of.count > 1 && of.last.may_depend_on_events())
 }

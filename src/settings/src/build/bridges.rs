@@ -2,11 +2,11 @@
 //! Settings of the bridges to other brokers.
 
 use corqtt_codec::{QoS, TopicName, Version};
-use corqtt_topics::is_node_local;
+use corqtt_topics::{bridge_of_state_topic, is_node_local, is_system};
 
 use super::{Builder, is_node_name, seconds, to};
 use crate::ListenerSettings;
-use crate::bridges::{Endpoint, MqttBridgeSettings, Rule, loops};
+use crate::bridges::{Endpoint, MqttBridgeSettings, Proxy, Rule, loops};
 use crate::choices::{Direction, Protocol};
 use crate::error::Problem;
 use crate::layers::Values;
@@ -87,7 +87,23 @@ fn bridge(
             "bridge {name}: topics needs 1 to {RULES_MAX} rules"
         ));
     }
+    let proxy = values.text(&key("proxy")).map(|url| {
+        Proxy::read(&url)
+            .ok_or_else(|| format!("bridge {name}: proxy: expected a URL like http://HOST:3128"))
+    });
+    let state_topic = values
+        .text(&key("notification-topic"))
+        .unwrap_or_else(|| format!("$SYS/broker/connection/{client_id}/state"));
     let bridge = MqttBridgeSettings {
+        proxy: proxy.transpose()?,
+        ack_timeout: seconds(values, &key("ack-timeout")),
+        session_expiry_secs: match seconds(values, &key("session-expiry")).as_secs() {
+            0 => u32::MAX,
+            secs => to(secs),
+        },
+        has_via: values.bool(&key("via")),
+        bytes_per_sec: values.above_zero(&key("rate-bytes")),
+        is_state_local: values.bool(&key("notifications-local-only")),
         endpoints: endpoints.map_err(|why| format!("bridge {name}: address: {why}"))?,
         version: match Protocol::nth(values.choice(&key("protocol")).unwrap_or_default()) {
             Protocol::V31 => Version::V31,
@@ -105,9 +121,7 @@ fn bridge(
         packet_bytes_max: values.above_zero(&key("max-packet-size")).map(to),
         messages_per_sec: values.above_zero(&key("rate")),
         retain: values.bool(&key("retain")),
-        state_topic: values
-            .bool(&key("notifications"))
-            .then(|| format!("$SYS/broker/connection/{client_id}/state")),
+        state_topic: values.bool(&key("notifications")).then_some(state_topic),
         ca_cert: values.path(&key("tls.ca-cert")),
         identity: certificate.zip(private_key),
         alpn: values.texts(&key("tls.alpn")),
@@ -156,7 +170,14 @@ fn fault(bridge: &MqttBridgeSettings, earlier: &[MqttBridgeSettings]) -> Option<
                 .state_topic
                 .iter()
                 .any(|topic| TopicName::parse(topic).is_err()),
-            "its client-id does not fit into a topic; remove + and #, or set notifications: false",
+            "its client-id or notification-topic does not fit into a topic; remove + and #, or set notifications: false",
+        ),
+        (
+            bridge
+                .state_topic
+                .iter()
+                .any(|topic| is_system(topic) && bridge_of_state_topic(topic).is_none()),
+            "below $SYS, notification-topic must be $SYS/broker/connection/NAME/state",
         ),
         (
             has_password && bridge.username.is_none() && !bridge.version.is_v5(),

@@ -58,6 +58,9 @@ impl Builder<'_> {
         EventSettings {
             has_topics: values.bool("events.topics"),
             directory,
+            dead_letter_bytes: values
+                .number("events.dead-letter-bytes")
+                .unwrap_or_default(),
             webhooks,
         }
     }
@@ -92,6 +95,7 @@ impl Builder<'_> {
         }
         WebhookSettings {
             url: Secret::new(url),
+            proxy: values.text(&key("proxy")).map(Secret::new),
             selection: self.selection(item),
             secret_file: path("secret-file"),
             headers: self.headers(item),

@@ -99,7 +99,12 @@ async fn diagnose(
         .take(FILTERS_MAX)
         .cloned()
         .collect();
+    let strategy = sources.settings.borrow()["mqtt"]["shared"]["strategy"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     let case = Case {
+        strategy,
         evidence: &evidence,
         bans: &bans,
         holder: holder(&sources, &id),

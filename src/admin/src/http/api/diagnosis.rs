@@ -3,6 +3,7 @@
 //!
 //! Times are RFC 3339 in one format, so they compare as text. A client's text is quoted, which shows spaces and controls.
 
+use corqtt_codec::SHARE_PREFIX;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -52,6 +53,8 @@ pub(super) struct Case<'a> {
     pub(super) missing_nodes: &'a [String],
     /// Filters that match no published topic, each with a similar topic.
     pub(super) near_misses: Vec<(String, String)>,
+    /// The setting `mqtt.shared.strategy`.
+    pub(super) strategy: String,
     pub(super) now_ms: u64,
 }
 
@@ -80,6 +83,7 @@ impl Case<'_> {
         }
         if let Some(client) = &self.evidence.client {
             check_backlog(client, &mut findings);
+            self.check_continuity(client, &mut findings);
             self.check_filters(client, &mut findings);
             if client.subscription_count > 0
                 && findings.0.iter().all(|finding| finding.severity == Info)
@@ -206,6 +210,39 @@ impl Case<'_> {
         }
     }
 
+    /// A subscriber that has returned to an empty session has missed what was published meanwhile.
+    fn check_continuity(&self, client: &Client, findings: &mut Findings) {
+        let mut earlier = self
+            .evidence
+            .disconnects
+            .iter()
+            .filter(|of| of.at <= client.connected_at);
+        let was_here = earlier.any(|of| !of.reason.starts_with("access: "));
+        if !(client.online
+            && client.counters.session_new
+            && client.subscription_count > 0
+            && was_here)
+        {
+            return;
+        }
+        let step = match (client.session_clean, client.protocol_version) {
+            (true, 5) => {
+                "It connects with Clean Start. Set that to false, and set a Session Expiry Interval"
+            }
+            (true, _) => "It connects with Clean Session. Set that to false",
+            (false, 5) => {
+                "Its session had expired, or was ended. Set a Session Expiry Interval that is longer than its absences, within maximum-session-expiry-interval"
+            }
+            (false, _) => {
+                "Its session had expired, or was ended. Keep maximum-session-expiry-interval longer than its absences"
+            }
+        };
+        let text = format!(
+            "Its session did not outlive its last connection, so it has missed what was published while it was away. {step}, and subscribe at QoS 1 or 2."
+        );
+        findings.add(Warning, "session-not-kept", text);
+    }
+
     fn severity_of(&self, problem: &Problem) -> Severity {
         let is_filter = problem.kind == "subscription-refused";
         let is_granted = is_filter
@@ -224,17 +261,34 @@ impl Case<'_> {
         }
     }
 
+    /// Why a member of a shared group may get nothing, if the strategy does not share evenly.
+    fn starvation(&self, filters: &[String]) -> Option<String> {
+        let filter = filters
+            .iter()
+            .find(|filter| filter.starts_with(SHARE_PREFIX))?;
+        let how = match &*self.strategy {
+            "sticky" => "gives all messages to one member for as long as that is connected",
+            "hash-client" => "gives all messages of a publisher to one member",
+            "hash-topic" => "gives all messages of a topic to one member",
+            "local-first" => "prefers the members that are close to the publisher",
+            _ => return None,
+        };
+        Some(format!(
+            "It has got nothing through {filter:?}: the strategy {} {how}. To share the messages evenly, set mqtt.shared.strategy to round-robin.",
+            self.strategy
+        ))
+    }
+
     fn check_filters(&self, client: &Client, findings: &mut Findings) {
         // the topics are a sample, which may lack one that a filter evidently matches
         let is_proven = client.subscription_count == 1 && client.counters.sent_rate > 0.0;
         for (filter, topic) in self.near_misses.iter().filter(|_| !is_proven) {
             findings.add(Warning, "mistyped-filter", format!("The filter {filter:?} may be mistyped: it matches no topic that was seen, but messages are published to {topic:?}."));
         }
-        let has_drops = self
-            .evidence
-            .problems
-            .iter()
-            .any(|of| of.kind == "dropped" && self.is_current(&of.at));
+        let has_drops =
+            self.evidence.problems.iter().any(|of| {
+                of.kind == "dropped" && (self.is_current(&of.at) || self.is_recent(&of.at))
+            });
         let has_matched = has_drops
             || client.counters.messages_sent > 0
             || client.queue + client.inflight_count > 0;
@@ -249,6 +303,9 @@ impl Case<'_> {
                 "It has no subscriptions, so it receives nothing.",
             ),
             filters if client.online && !has_matched && self.near_misses.is_empty() => {
+                if let Some(text) = self.starvation(filters) {
+                    return findings.add(Warning, "group-strategy", text);
+                }
                 let which = if let [only] = filters {
                     format!("filter {only:?}")
                 } else {
@@ -298,6 +355,10 @@ fn describe(problem: &Problem) -> (&'static str, String) {
         ),
         "out-buffer" | "writes-pending" => ("slow-reader", "it reads too slowly for QoS 0"),
         "offline" => ("dropped", "QoS 0 is not queued for an offline client"),
+        "expired" => (
+            "dropped",
+            "expired before it could be sent; the Message Expiry Interval, or maximum-message-expiry-interval, is shorter than the wait",
+        ),
         "too-large" => ("dropped", "larger than its Maximum Packet Size"),
         "quota-exceeded" => (
             "dropped",

@@ -24,7 +24,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
-use super::publish::check_refusal;
+use super::local::publish::check_refusal;
 use super::publishers::Publishers;
 use super::values::{Payload, check_filter};
 use crate::http::api_state::STREAMS_MAX;

@@ -4,10 +4,12 @@
 pub(super) mod backup;
 pub(super) mod bans;
 pub(super) mod clients;
+pub(super) mod dead_letters;
 pub(super) mod evidence;
 pub(super) mod filters;
 pub(super) mod history;
 pub(super) mod membership;
+pub(super) mod publish;
 pub(super) mod queue;
 pub(super) mod ranking;
 pub(super) mod retained;
@@ -104,6 +106,17 @@ pub(crate) enum NodeRequest {
     Scrub {
         begins: bool,
     },
+    DeadLetters,
+    /// With the size of the page.
+    ReadLetters(dead_letters::Selection, u64),
+    DeleteLetters(dead_letters::Selection),
+    /// The next letters, each with its id and in base64.
+    FetchLetters(dead_letters::Selection),
+    /// To the node that runs the letter's bridge, or else has the letter.
+    SendLetter {
+        source: String,
+        letter: String,
+    },
 }
 
 impl NodeRequest {
@@ -130,6 +143,7 @@ impl NodeRequest {
                 | Self::System
                 | Self::CopyAge(_)
                 | Self::Scrub { .. }
+                | Self::DeadLetters
         )
     }
 
@@ -242,6 +256,15 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
             json!(traces::read(sources, id, after_us.copied().unwrap_or(0))?)
         }
         NodeRequest::Scrub { begins } => json!(scrub::report(sources, *begins)),
+        NodeRequest::DeadLetters => json!(dead_letters::list(sources)),
+        NodeRequest::ReadLetters(of, limit) => {
+            json!(dead_letters::read(sources, of, *limit).await?)
+        }
+        NodeRequest::DeleteLetters(of) => json!(dead_letters::delete(sources, of).await?),
+        NodeRequest::FetchLetters(of) => json!(dead_letters::fetch(sources, of).await?),
+        NodeRequest::SendLetter { source, letter } => {
+            json!(dead_letters::send(sources, source, letter).await)
+        }
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

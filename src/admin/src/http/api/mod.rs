@@ -14,6 +14,7 @@ mod blacklist;
 mod bridges;
 mod client;
 mod clients;
+mod dead_letters;
 mod diagnosis;
 mod drain;
 mod history;
@@ -25,6 +26,7 @@ mod paging;
 pub(crate) mod peers;
 mod publish;
 mod publishers;
+mod resend;
 mod retained;
 mod scrub;
 mod statistics;
@@ -67,4 +69,5 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(drain::routes())
         .merge(adoption::routes())
         .merge(webhooks::routes())
+        .merge(dead_letters::routes())
 }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use tokio::sync::{Semaphore, mpsc};
 use utoipa::ToSchema;
 
-use super::local::{NodeRequest, answer};
+use super::local::{NodeRequest, answer, answer_as};
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
 
@@ -188,6 +188,23 @@ pub(super) async fn ask<T: DeserializeOwned>(
         })?;
     let too_old = || Missing::silent("it runs a release without this API; upgrade it");
     serde_json::from_slice(&response.ok_or_else(too_old)?).map_err(unreadable)?
+}
+
+/// The answer of the member with this name, or without a name that of this node.
+pub(super) async fn ask_named<T: DeserializeOwned>(
+    sources: &Arc<Sources>,
+    node: Option<&str>,
+    request: &NodeRequest,
+) -> Result<T, Failure> {
+    let Some(node) = node.filter(|node| !node.is_empty()) else {
+        return answer_as(sources, request).await;
+    };
+    let members = members(sources.proposer()?);
+    let member = members.iter().find(|member| member.name == node);
+    let member = member.ok_or_else(|| Failure::not_found(format!("no member is named {node}")))?;
+    ask(sources, member, request)
+        .await
+        .map_err(|missing| missing.failure(node))
 }
 
 /// Answers the requests of peers until the cluster's thread ends.

@@ -9,7 +9,7 @@ use axum::extract::State;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::{InvalidProperty, Message, PropertiesBuf, QoS, TopicName};
-use corqtt_port::inspect::{Refusal, Request, Response};
+use corqtt_port::inspect::Request;
 use corqtt_port::kernel::wall_ms;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::local::topics::check_name;
+use super::local::publish::{check_topic, submit};
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
 use crate::http::sources::Sources;
@@ -171,41 +171,4 @@ fn from_base64(field: &str, text: &str) -> Result<Vec<u8>, Failure> {
     BASE64_STANDARD
         .decode(text)
         .map_err(|error| Failure::bad_request(format!("{field} is no base64: {error}")))
-}
-
-pub(super) fn check_topic(topic: &str) -> Result<(), Failure> {
-    check_name(topic)?;
-    if corqtt_topics::is_system(topic) {
-        return Err(Failure::bad_request("only the broker publishes below $SYS"));
-    }
-    Ok(())
-}
-
-/// Waits until the shard that owns the topic has made a message durable.
-pub(super) async fn submit(sources: &Sources, request: &Request) -> Result<(), Failure> {
-    let responses = sources.queries.requests().inspect_each(request).await?;
-    sources.api.scans.clear();
-    responses.iter().try_for_each(check_refusal)
-}
-
-pub(super) fn check_refusal(response: &Response) -> Result<(), Failure> {
-    let Response::Refused(refusal) = response else {
-        return Ok(());
-    };
-    let detail = match refusal {
-        Refusal::NotSupported => {
-            return Err(Failure::bad_request(
-                "the settings maximum-qos, retain-available or topic-levels rule this message out",
-            ));
-        }
-        Refusal::Quota => {
-            "a queue, an outbox, the store or the retained messages are full; other subscribers may have got the message"
-        }
-        Refusal::BridgeFull => {
-            "the Kafka bridge's buffer is full, or a webhook's; try again when Kafka or the receiver takes records"
-        }
-        Refusal::NoLease => "this node is cut off from its cluster; ask another node",
-        Refusal::Busy => "too many requests are waiting; try again",
-    };
-    Err(Failure::unavailable("refused", detail))
 }

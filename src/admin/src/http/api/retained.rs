@@ -15,11 +15,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::membership::own_name;
+use super::local::publish::{check_topic, submit};
 use super::local::retained::{Merge, Retained};
 use super::local::{NodeRequest, answer_as};
 use super::paging::{Found, Page, Paging};
 use super::peers::{self, ask_all};
-use super::publish::{check_topic, submit};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;

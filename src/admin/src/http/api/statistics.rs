@@ -77,6 +77,12 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     let store = sources.store.as_deref();
     let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
     text.extend(metrics::of_events(&sources.api.events));
+    text.extend(
+        sources
+            .dead_letters
+            .as_deref()
+            .map(metrics::of_dead_letters),
+    );
     text.extend(sources.auth.as_deref().map(metrics::of_auth));
     text.extend(sources.bridge.as_deref().map(metrics::of_bridge));
     let level = sources.cluster.as_ref().map(Proposer::protocol_level);

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/bridges.js",
     "pages/client.js",
     "pages/clients.js",
+    "pages/dead-letters.js",
     "pages/login.js",
     "pages/nodes.js",
     "pages/overview.js",

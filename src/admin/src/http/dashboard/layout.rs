@@ -48,6 +48,7 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("retained", "Retained"),
     ("publish", "Publish"),
     ("webhooks", "Webhooks"),
+    ("dead-letters", "Dead letters"),
     ("auth", "Users"),
     ("acl", "Access rules"),
     ("bans", "Bans"),

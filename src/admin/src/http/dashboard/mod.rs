@@ -43,6 +43,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/retained", page(pages::retained))
         .route("/dashboard/publish", page(pages::publish))
         .route("/dashboard/webhooks", page(pages::webhooks))
+        .route("/dashboard/dead-letters", page(pages::dead_letters))
         .route("/dashboard/auth", page(pages::auth))
         .route("/dashboard/acl", page(pages::acl))
         .route("/dashboard/profile", page(pages::profile))

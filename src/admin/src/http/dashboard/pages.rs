@@ -279,6 +279,32 @@ pub(super) fn publish(context: &Context) -> Page {
     Page::new("publish", "Publish and subscribe", content)
 }
 
+pub(super) fn dead_letters(context: &Context) -> Page {
+    let sources = [
+        ("source", "Source", ""),
+        ("count", "Letters", "end"),
+        ("bytes", "Size", "end wide"),
+        ACTIONS,
+    ];
+    let letters = [
+        ("at", "Set aside", "wide"),
+        ("subject", "Topic or client", ""),
+        ("reason", "Reason", ""),
+        ("payload", "Payload", "wide"),
+        ACTIONS,
+    ];
+    let content = html! {
+        @if context.is_admin {
+            (table("sources", "Sources", &sources))
+            (table("letters", "Letters", &letters))
+        } @else {
+            p { "Only admins may read dead letters." }
+        }
+        p class="hint" { "A dead letter is a message or event that a bridge's remote or a webhook's receiver has refused, while it took others." }
+    };
+    Page::new("dead-letters", "Dead letters", content)
+}
+
 pub(super) fn webhooks(context: &Context) -> Page {
     let mut columns = vec![
         ("name", "Webhook", ""),
@@ -298,7 +324,7 @@ pub(super) fn webhooks(context: &Context) -> Page {
     let content = html! {
         section id="test" aria-label="Result of the test" aria-live="polite" hidden {}
         (table("webhooks", "Webhooks", &columns))
-        p class="hint" { "Webhooks come from events.webhooks in the settings file; SIGHUP applies changes. Lost events were dropped by a full buffer or rejected by the receiver." }
+        p class="hint" { "Webhooks come from events.webhooks in the settings file; SIGHUP applies changes. Lost events were dropped by a full buffer, or were rejected by the receiver and became dead letters." }
     };
     Page::new("webhooks", "Webhooks", content)
 }

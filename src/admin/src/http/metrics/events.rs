@@ -1,29 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The metrics of presence events and webhooks.
+//! The metrics of presence events, webhooks and dead letters.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use corqtt_events::Status;
 use corqtt_events::buffer::Metrics;
+use corqtt_events::dead_letters::DeadLetters;
+use corqtt_events::{Status, Webhook};
 
 use super::Kind::{Counter, Gauge};
 use super::Page;
 
-type OfBuffer = fn(&Metrics) -> u64;
+type OfWebhook = fn(&Webhook, &Metrics) -> u64;
 
 #[rustfmt::skip]
-const GAUGES: [(&str, &str, OfBuffer); 5] = [
-    ("corqtt_webhook_buffer_lost_bytes", "bytes of events that damage to the buffer's file has cost since start", |of| of.lost_bytes.load(Relaxed)),
-    ("corqtt_webhook_up", "0 if the webhook's last request has failed", |of| of.is_up.load(Relaxed).into()),
-    ("corqtt_webhook_buffer_bytes", "bytes of events that wait for the receiver", |of| of.backlog.total_bytes()),
-    ("corqtt_webhook_buffer_disk_bytes", "the part of these bytes that is on disk", |of| of.disk_bytes.load(Relaxed)),
-    ("corqtt_webhook_buffer_age_seconds", "age of the oldest event that waits for the receiver", Metrics::age_secs),
+const GAUGES: [(&str, &str, OfWebhook); 6] = [
+    ("corqtt_webhook_buffer_lost_bytes", "bytes of events that damage to the buffer's file has cost since start", |_, of| of.lost_bytes.load(Relaxed)),
+    ("corqtt_webhook_up", "0 if the webhook's last request has failed, or some client's events keep failing", |webhook, _| (!webhook.is_failing()).into()),
+    ("corqtt_webhook_buffer_bytes", "bytes of events that wait for the receiver", |webhook, of| of.backlog.total_bytes() + webhook.waiting_bytes()),
+    ("corqtt_webhook_buffer_disk_bytes", "the part of these bytes that is on disk", |webhook, of| of.disk_bytes.load(Relaxed) + webhook.waiting_bytes()),
+    ("corqtt_webhook_buffer_age_seconds", "age of the oldest event that waits for the receiver", |webhook, _| webhook.backlog_age_secs()),
+    ("corqtt_webhook_waiting_clients", "clients whose events fail while those of others arrive", |webhook, _| webhook.waiting_clients() as u64),
 ];
 
 /// `None` if events are off.
 pub(in crate::http) fn of_events(status: &Status) -> Option<String> {
-    let webhooks = status.webhooks()?;
-    let webhooks: Vec<_> = webhooks
+    let all = status.webhooks()?;
+    let webhooks: Vec<_> = all
         .iter()
         .map(|of| (of.endpoint().settings().name.clone(), of.health()))
         .collect();
@@ -69,9 +71,35 @@ pub(in crate::http) fn of_events(status: &Status) -> Option<String> {
     }
     for (name, help, value) in GAUGES {
         page.family(name, Gauge, help);
-        for (webhook, health) in &webhooks {
-            page.sample(name, &[("webhook", webhook)], value(health.metrics()));
+        for ((webhook, health), of) in webhooks.iter().zip(&all) {
+            page.sample(name, &[("webhook", webhook)], value(of, health.metrics()));
         }
     }
     Some(page.0)
+}
+
+pub(in crate::http) fn of_dead_letters(store: &DeadLetters) -> String {
+    let (mut page, sizes) = (Page(String::new()), store.sizes());
+    let name = "corqtt_dead_letters_dropped_total";
+    page.family(name, Counter, "dead letters that had no room");
+    page.sample(name, &[], store.dropped());
+    let name = "corqtt_dead_letters_bytes";
+    page.family(name, Gauge, "size of all dead letters");
+    page.sample(
+        name,
+        &[],
+        sizes.values().map(|size| size.bytes).sum::<u64>(),
+    );
+    let name = "corqtt_dead_letters";
+    page.family(
+        name,
+        Gauge,
+        "messages and events that a receiver has refused while it took others",
+    );
+    page.sample(
+        name,
+        &[],
+        sizes.values().map(|size| size.count).sum::<u64>(),
+    );
+    page.0
 }

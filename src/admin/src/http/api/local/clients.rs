@@ -27,8 +27,8 @@ pub(crate) struct Client {
     pub(crate) online: bool,
     pub(crate) username: String,
     pub(crate) topic_filters: Vec<String>,
-    protocol_version: u8,
-    session_clean: bool,
+    pub(crate) protocol_version: u8,
+    pub(crate) session_clean: bool,
     will_topic_name: String,
     will_payload: String,
     will_retain: bool,
@@ -72,6 +72,8 @@ pub(crate) struct ClientCounters {
     reconnects: u16,
     /// For at least so long, the client has had messages in flight and has acknowledged none.
     pub(crate) unacknowledged_secs: u8,
+    /// The session began with the current or last connection.
+    pub(crate) session_new: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -163,6 +165,7 @@ impl Client {
                 refused: report.refused,
                 reconnects: report.reconnects,
                 unacknowledged_secs: report.unacknowledged_secs,
+                session_new: report.is_new_session,
             },
             subscriptions: None,
             last_disconnect: details.last_disconnect.map(|last| LastDisconnect {

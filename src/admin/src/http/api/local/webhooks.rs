@@ -2,6 +2,7 @@
 //! This node's webhooks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_events as events;
@@ -26,8 +27,14 @@ pub(crate) struct Webhook {
     headers: Vec<String>,
     signed: bool,
     batch: usize,
-    /// `idle` before the first request, and then `up` or `failing` by the last one.
+    /// `idle` before the first request, and then `up` or `failing` by the last one. Also `failing` while any client waits.
     state: String,
+    /// The receiver has answered 410, and gets nothing until SIGHUP or a successful test.
+    #[serde(default)]
+    paused: bool,
+    /// Clients whose events fail while those of others arrive.
+    #[serde(default)]
+    waiting_clients: usize,
     backlog_bytes: u64,
     /// The age of the oldest event that waits.
     backlog_age_seconds: u64,
@@ -59,14 +66,14 @@ pub(super) fn list(sources: &Sources) -> Vec<Webhook> {
         .collect()
 }
 
+pub(super) fn find(sources: &Sources, name: &str) -> Option<Arc<events::Webhook>> {
+    let mut webhooks = sources.api.events.webhooks()?.into_iter();
+    webhooks.find(|of| of.endpoint().settings().name == name)
+}
+
 /// `None` if this node has no such webhook.
 pub(super) async fn test(sources: &Sources, name: &str) -> Option<WebhookTest> {
-    let webhook = sources
-        .api
-        .events
-        .webhooks()?
-        .into_iter()
-        .find(|of| of.endpoint().settings().name == name)?;
+    let webhook = find(sources, name)?;
     let began = Instant::now();
     let result = webhook.test().await;
     Some(WebhookTest {
@@ -80,7 +87,7 @@ pub(super) async fn test(sources: &Sources, name: &str) -> Option<WebhookTest> {
 fn describe(webhook: &events::Webhook) -> Webhook {
     let (endpoint, health) = (webhook.endpoint(), webhook.health());
     let (settings, metrics) = (endpoint.settings(), health.metrics());
-    let state = match (health.is_up(), metrics.sent.load(Relaxed)) {
+    let state = match (!webhook.is_failing(), metrics.sent.load(Relaxed)) {
         (false, _) => "failing",
         (true, 0) => "idle",
         (true, _) => "up",
@@ -105,8 +112,10 @@ fn describe(webhook: &events::Webhook) -> Webhook {
         signed: settings.secret_file.is_some(),
         batch: settings.batch,
         state: state.to_owned(),
-        backlog_bytes: metrics.backlog.total_bytes(),
-        backlog_age_seconds: metrics.age_secs(),
+        paused: health.is_paused(),
+        waiting_clients: webhook.waiting_clients(),
+        backlog_bytes: metrics.backlog.total_bytes() + webhook.waiting_bytes(),
+        backlog_age_seconds: webhook.backlog_age_secs(),
         counters: metrics
             .outcomes()
             .map(|(name, count)| (name.to_owned(), count))

@@ -10,7 +10,8 @@ import { link, literal, muted, status, time } from '../lib/widgets.js';
 /** @typedef {{messages: number, per_second: number, skipped: Record<string, number>}} Traffic */
 /**
  * @typedef {{name: string, node: string, state: string, since: string, address: string, session: string, queued: number,
- *   queued_bytes: number, queue_dropped: number, out: Traffic, in: Traffic, last_error: string | null, last_error_at: string}} Bridge
+ *   queued_bytes: number, queue_dropped: number, out: Traffic, in: Traffic, last_error: string | null, last_error_at: string,
+ *   problems?: string[]}} Bridge
  */
 
 /** @type {Record<string, [import('../lib/widgets.js').Tone, string]>} */
@@ -34,9 +35,12 @@ const skipped = (direction, traffic) =>
 /** @param {Bridge} bridge */
 function row(bridge) {
   const error = bridge.last_error && h('span', {}, 'Last error, ', time(bridge.last_error_at), ': ', literal(bridge.last_error, 1000));
+  const problems = bridge.state === 'connected' ? (bridge.problems ?? []) : [];
+  const state = problems.length > 0 ? status('warn', 'Connected, with a problem') : status(...STATES[bridge.state]);
+  const details = problems.length > 0 ? problems.map((problem) => literal(problem, 1000)) : [error];
   const cells = {
     name: lines(literal(bridge.name), h('span', { class: 'muted wide' }, bridge.address), bridge.node && muted(`on ${bridge.node}`)),
-    state: lines(h('span', {}, status(...STATES[bridge.state]), ' since ', time(bridge.since)), error),
+    state: lines(h('span', {}, state, ' since ', time(bridge.since)), ...details),
     queue: lines(link('clients', { id: bridge.session }, count(bridge.queued)), muted(bytes(bridge.queued_bytes))),
     out: lines(rate(bridge.out.per_second), muted(count(bridge.out.messages))),
     in: lines(rate(bridge.in.per_second), muted(count(bridge.in.messages))),

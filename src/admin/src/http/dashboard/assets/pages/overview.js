@@ -10,7 +10,7 @@ import { Histories, SPAN_SECONDS } from '../lib/history.js';
 import { Poller } from '../lib/poll.js';
 import { dropMeaning } from '../lib/reasons.js';
 import { fillTable } from '../lib/table.js';
-import { finding, findingList, link, muted, status } from '../lib/widgets.js';
+import { finding, findingList, link, literal, muted, status } from '../lib/widgets.js';
 
 /** @typedef {import('../lib/history.js').Load} Load */
 /** @typedef {import('../lib/history.js').Sample} Sample */
@@ -135,11 +135,40 @@ function reading(part) {
   return { ...now, received: received / seconds, sent: sent / seconds, turn_p99_us, memory };
 }
 
+/**
+ * A node of an older release has only the texts.
+ * @param {import('../lib/history.js').History} history
+ */
+const problemsOf = ({ findings, problems }) => findings ?? problems.map((text) => ({ severity: 'error', subject: '', text, page: 'nodes' }));
+
+/** @param {{severity: string}} problem */
+const toneOf = ({ severity }) => (severity === 'error' ? 'bad' : 'warn');
+
+/** One finding for what several nodes say of the same bridge, webhook or other subject. */
+function subjectFindings() {
+  /** @type {Map<string, {problem: import('../lib/history.js').Problem, names: Set<string>}>} */
+  const merged = new Map();
+  for (const { name, latest } of histories.nodes) {
+    for (const problem of latest ? problemsOf(latest).filter(({ subject }) => subject) : []) {
+      // an error's text has the receiver's last answer, which may differ between nodes
+      const key = problem.severity === 'error' ? problem.subject : problem.text;
+      const known = merged.get(key) ?? { problem, names: new Set() };
+      merged.set(key, { ...known, names: known.names.add(name) });
+    }
+  }
+  return [...merged.values()].map(({ problem, names }) => {
+    const { subject, text, page } = problem;
+    const where = context.isCluster ? ` (${[...names].join(', ')})` : '';
+    return finding(toneOf(problem), link(page, {}, `T${subject.slice(1)}`), literal(`${text.slice(subject.length)}${where}.`, 2000));
+  });
+}
+
 /** @param {NodeHistory} node */
 function nodeFindings({ name, error, latest }) {
   const label = () => (name ? link('nodes', {}, name) : 'The broker');
   if (!latest) return [finding('bad', label(), ` does not answer: ${error}.`)];
-  const findings = latest.problems.map((problem) => finding('bad', label(), `: ${problem}.`));
+  const own = problemsOf(latest).filter(({ subject }) => !subject);
+  const findings = own.map((problem) => finding(toneOf(problem), label(), `: ${problem.text}.`));
   const { held_bytes: held, clients } = latest.current.total;
   if (latest.memory_max_bytes > 0 && held > NEAR_LIMIT * latest.memory_max_bytes) {
     findings.push(finding('warn', label(), ` holds ${bytes(held)} of its memory-max of ${bytes(latest.memory_max_bytes)}.`));
@@ -169,6 +198,7 @@ function showHealth(members) {
   const drained = members.filter(({ name, draining }) => draining && nodes.some((node) => node.name === name));
   const findings = [
     ...nodes.flatMap(nodeFindings),
+    ...subjectFindings(),
     ...drained.map(({ name }) => finding('warn', link('nodes', {}, name), ' is drained and takes no clients.')),
     ...lossFindings(),
   ];

@@ -3,14 +3,14 @@
 
 import { explain, list, path, send } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
-import { bytes, count, duration } from '../lib/format.js';
+import { bytes, count, duration, plural } from '../lib/format.js';
 import { pageOf, pagedTable } from '../lib/table.js';
 import { actions, button, finding, findingList, literal, muted, status, time } from '../lib/widgets.js';
 
 /**
  * @typedef {{name: string, node: string, url: string, events: string[], topics: string[], state: string, backlog_bytes: number,
  *   backlog_age_seconds: number, counters: Record<'sent' | 'dropped_full' | 'rejected', number>, last_error: string | null,
- *   last_error_at: string | null}} Webhook
+ *   last_error_at: string | null, paused?: boolean, waiting_clients?: number}} Webhook
  */
 /** @typedef {{results: {node: string, status: number | null, error: string | null, duration_ms: number}[], missing_nodes: string[]}} Tests */
 
@@ -39,12 +39,13 @@ async function test(name) {
 }
 
 /** @param {Webhook} webhook */
-function row({ name, node, url, events, topics, state, backlog_bytes, backlog_age_seconds, counters, last_error, last_error_at }) {
+function row({ name, node, url, events, topics, state, backlog_bytes, backlog_age_seconds, counters, last_error, last_error_at, ...of }) {
+  const failing = lines(status('bad', of.paused ? 'Paused' : 'Failing'), of.waiting_clients ? muted(`for ${plural(of.waiting_clients, 'client')}`) : '');
   const working = state === 'up' ? status('good', 'Up') : status('idle', 'No event yet');
   const cells = {
     name: lines(h('b', {}, name), literal(url), muted(events.join(', ')), topics.length > 0 && literal(topics.join(' '))),
     node,
-    state: state === 'failing' ? status('bad', 'Failing') : working,
+    state: state === 'failing' ? failing : working,
     backlog: lines(bytes(backlog_bytes), backlog_age_seconds > 0 && muted(`${duration(backlog_age_seconds)} old`)),
     sent: count(counters.sent),
     lost: count(counters.dropped_full + counters.rejected),

@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What bridges and webhooks have set aside, on all nodes.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::NodeRequest;
+use super::local::dead_letters::{Deleted, LetterPage, LetterSource, Selection};
+use super::peers::{ask_named, gather, list_headers};
+use super::resend::{Resent, run};
+use crate::http::error::Failure;
+use crate::http::extract::Params;
+use crate::http::sources::Sources;
+
+const PAGE_SIZE_MAX: u64 = 1000;
+
+type Shared = State<Arc<Sources>>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(read, delete))
+        .routes(routes!(resend))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct PageSize {
+    /// 20 by default, and at most 1,000. A page of large letters has fewer.
+    page_size: Option<u64>,
+}
+
+/// Each bridge and webhook that has dead letters, by node.
+#[utoipa::path(get, path = "/api/v1/dead-letters", tag = "dead letters", responses((status = OK, body = Vec<LetterSource>)))]
+async fn list(State(sources): Shared) -> Response {
+    let mut gathered = gather::<Vec<LetterSource>>(&sources, &NodeRequest::DeadLetters).await;
+    let mut all: Vec<_> = gathered.items().collect();
+    all.sort_by(|one, other| one.source.cmp(&other.source));
+    (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
+}
+
+/// The dead letters of one source on one node, oldest first.
+#[utoipa::path(get, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Selection, PageSize), responses((status = OK, body = LetterPage)))]
+async fn read(
+    State(sources): Shared,
+    Params(of): Params<Selection>,
+    Params(size): Params<PageSize>,
+) -> Result<Json<LetterPage>, Failure> {
+    let request = NodeRequest::ReadLetters(
+        of.clone(),
+        size.page_size.unwrap_or(20).clamp(1, PAGE_SIZE_MAX),
+    );
+    ask_named(&sources, of.node.as_deref(), &request)
+        .await
+        .map(Json)
+}
+
+/// Deletes dead letters for good.
+#[utoipa::path(delete, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Selection), responses((status = OK, body = Deleted)))]
+async fn delete(
+    State(sources): Shared,
+    Params(of): Params<Selection>,
+) -> Result<Json<Deleted>, Failure> {
+    ask_named(
+        &sources,
+        of.node.as_deref(),
+        &NodeRequest::DeleteLetters(of.clone()),
+    )
+    .await
+    .map(Json)
+}
+
+/// Sends dead letters again, oldest first, and deletes those that the receiver accepts.
+#[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Selection), responses((status = OK, body = Resent)))]
+async fn resend(
+    State(sources): Shared,
+    Params(of): Params<Selection>,
+) -> Result<Json<Resent>, Failure> {
+    // a task of its own deletes what was sent, even if the caller leaves
+    let ended = tokio::spawn(run(sources, of)).await;
+    ended.expect("a panic ends the process").map(Json)
+}

@@ -1,0 +1,244 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's dead letters.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use corqtt_codec::{Message, QoS};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_port::inspect::Request;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::clients::rfc3339;
+use super::membership::own_name;
+use super::publish::{check_topic, submit};
+use super::webhooks;
+use crate::http::api::values::Payload;
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+const FETCHED_MAX: u64 = 256;
+
+/// The dead letters of one bridge or webhook on one node.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct LetterSource {
+    /// `bridge/NAME` or `webhook/NAME`.
+    pub(crate) source: String,
+    /// Empty on a single broker.
+    node: String,
+    count: u64,
+    bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Selection {
+    /// `bridge/NAME` or `webhook/NAME`.
+    pub(crate) source: String,
+    /// The node that has the letters; by default the one that is asked.
+    pub(crate) node: Option<String>,
+    /// Only this letter.
+    id: Option<u64>,
+    /// Only the letters from this id on.
+    from: Option<u64>,
+    /// Only the letters up to this id.
+    to: Option<u64>,
+}
+
+impl Selection {
+    pub(crate) fn ids(&self) -> RangeInclusive<u64> {
+        self.id.or(self.from).unwrap_or(0)..=self.id.or(self.to).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn with_ids(&self, ids: &RangeInclusive<u64>) -> Self {
+        Self {
+            id: None,
+            from: Some(*ids.start()),
+            to: Some(*ids.end()),
+            ..self.clone()
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct LetterPage {
+    items: Vec<Letter>,
+    /// The `from` of the next page.
+    next: Option<u64>,
+}
+
+/// A bridge's message, or a webhook's event as its payload. In a list, the payload is cut at 16 KiB.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Letter {
+    id: u64,
+    /// When it was set aside (RFC 3339).
+    at: String,
+    reason: String,
+    /// `out` or `in`; `null` for an event.
+    direction: Option<String>,
+    /// At the receiving broker; `null` for an event.
+    topic: Option<String>,
+    /// Of an event.
+    client_id: Option<String>,
+    #[serde(flatten)]
+    payload: Payload,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Deleted {
+    pub(crate) deleted: u64,
+}
+
+pub(super) fn list(sources: &Sources) -> Vec<LetterSource> {
+    let sizes = sources.dead_letters.iter().flat_map(|store| store.sizes());
+    let describe = |(source, size): (_, corqtt_events::dead_letters::Size)| LetterSource {
+        source,
+        node: own_name(sources),
+        count: size.count,
+        bytes: size.bytes,
+    };
+    sizes.map(describe).collect()
+}
+
+pub(super) async fn read(
+    sources: &Sources,
+    of: &Selection,
+    limit: u64,
+) -> Result<LetterPage, Failure> {
+    let store = store(sources)?;
+    let letters = store
+        .clone()
+        .read(of.source.clone(), of.ids(), limit)
+        .await
+        .map_err(unreadable)?;
+    let mut next = None;
+    if let Some((last, _)) = letters.last() {
+        let behind = store
+            .read(of.source.clone(), last + 1..=*of.ids().end(), 1)
+            .await
+            .map_err(unreadable)?;
+        next = behind.first().map(|(id, _)| *id);
+    }
+    let bytes_max = if of.id.is_some() {
+        usize::MAX
+    } else {
+        PAYLOAD_BYTES_MAX
+    };
+    let describe = |(id, letter): (u64, DeadLetter)| {
+        let (direction, topic, client_id) = match letter.content {
+            Content::Message {
+                is_outbound, topic, ..
+            } => (
+                Some(if is_outbound { "out" } else { "in" }.to_owned()),
+                Some(topic),
+                None,
+            ),
+            Content::Event { client_id, .. } => (None, None, Some(client_id)),
+        };
+        let payload = Payload::beginning(
+            &letter.payload[..letter.payload.len().min(bytes_max)],
+            letter.payload.len(),
+        );
+        Letter {
+            id,
+            at: rfc3339(letter.at_ms),
+            reason: letter.reason,
+            direction,
+            topic,
+            client_id,
+            payload,
+        }
+    };
+    Ok(LetterPage {
+        items: letters.into_iter().map(describe).collect(),
+        next,
+    })
+}
+
+pub(super) async fn delete(sources: &Sources, of: &Selection) -> Result<Deleted, Failure> {
+    let deleted = store(sources)?
+        .remove(of.source.clone(), of.ids())
+        .await
+        .map_err(unreadable)?;
+    Ok(Deleted { deleted })
+}
+
+pub(super) async fn fetch(
+    sources: &Sources,
+    of: &Selection,
+) -> Result<Vec<(u64, String)>, Failure> {
+    let letters = store(sources)?
+        .read(of.source.clone(), of.ids(), FETCHED_MAX)
+        .await
+        .map_err(unreadable)?;
+    Ok(letters
+        .iter()
+        .map(|(id, letter)| (*id, BASE64_STANDARD.encode(letter.encode())))
+        .collect())
+}
+
+/// Reads a letter of [`fetch`].
+pub(crate) fn decode(letter: &str) -> Result<DeadLetter, String> {
+    let letter = BASE64_STANDARD
+        .decode(letter)
+        .ok()
+        .and_then(|bytes| DeadLetter::decode(&bytes).ok());
+    letter.ok_or_else(|| "the letter has another format; upgrade all nodes".to_owned())
+}
+
+pub(super) async fn send(sources: &Sources, source: &str, letter: &str) -> Result<(), String> {
+    let letter = decode(letter)?;
+    let name = source.split_once('/').map_or(source, |(_, name)| name);
+    match letter.content {
+        Content::Event { id, .. } => {
+            let webhook =
+                webhooks::find(sources, name).ok_or("the settings no longer have this webhook")?;
+            webhook.send_once(id, &letter.payload).await.map(drop)
+        }
+        Content::Message {
+            is_outbound,
+            topic,
+            qos,
+            retain,
+            properties,
+        } => {
+            let qos = QoS::from_bits(qos).unwrap_or(QoS::AtLeastOnce);
+            let message = Message {
+                topic: topic.into(),
+                qos,
+                retain,
+                properties: properties.into(),
+                expires_at_ms: None,
+                payload: letter.payload.into(),
+            };
+            match sources.mqtt_bridges.as_ref().filter(|_| is_outbound) {
+                Some(bridges) => bridges.resend(name, message).await,
+                None => {
+                    check_topic(&message.topic).map_err(|failure| failure.detail)?;
+                    submit(sources, &Request::Publish(Arc::new(message)))
+                        .await
+                        .map_err(|failure| failure.detail)
+                }
+            }
+        }
+    }
+}
+
+fn store(sources: &Sources) -> Result<Arc<DeadLetters>, Failure> {
+    sources
+        .dead_letters
+        .clone()
+        .ok_or_else(|| Failure::not_found("this node keeps no dead letters"))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn unreadable(error: anyhow::Error) -> Failure {
+    Failure::unavailable(
+        "the dead letters cannot be used",
+        format!("{error:#}; check events.path"),
+    )
+}

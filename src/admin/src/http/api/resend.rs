@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Sends dead letters again: fetches them from their node, and deletes them there once their receiver has them.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corqtt_bridges::{BridgeReport, BridgeState};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::local::NodeRequest;
+use super::local::dead_letters::{Deleted, Selection, decode};
+use super::peers::{ask_named, gather};
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+
+/// How long one request begins new letters.
+const TIME_MAX: Duration = Duration::from_secs(5);
+/// After so many, the receiver is not worth asking further.
+const FAILURES_MAX: u64 = 16;
+
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(super) struct Resent {
+    /// Accepted by the receiver, and deleted.
+    sent: u64,
+    /// These stay, and so do the later ones of their topics or clients.
+    failed: u64,
+    /// Why the first has failed.
+    error: Option<String>,
+    /// False if there were too many for one request; repeat it.
+    complete: bool,
+}
+
+pub(super) async fn run(sources: Arc<Sources>, of: Selection) -> Result<Resent, Failure> {
+    let turn = sources.api.resending.try_lock();
+    let _turn = turn.map_err(|_| {
+        Failure::conflict("dead letters are being sent already; try again when that has ended")
+    })?;
+    let (holder, began, mut ids) = (of.node.as_deref(), Instant::now(), of.ids());
+    let (mut resent, mut blocked) = (Resent::default(), BTreeSet::new());
+    let runner = find_runner(&sources, &of.source).await;
+    while !resent.complete && began.elapsed() < TIME_MAX {
+        let letters: Vec<(u64, String)> = ask_named(
+            &sources,
+            holder,
+            &NodeRequest::FetchLetters(of.with_ids(&ids)),
+        )
+        .await?;
+        resent.complete = letters.is_empty();
+        let (mut sent, mut is_run) = (Vec::<RangeInclusive<u64>>::new(), false);
+        for (id, letter) in letters {
+            resent.complete = resent.failed >= FAILURES_MAX;
+            if resent.complete || began.elapsed() >= TIME_MAX {
+                break;
+            }
+            ids = id + 1..=*ids.end();
+            let key = decode(&letter)
+                .map_err(Failure::conflict)?
+                .order_key()
+                .to_owned();
+            let follows_sent = std::mem::take(&mut is_run);
+            if blocked.contains(&key) {
+                continue;
+            }
+            let request = NodeRequest::SendLetter {
+                source: of.source.clone(),
+                letter,
+            };
+            let answer = ask_named(&sources, runner.as_deref().or(holder), &request).await;
+            if let Err::<(), String>(error) = answer.unwrap_or_else(|failure| Err(failure.detail)) {
+                blocked.insert(key);
+                resent.failed += 1;
+                resent.error.get_or_insert(error);
+                continue;
+            }
+            let first = sent.pop_if(|_| follows_sent).map_or(id, |run| *run.start());
+            sent.push(first..=id);
+            is_run = true;
+        }
+        for ids in sent {
+            resent.sent += ask_named::<Deleted>(
+                &sources,
+                holder,
+                &NodeRequest::DeleteLetters(of.with_ids(&ids)),
+            )
+            .await?
+            .deleted;
+        }
+    }
+    // a repeat would only meet the same failures
+    resent.complete |= resent.sent == 0;
+    Ok(resent)
+}
+
+/// The node that has this source's bridge connected.
+async fn find_runner(sources: &Arc<Sources>, source: &str) -> Option<String> {
+    let name = source.strip_prefix("bridge/")?;
+    let is_it = |of: &BridgeReport| of.name == name && of.state == BridgeState::Connected;
+    let answers = gather::<Vec<BridgeReport>>(sources, &NodeRequest::Bridges)
+        .await
+        .answers;
+    Some(
+        answers
+            .into_iter()
+            .find(|(_, reports)| reports.iter().any(is_it))?
+            .0,
+    )
+}

@@ -1,0 +1,336 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells a sink that does not take one message from a sink that takes none. Only the first sets a message aside.
+//!
+//! * After a refusal, a *round* sends the oldest messages back to back, and then those that differ from them. A refused
+//!   message is set aside if a later one is accepted with it, or before its next refusal. Otherwise all wait for the next round.
+//! * A message at which the sink closes, or which it ignores, is sent alone, and then becomes a *suspect*. A round sends the
+//!   suspect, and on the next connection another message. If that is accepted, the suspect's next failure sets it aside.
+
+use corqtt_codec::{Message, ReasonCode};
+
+use super::topics::{Forbidden, Tried};
+use super::{Entry, Flow, Step};
+use crate::handshake::describe;
+use crate::pacing::BACKOFF;
+use crate::status::{Skip, shown};
+
+/// A sink that closes so soon after a PUBLISH may have closed because of it. The other message of a round follows as soon.
+const BLAME_MS: u64 = 5000;
+const CLOSES_ALONE: u8 = 2;
+const CLOSES_SUSPECT: u8 = 3;
+/// How many of the oldest messages the first round sends. Each of the next seven doubles that, and then they begin again.
+const ROUND_OLDEST: usize = 8;
+const ROUND_CYCLE: u32 = 8;
+/// Ends each half of a round that a rate or a window slows, so that the settings are seldom corrected amid one.
+const HALF_ROUND_MS: u64 = 250;
+/// Messages that were sent within this time have met the same settings.
+const TOGETHER_MS: u64 = 5;
+const ROUND_MAX: usize = 2048;
+/// The pause after a round that had no different message, once one has come.
+const SHORT_PAUSE_MS: u64 = 500;
+
+/// Which messages in flight may have caused the end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Blame {
+    Nobody,
+    /// The sink has closed.
+    Recent,
+    /// The sink has not answered.
+    Oldest,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Verdicts {
+    /// The latest message in the queue that the sink has accepted.
+    accepted_seq: u64,
+    /// The entries in [`Step::Refused`].
+    refused: usize,
+    /// The message in flight stays the only one.
+    is_alone: bool,
+    rounds: Rounds,
+    forbidden: Forbidden,
+}
+
+/// Since the sink last accepted a message.
+#[derive(Debug, Default)]
+struct Rounds {
+    count: u32,
+    /// Of the last round that ended in refusals.
+    refusal: Option<ReasonCode>,
+    ended_ms: u64,
+    resumes_ms: u64,
+    /// Until then, another message goes before the suspect.
+    other_until_ms: u64,
+    has_tried_other: bool,
+    /// When the running round, or its search for different messages, began.
+    began_ms: Option<u64>,
+    is_searching: bool,
+    /// The search has found no further message.
+    is_exhausted: bool,
+    tried: Tried,
+    /// No earlier message differs from those tried.
+    searched_seq: u64,
+}
+
+impl Rounds {
+    fn begin(&mut self, now_ms: u64) {
+        self.began_ms = Some(now_ms);
+        // the remote may have come to allow what was tried
+        if self.is_exhausted && self.count.is_multiple_of(2) {
+            (self.tried, self.searched_seq, self.is_exhausted) = (Tried::default(), 0, false);
+        }
+    }
+
+    fn end(&mut self, now_ms: u64) {
+        (self.ended_ms, self.began_ms, self.is_searching) = (now_ms, None, false);
+        self.resumes_ms = now_ms + BACKOFF.pause(self.count).as_millis() as u64;
+        self.count = self.count.saturating_add(1);
+    }
+}
+
+impl Verdicts {
+    #[inline]
+    fn is_open(&self) -> bool {
+        !self.rounds.tried.is_empty() || self.refused > 0
+    }
+}
+
+impl Flow {
+    /// Whether the flow should get more messages than usual, to find one that differs.
+    pub(crate) fn looks_ahead(&self) -> bool {
+        self.verdicts.rounds.count > 0
+    }
+
+    /// Why the messages wait, if the sink fails at the oldest.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let first = self.begun.iter().find(|entry| entry.is_open())?;
+        let (topic, bytes) = (shown(&first.message.topic), first.message.size());
+        if first.closes >= CLOSES_SUSPECT {
+            return Some(format!(
+                "the remote keeps closing at a message of {bytes} bytes to {topic:?}, or ignores it; set max-packet-size, or check the remote's access rules and queues"
+            ));
+        }
+        let reason = describe(self.verdicts.rounds.refusal?, None);
+        Some(format!(
+            "the remote refuses every message with {reason}, the first to {topic:?}, so they wait; check its access rules and the prefixes"
+        ))
+    }
+
+    pub(super) fn judge_arrival(&mut self, message: &Message) {
+        let rounds = &mut self.verdicts.rounds;
+        if rounds.count > 0
+            && !rounds.has_tried_other
+            && (self.begun.len() + self.waiting.len() < ROUND_OLDEST
+                || rounds.tried.differs(message))
+        {
+            rounds.resumes_ms = rounds.resumes_ms.min(rounds.ended_ms + SHORT_PAUSE_MS);
+        }
+    }
+
+    /// Chooses the message to send. `next` is the oldest that is due.
+    #[inline]
+    pub(super) fn choose(&mut self, next: Option<usize>, now_ms: u64) -> Option<usize> {
+        if self.inflight > 0
+            && (self.verdicts.is_alone || next.is_some_and(|at| self.goes_alone(at)))
+        {
+            return None;
+        }
+        if !self.verdicts.is_open() {
+            return next;
+        }
+        let chosen = next.and_then(|next| self.choose_in_round(next, now_ms));
+        if chosen.is_none() && self.inflight == 0 && self.verdicts.refused > 0 {
+            self.verdicts.rounds.refusal = self.repeat_refused();
+            self.verdicts.rounds.end(now_ms);
+        }
+        chosen
+    }
+
+    /// Precedes sending. Returns false if the message was set aside instead.
+    #[inline]
+    pub(super) fn judge_attempt(&mut self, at: usize, now_ms: u64) -> bool {
+        if self
+            .verdicts
+            .forbidden
+            .is_held(&self.begun[at].message, now_ms)
+        {
+            self.set_aside(at, Skip::Undeliverable, None);
+            return false;
+        }
+        let is_other = at != self.cursor;
+        self.verdicts.is_alone = self.goes_alone(at) || is_other && self.goes_alone(self.cursor);
+        if self.verdicts.is_open() && self.begun[at].ack.is_some() {
+            let (rounds, message) = (&mut self.verdicts.rounds, &self.begun[at].message);
+            if !is_other && rounds.began_ms.is_none() {
+                rounds.begin(now_ms);
+            }
+            rounds.has_tried_other =
+                is_other && (rounds.has_tried_other || rounds.tried.differs(message));
+            rounds.other_until_ms = 0;
+            rounds.tried.note(message);
+        }
+        true
+    }
+
+    pub(super) fn judge_refusal(&mut self, at: usize, reason: ReasonCode) {
+        let (verdicts, entry) = (&mut self.verdicts, &mut self.begun[at]);
+        if self.trusts_refusals
+            || entry.seq < verdicts.accepted_seq
+            || verdicts.forbidden.has(&entry.message)
+        {
+            return self.set_aside(at, Skip::Refused, Some(reason));
+        }
+        (entry.step, entry.dup) = (Step::Refused(reason), false);
+        verdicts.refused += 1;
+        verdicts.rounds.tried.note(&entry.message);
+    }
+
+    #[inline]
+    pub(super) fn judge_acceptance(&mut self, at: usize) {
+        self.verdicts.accepted_seq = self.verdicts.accepted_seq.max(self.begun[at].seq);
+        if self.verdicts.is_open() {
+            self.verdicts.rounds = Rounds::default();
+            for earlier in 0..at {
+                let (entry, accepted) = (&self.begun[earlier], &self.begun[at]);
+                let Step::Refused(reason) = entry.step else {
+                    continue;
+                };
+                self.verdicts.refused -= 1;
+                // a repeat would reorder the topic
+                if accepted.sent_ms <= entry.sent_ms + TOGETHER_MS
+                    || accepted.message.topic == entry.message.topic
+                {
+                    self.verdicts.forbidden.note_refusal(&entry.message);
+                    self.set_aside(earlier, Skip::Refused, Some(reason));
+                } else {
+                    (self.begun[earlier].step, self.cursor) = (Step::Due, 0);
+                }
+            }
+        }
+        self.verdicts
+            .forbidden
+            .note_acceptance(&self.begun[at].message);
+    }
+
+    /// Precedes the return of the messages in flight. Returns whether the end was a step of a round, which has its own pauses.
+    pub(super) fn judge_loss(&mut self, blame: Blame, now_ms: u64) -> bool {
+        self.repeat_refused();
+        (
+            self.verdicts.rounds.began_ms,
+            self.verdicts.rounds.is_searching,
+        ) = (None, false);
+        let in_flight = self
+            .begun
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| entry.is_in_flight());
+        let blamed: Vec<_> = match blame {
+            Blame::Nobody => return false,
+            Blame::Recent => in_flight
+                .filter(|(_, entry)| now_ms < entry.sent_ms + BLAME_MS)
+                .map(|(at, _)| at)
+                .collect(),
+            Blame::Oldest => in_flight.take(1).map(|(at, _)| at).collect(),
+        };
+        let first = self.begun.iter().position(Entry::is_open);
+        if blamed.len() == 1
+            && first != Some(blamed[0])
+            && first.is_some_and(|at| self.begun[at].closes >= CLOSES_SUSPECT)
+        {
+            return true;
+        }
+        for at in &blamed {
+            self.begun[*at].closes = self.begun[*at].closes.saturating_add(1);
+        }
+        let [at] = blamed[..] else {
+            return false;
+        };
+        let (verdicts, entry) = (&mut self.verdicts, &self.begun[at]);
+        let is_suspect = entry.closes >= CLOSES_SUSPECT;
+        if is_suspect && entry.seq < verdicts.accepted_seq
+            || verdicts.forbidden.causes_close(&entry.message)
+        {
+            verdicts.forbidden.note_close(&entry.message, now_ms);
+            verdicts.rounds = Rounds::default();
+            self.set_aside(at, Skip::Undeliverable, None);
+            // the others were only in flight beside it
+            self.begun.iter_mut().for_each(|entry| entry.closes = 0);
+            return true;
+        }
+        if is_suspect {
+            verdicts.rounds.tried.note(&entry.message);
+            verdicts.rounds.other_until_ms = now_ms + BLAME_MS;
+            verdicts.rounds.end(now_ms);
+        }
+        is_suspect
+    }
+
+    fn goes_alone(&self, at: usize) -> bool {
+        let entry = &self.begun[at];
+        entry.closes >= CLOSES_ALONE || self.verdicts.forbidden.causes_close(&entry.message)
+    }
+
+    #[cold]
+    fn choose_in_round(&mut self, next: usize, now_ms: u64) -> Option<usize> {
+        let (sent, rounds) = (
+            self.verdicts.refused + self.inflight,
+            &mut self.verdicts.rounds,
+        );
+        let (is_paused, cycle) = (now_ms < rounds.resumes_ms, rounds.count % ROUND_CYCLE);
+        if self.begun[next].closes >= CLOSES_SUSPECT && now_ms < rounds.other_until_ms {
+            let other = self.find_different().or_else(|| {
+                let later =
+                    (next + 1..self.begun.len()).filter(|at| self.begun[*at].awaits_trial());
+                // those right behind the suspect may have its fault
+                later.take(cycle.max(1) as usize).last()
+            });
+            return other.or_else(|| (!is_paused).then_some(next));
+        }
+        let is_late = rounds
+            .began_ms
+            .is_some_and(|at_ms| now_ms > at_ms + HALF_ROUND_MS)
+            && cycle + 1 < ROUND_CYCLE;
+        if is_paused
+            || sent >= ROUND_MAX
+            || rounds.is_searching && is_late && rounds.has_tried_other
+        {
+            return None;
+        }
+        if !rounds.is_searching {
+            if sent < 2 || sent < ROUND_OLDEST << cycle && !is_late {
+                return Some(next);
+            } else if self.inflight > 0 {
+                return None;
+            }
+            (rounds.is_searching, rounds.began_ms) = (true, Some(now_ms));
+        }
+        self.find_different()
+    }
+
+    fn find_different(&mut self) -> Option<usize> {
+        self.begun.append(&mut self.waiting);
+        let rounds = &mut self.verdicts.rounds;
+        let from = self
+            .begun
+            .partition_point(|entry| entry.seq < rounds.searched_seq);
+        let found = (from..self.begun.len()).find(|at| {
+            let entry = &self.begun[*at];
+            rounds.searched_seq = entry.seq;
+            entry.awaits_trial() && rounds.tried.differs(&entry.message)
+        });
+        rounds.is_exhausted = found.is_none();
+        found
+    }
+
+    /// Makes the refused messages due, and returns the reason for the first.
+    fn repeat_refused(&mut self) -> Option<ReasonCode> {
+        let mut first = None;
+        for entry in &mut self.begun {
+            if let Step::Refused(reason) = entry.step {
+                (entry.step, first) = (Step::Due, first.or(Some(reason)));
+            }
+        }
+        (self.verdicts.refused, self.cursor) = (0, 0);
+        first
+    }
+}

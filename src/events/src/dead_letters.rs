@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A node's dead letters: messages and events that a remote has refused, while it took others.
+//!
+//! `dead-letters.redb` has one [list](crate::lists) for each *source*, such as `bridge/hub` or `webhook/backend`. A value is a
+//! [`DeadLetter`] in postcard, so the order and types of its fields belong to format 1.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context;
+use corqtt_platform::blocking::blocking;
+use corqtt_settings::{ExtendedSettings, StorageWay};
+use serde::{Deserialize, Serialize};
+
+use crate::buffer::Throttle;
+pub use crate::lists::Size;
+use crate::lists::{ALL, Lists};
+
+/// The time between two attempts to write to a failing disk.
+const DISK_RETRY: Duration = Duration::from_secs(2);
+/// A full store frees this part of its size beyond what is needed, so that few letters cost a second commit.
+const FREED_PART: u64 = 64;
+const PAGE_BYTES: u64 = 4 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetter {
+    /// When it was set aside (ms since 1970).
+    pub at_ms: u64,
+    pub reason: String,
+    pub content: Content,
+    /// A message's payload, or an event's JSON.
+    pub payload: Vec<u8>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// As a bridge would have published it.
+    Message {
+        is_outbound: bool,
+        topic: String,
+        qos: u8,
+        retain: bool,
+        properties: Vec<u8>,
+    },
+    Event {
+        client_id: String,
+        id: u128,
+    },
+}
+
+impl DeadLetter {
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("writing to a vector cannot fail")
+    }
+
+    pub fn decode(bytes: &[u8]) -> anyhow::Result<Self> {
+        postcard::from_bytes(bytes).context("a dead letter cannot be read")
+    }
+
+    /// Letters with the same key keep their order.
+    pub fn order_key(&self) -> &str {
+        match &self.content {
+            Content::Message { topic, .. } => topic,
+            Content::Event { client_id, .. } => client_id,
+        }
+    }
+}
+
+/// The futures of its methods need a Tokio runtime.
+#[derive(Debug)]
+pub struct DeadLetters {
+    lists: Lists,
+    bytes_max: u64,
+    /// The node has a disk for its store. Any other may have none, and must not wait for one.
+    awaits_disk: bool,
+    dropped: AtomicU64,
+    trouble: Mutex<Trouble>,
+}
+
+#[derive(Debug, Default)]
+struct Trouble {
+    /// Why the last write has failed.
+    error: Option<String>,
+    errors: Throttle,
+    drops: Throttle,
+}
+
+impl DeadLetters {
+    /// # Errors
+    /// The file exists, and cannot be used.
+    pub fn open(settings: &ExtendedSettings) -> anyhow::Result<Arc<Self>> {
+        let path = settings.events.directory.join("dead-letters.redb");
+        Ok(Arc::new(Self {
+            lists: Lists::open(path, ["the file of dead letters", "events.path"])?,
+            bytes_max: settings.events.dead_letter_bytes,
+            awaits_disk: matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
+            dropped: 0.into(),
+            trouble: Mutex::default(),
+        }))
+    }
+
+    /// By source.
+    pub fn sizes(&self) -> BTreeMap<String, Size> {
+        self.lists.sizes()
+    }
+
+    /// The letters that had no room, since the start.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+
+    /// Why the last write has failed, if it has.
+    pub fn error(&self) -> Option<String> {
+        self.trouble().error.clone()
+    }
+
+    /// Returns when the letters are durable, or are counted as dropped.
+    pub async fn put(self: Arc<Self>, source: String, letters: Vec<DeadLetter>) {
+        let values: Arc<[_]> = letters
+            .into_iter()
+            .map(|letter| (source.clone(), letter.encode()))
+            .collect();
+        loop {
+            let (this, own) = (self.clone(), values.clone());
+            let error = blocking(move || this.write(&own)).await.err();
+            if self.note(error) {
+                return;
+            } else if !self.awaits_disk {
+                return self.count_dropped(values.len() as u64);
+            }
+            tokio::time::sleep(DISK_RETRY).await;
+        }
+    }
+
+    /// A source's oldest letters within `ids`: at most `count`, and fewer if they are large.
+    pub async fn read(
+        self: Arc<Self>,
+        source: String,
+        ids: RangeInclusive<u64>,
+        count: u64,
+    ) -> anyhow::Result<Vec<(u64, DeadLetter)>> {
+        let values = blocking(move || {
+            self.lists.read(
+                &source,
+                ids,
+                Size {
+                    count,
+                    bytes: PAGE_BYTES,
+                },
+            )
+        })
+        .await?;
+        values
+            .iter()
+            .map(|(id, value)| Ok((*id, DeadLetter::decode(value)?)))
+            .collect()
+    }
+
+    /// Returns how many there were.
+    pub async fn remove(
+        self: Arc<Self>,
+        source: String,
+        ids: RangeInclusive<u64>,
+    ) -> anyhow::Result<u64> {
+        blocking(move || self.lists.remove(&source, ids, u64::MAX)).await
+    }
+
+    fn write(&self, mut values: &[(String, Vec<u8>)]) -> anyhow::Result<()> {
+        let (count, mut bytes) = (
+            values.len(),
+            values
+                .iter()
+                .map(|(_, value)| value.len() as u64)
+                .sum::<u64>(),
+        );
+        while bytes > self.bytes_max
+            && let Some((_, oldest)) = values.split_off_first()
+        {
+            bytes -= oldest.len() as u64;
+        }
+        // the largest source pays, so that a flood does not cost the others their letters
+        while let Some(excess @ 1..) = (self.lists.bytes() + bytes).checked_sub(self.bytes_max)
+            && let Some((largest, _)) = self.sizes().into_iter().max_by_key(|(_, size)| size.bytes)
+        {
+            self.count_dropped(self.lists.remove(
+                &largest,
+                ALL,
+                excess + self.bytes_max / FREED_PART,
+            )?);
+        }
+        if !values.is_empty() {
+            self.lists.append(values)?;
+        }
+        self.count_dropped((count - values.len()) as u64);
+        Ok(())
+    }
+
+    /// Returns whether there was no error.
+    fn note(&self, error: Option<anyhow::Error>) -> bool {
+        let mut trouble = self.trouble();
+        trouble.error = error.map(|error| format!("{error:#}"));
+        if let Some(error) = trouble.error.clone().filter(|_| trouble.errors.is_due()) {
+            log::error!(error = error; "dead letters cannot be written; check events.path and its free space");
+        }
+        trouble.error.is_none()
+    }
+
+    fn count_dropped(&self, count: u64) {
+        let total = self.dropped.fetch_add(count, Relaxed) + count;
+        if count > 0 && self.trouble().drops.is_due() {
+            log::error!(total = total; "dead letters are dropped; send them again or delete them, or raise events.dead-letter-bytes");
+        }
+    }
+
+    fn trouble(&self) -> MutexGuard<'_, Trouble> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,223 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Named lists of values in a redb file, in format 1. The file is made for the first value.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `meta` | `format` | the version |
+//! | `values` | the list's name, id | the value |
+//!
+//! An id is the time of the append (µs since 1970), or else one more than the highest so far. Every change is synced.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use corqtt_port::kernel::wall_ns;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+
+use crate::buffer::{DatabaseFile, Schema, insert_encoded};
+
+const VALUES: TableDefinition<'static, (&str, u64), &[u8]> = TableDefinition::new("values");
+pub(crate) const ALL: RangeInclusive<u64> = 0..=u64::MAX;
+
+/// Of one list, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Size {
+    const fn add(&mut self, value: &[u8]) {
+        self.count += 1;
+        self.bytes += value.len() as u64;
+    }
+}
+
+/// The methods that return a `Result` block.
+#[derive(Debug)]
+pub(crate) struct Lists {
+    path: PathBuf,
+    /// For errors: what the file is, and the setting of its place.
+    names: [&'static str; 2],
+    file: Mutex<File>,
+    /// Of the lists that are not empty. Never locked across disk I/O.
+    sizes: Mutex<BTreeMap<String, Size>>,
+}
+
+#[derive(Debug, Default)]
+struct File {
+    open: Option<DatabaseFile>,
+    is_usable: bool,
+    last_id: u64,
+}
+
+impl Lists {
+    pub(crate) fn open(path: PathBuf, names: [&'static str; 2]) -> anyhow::Result<Self> {
+        let lists = Self {
+            path,
+            names,
+            file: Mutex::default(),
+            sizes: Mutex::default(),
+        };
+        if lists.path.exists() {
+            lists.with(|_, _| Ok(()))?;
+        }
+        Ok(lists)
+    }
+
+    pub(crate) fn sizes(&self) -> BTreeMap<String, Size> {
+        self.lock_sizes().clone()
+    }
+
+    pub(crate) fn has(&self, list: &str) -> bool {
+        self.lock_sizes().contains_key(list)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.lock_sizes().len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.lock_sizes().values().map(|size| size.bytes).sum()
+    }
+
+    /// Appends each value to its list, in one commit.
+    pub(crate) fn append(&self, values: &[(impl AsRef<str>, Vec<u8>)]) -> anyhow::Result<()> {
+        self.with(|database, last_id| {
+            let transaction = database.begin_write()?;
+            let mut table = transaction.open_table(VALUES)?;
+            *last_id = (wall_ns() / 1000).max(*last_id);
+            for (list, value) in values {
+                *last_id += 1;
+                table.insert((list.as_ref(), *last_id), value.as_slice())?;
+            }
+            drop(table);
+            transaction.commit()?;
+            let mut sizes = self.lock_sizes();
+            for (list, value) in values {
+                sizes
+                    .entry(list.as_ref().to_owned())
+                    .or_default()
+                    .add(value);
+            }
+            Ok(())
+        })
+    }
+
+    /// A list's first values within `ids`, until they reach the count or the bytes of `most`.
+    pub(crate) fn read(
+        &self,
+        list: &str,
+        ids: RangeInclusive<u64>,
+        most: Size,
+    ) -> anyhow::Result<Vec<(u64, Vec<u8>)>> {
+        if !self.has(list) || ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.with(|database, _| {
+            let table = database.begin_read()?.open_table(VALUES)?;
+            let (mut found, mut size) = (Vec::new(), Size::default());
+            for row in table.range((list, *ids.start())..=(list, *ids.end()))? {
+                let (key, value) = row?;
+                size.add(value.value());
+                found.push((key.value().1, value.value().to_vec()));
+                if size.count >= most.count || size.bytes >= most.bytes {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    /// Removes a list's first values within `ids`, until they reach `bytes`. Returns their number.
+    pub(crate) fn remove(
+        &self,
+        list: &str,
+        ids: RangeInclusive<u64>,
+        bytes: u64,
+    ) -> anyhow::Result<u64> {
+        if !self.has(list) {
+            return Ok(0);
+        }
+        self.with(|database, _| {
+            let transaction = database.begin_write()?;
+            let mut table = transaction.open_table(VALUES)?;
+            let (mut removed, mut last) = (Size::default(), *ids.start());
+            for row in table.range((list, *ids.start())..=(list, *ids.end()))? {
+                let (key, value) = row?;
+                removed.add(value.value());
+                last = key.value().1;
+                if removed.bytes >= bytes {
+                    break;
+                }
+            }
+            table.retain_in((list, *ids.start())..=(list, last), |_, _| false)?;
+            drop(table);
+            transaction.commit()?;
+            let mut sizes = self.lock_sizes();
+            if let Some(Size { count, bytes }) =
+                sizes.remove(list).filter(|size| size.count > removed.count)
+            {
+                sizes.insert(
+                    list.to_owned(),
+                    Size {
+                        count: count - removed.count,
+                        bytes: bytes - removed.bytes,
+                    },
+                );
+            }
+            Ok(removed.count)
+        })
+    }
+
+    /// After an error the file is opened again, which also repairs it.
+    fn with<T>(
+        &self,
+        work: impl FnOnce(&Database, &mut u64) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let File {
+            open,
+            is_usable,
+            last_id,
+        } = &mut *file;
+        let was_usable = std::mem::take(is_usable);
+        let open = match open {
+            Some(open) if was_usable => open,
+            Some(open) => open.reopen().map(|()| open)?,
+            None => open.insert(self.create()?),
+        };
+        if !was_usable {
+            self.count(open.database()?, last_id)?;
+        }
+        let outcome = work(open.database()?, last_id);
+        *is_usable = outcome.is_ok();
+        outcome
+    }
+
+    fn create(&self) -> anyhow::Result<DatabaseFile> {
+        let schema = Schema {
+            create_tables: |new| new.open_table(VALUES).map(drop),
+            insert: |new, table, key, value| insert_encoded(new, VALUES, (table, key, value)),
+        };
+        DatabaseFile::open(&self.path, self.names[0], self.names[1], 1..=1, schema)
+    }
+
+    fn count(&self, database: &Database, last_id: &mut u64) -> anyhow::Result<()> {
+        let mut sizes = BTreeMap::<String, Size>::new();
+        for row in database.begin_read()?.open_table(VALUES)?.iter()? {
+            let (key, value) = row?;
+            let (list, id) = key.value();
+            sizes.entry(list.to_owned()).or_default().add(value.value());
+            *last_id = id.max(*last_id);
+        }
+        *self.lock_sizes() = sizes;
+        Ok(())
+    }
+
+    fn lock_sizes(&self) -> MutexGuard<'_, BTreeMap<String, Size>> {
+        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Events that are sent one request after the other. A client's events are all in one group, which keeps their order.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use tokio::time::Instant;
+
+use super::endpoint::Failure;
+
+/// A batch takes no further event once its body has this size. Many servers refuse more than 1 MiB.
+const BODY_BYTES: usize = 512 << 10;
+
+#[derive(Debug)]
+pub(super) struct Item {
+    /// The offset in the buffer, or the id in the file of waiting events.
+    pub(super) position: u64,
+    /// A hash of the node, the offset and the entry, so it is the same after a restart.
+    pub(super) id: u128,
+    pub(super) client_id: Rc<str>,
+    pub(super) json: Bytes,
+}
+
+/// The failures of a group's first event.
+#[derive(Debug)]
+pub(super) struct Failing {
+    pub(super) last: Failure,
+    pub(super) count: u32,
+    pub(super) since: Instant,
+    /// How many requests the receiver had accepted at the first failure of this kind.
+    pub(super) accepted: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    pub(super) items: VecDeque<Item>,
+    pub(super) failing: Option<Failing>,
+}
+
+impl Group {
+    pub(super) fn failures(&self) -> u32 {
+        self.failing.as_ref().map_or(0, |failing| failing.count)
+    }
+
+    /// One group for each client. The first one keeps the failures.
+    pub(super) fn split(self) -> Vec<Self> {
+        let mut groups = by_client(self.items);
+        groups.sort_unstable_by_key(|group| group.items[0].position);
+        if let Some(first) = groups.first_mut() {
+            first.failing = self.failing;
+        }
+        groups
+    }
+}
+
+/// The request for the first of `items`: how many it has, its id and its body.
+pub(super) fn request<'a>(
+    items: impl Iterator<Item = &'a Item>,
+    batch: usize,
+) -> (usize, u128, Vec<u8>) {
+    let (mut count, mut id, mut body) = (0, 0, Vec::with_capacity(512));
+    for item in items.take(batch) {
+        if batch > 1 {
+            body.push(if count == 0 { b'[' } else { b',' });
+        }
+        body.extend_from_slice(&item.json);
+        (count, id) = (count + 1, id ^ item.id);
+        if body.len() >= BODY_BYTES {
+            break;
+        }
+    }
+    body.extend((batch > 1).then_some(b']'));
+    (count, id, body)
+}
+
+/// Clients share a group as long as it fits into one batch. The longest groups come first, since they take longest.
+pub(super) fn groups(items: Vec<Item>, batch: usize) -> Vec<Group> {
+    let mut clients = by_client(items);
+    clients.sort_unstable_by_key(|of| (Reverse(of.items.len()), of.items[0].position));
+    let mut groups: Vec<Group> = Vec::new();
+    for client in clients {
+        match groups.last_mut() {
+            Some(last) if last.items.len() + client.items.len() <= batch => {
+                last.items.extend(client.items)
+            }
+            _ => groups.push(client),
+        }
+    }
+    for group in &mut groups {
+        group
+            .items
+            .make_contiguous()
+            .sort_unstable_by_key(|item| item.position);
+    }
+    groups
+}
+
+pub(super) fn by_client(items: impl IntoIterator<Item = Item>) -> Vec<Group> {
+    let mut groups = HashMap::<_, Group>::default();
+    for item in items {
+        groups
+            .entry(item.client_id.clone())
+            .or_default()
+            .items
+            .push_back(item);
+    }
+    groups.into_values().collect()
+}

@@ -1,0 +1,234 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The events of clients for which a receiver fails while it takes those of others. They are tried again apart from the buffer.
+//!
+//! `waiting.redb` has one [list](crate::lists) for each such client. A value is an event's id in 16 bytes, big-endian, and then
+//! its JSON. A client's new events go behind its list for as long as it has one.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corqtt_platform::backoff::Backoff;
+use corqtt_platform::blocking::blocking;
+use corqtt_settings::WebhookSettings;
+use foldhash::{HashMap, HashSet};
+use futures_util::{StreamExt, stream};
+use tokio::sync::Notify;
+
+use super::courier::Courier;
+use super::group::{Failing, Group, Item};
+use crate::buffer::Throttle;
+use crate::lists::{ALL, Lists, Size};
+
+const CLIENTS_MAX: usize = 10_000;
+/// How many clients are tried at a time, and how much of each one's events is read at a time.
+const CLIENTS_AT_ONCE: usize = 16;
+const PAGE: Size = Size {
+    count: u64::MAX,
+    bytes: 256 << 10,
+};
+/// A rejected event is judged by those behind it, so its page has more.
+const REJECTED_PAGE: Size = Size {
+    bytes: 2 << 20,
+    ..PAGE
+};
+/// How long one client catches up before all have their turn again.
+const TURN_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff {
+    min: Duration::from_secs(1),
+    max: Duration::from_secs(5),
+};
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    lists: Arc<Lists>,
+    added: Notify,
+    errors: Mutex<Throttle>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The clients whose events arrive again.
+    recovered: HashSet<String>,
+    failing_since: Option<Instant>,
+}
+
+impl Waiting {
+    pub(super) fn open(directory: &Path) -> anyhow::Result<Self> {
+        let names = ["the file of a webhook's waiting events", "buffer.path"];
+        Ok(Self {
+            lists: Arc::new(Lists::open(directory.join("waiting.redb"), names)?),
+            added: Notify::new(),
+            errors: Mutex::default(),
+            progress: Mutex::default(),
+        })
+    }
+
+    pub(super) fn clients(&self) -> usize {
+        self.lists.len()
+    }
+
+    pub(super) fn failing_clients(&self) -> usize {
+        self.clients()
+            .saturating_sub(self.progress().recovered.len())
+    }
+
+    pub(super) fn failing_secs(&self) -> u64 {
+        self.progress()
+            .failing_since
+            .map_or(0, |since| since.elapsed().as_secs())
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.lists.bytes()
+    }
+
+    pub(super) fn has(&self, client_id: &str) -> bool {
+        self.lists.has(client_id)
+    }
+
+    /// Takes over groups of one client each. False if there is no room for them.
+    pub(super) async fn add(&self, groups: &[Group], settings: &WebhookSettings) -> bool {
+        let items = || groups.iter().flat_map(|group| &group.items);
+        let bytes: u64 = items()
+            .map(|item| (size_of::<u128>() + item.json.len()) as u64)
+            .sum();
+        if self.bytes() + bytes > settings.disk_bytes || self.clients() > CLIENTS_MAX {
+            return false;
+        }
+        let value = |item: &Item| {
+            (
+                item.client_id.to_string(),
+                [&item.id.to_be_bytes(), &*item.json].concat(),
+            )
+        };
+        let values: Vec<_> = items().map(value).collect();
+        let is_added = self
+            .on_disk(move |lists| lists.append(&values))
+            .await
+            .is_some();
+        self.added.notify_one();
+        is_added
+    }
+
+    /// Never returns.
+    pub(super) async fn retry(&self, courier: &Courier<'_>) {
+        let (failing, mut fruitless_rounds) = (&RefCell::new(HashMap::default()), 0);
+        loop {
+            while self.clients() == 0 {
+                self.added.notified().await;
+                fruitless_rounds = 0;
+            }
+            self.progress()
+                .failing_since
+                .get_or_insert_with(Instant::now);
+            stream::iter(self.lists.sizes().into_keys())
+                .for_each_concurrent(CLIENTS_AT_ONCE, |client_id| async move {
+                    let earlier = failing.borrow_mut().remove(&client_id);
+                    let still = self.send(courier, &client_id, earlier).await;
+                    if still.is_some() || !self.has(&client_id) {
+                        self.progress().recovered.remove(&client_id);
+                    }
+                    failing
+                        .borrow_mut()
+                        .extend(still.map(|still| (client_id, still)));
+                })
+                .await;
+            if self.failing_clients() == 0 {
+                self.progress().failing_since = None;
+            } else if self.progress().recovered.is_empty() {
+                courier.pause(BACKOFF.pause(fruitless_rounds), true).await;
+                fruitless_rounds = fruitless_rounds.saturating_add(1);
+            }
+        }
+    }
+
+    /// Sends a client's events until none is left, one fails, or its turn ends.
+    async fn send(
+        &self,
+        courier: &Courier<'_>,
+        client_id: &str,
+        failing: Option<Failing>,
+    ) -> Option<Failing> {
+        let (mut group, shared_id) = (
+            Group {
+                failing,
+                ..Group::default()
+            },
+            Rc::<str>::from(client_id),
+        );
+        let began = Instant::now();
+        while group.items.is_empty() && began.elapsed() < TURN_MAX {
+            let (list, is_rejected) = (
+                client_id.to_owned(),
+                group
+                    .failing
+                    .as_ref()
+                    .is_some_and(|of| of.last.is_rejection()),
+            );
+            let read = move |lists: &Lists| {
+                let mut values = lists.read(&list, ALL, PAGE)?;
+                if let Some((last, _)) = values.last().filter(|_| is_rejected) {
+                    values.append(&mut lists.read(&list, last + 1..=u64::MAX, REJECTED_PAGE)?);
+                }
+                Ok(values)
+            };
+            let values = self.on_disk(read).await?;
+            let (first, last) = (values.first()?.0, values.last()?.0);
+            group
+                .items
+                .extend(values.into_iter().filter_map(|(position, value)| {
+                    let id = u128::from_be_bytes(*value.first_chunk()?);
+                    let json = Bytes::from(value).slice(size_of::<u128>()..);
+                    Some(Item {
+                        position,
+                        id,
+                        client_id: shared_id.clone(),
+                        json,
+                    })
+                }));
+            courier.advance(&mut group, || 0).await;
+            if group.items.is_empty() {
+                self.progress().recovered.insert(client_id.to_owned());
+            }
+            let (list, done) = (
+                client_id.to_owned(),
+                first..=group.items.front().map_or(last, |next| next.position - 1),
+            );
+            if !done.is_empty() {
+                self.on_disk(move |lists| lists.remove(&list, done, u64::MAX))
+                    .await?;
+            }
+        }
+        group.failing
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Lists) -> anyhow::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let lists = self.lists.clone();
+        let outcome = blocking(move || work(&lists)).await;
+        if outcome.is_err() {
+            self.progress().recovered.clear();
+        }
+        if let Err(error) = &outcome
+            && self
+                .errors
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .is_due()
+        {
+            log::error!(error = format!("{error:#}"); "a webhook cannot use its disk, so a failing client holds up the others; check the free space of buffer.path");
+        }
+        outcome.ok()
+    }
+}

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The diagnosis names the cause when a subscriber that looks well misses messages."""
+
+import contextlib
+
+import pytest
+
+from api.routes import eventually
+from cluster.sessions import leave
+from harness import V5, V311, wire
+from harness.http import Api
+
+
+@pytest.fixture
+def connect():
+    with contextlib.ExitStack() as stack:
+
+        def subscriber(broker, name, topic_filter="t", version=V5, **settings):
+            made = stack.enter_context(contextlib.closing(wire.opened(broker, version, name, **settings)[0]))
+            made.subscribe(topic_filter, 1)
+            return made
+
+        yield subscriber
+
+
+def causes(broker, name):
+    found = Api(broker).get("/api/v1/client", id=name)["findings"]
+    return {each["cause"]: each["text"] for each in found if each["severity"] != "info"}
+
+
+@pytest.mark.parametrize(
+    ("version", "settings", "step"),
+    [(V311, {}, "Clean Session"), (V5, {}, "Clean Start"), (V5, {"clean": False}, "Set a Session Expiry Interval")],
+)
+def test_a_session_that_did_not_outlive_its_connection(spawn, connect, version, settings, step):
+    broker = spawn()
+    for visit in range(2):
+        client = connect(broker, "c", version=version, **settings)
+        Api(broker).post("/api/v1/mqtt/message", {"topic_name": "t"})
+        client.expect_message()
+        found = causes(broker, "c")
+        assert list(found) == ["session-not-kept" if visit else "none"]
+        leave(client)
+    assert step in found["session-not-kept"]
+
+
+def test_a_member_that_sticky_starves(spawn, connect):
+    broker = spawn(conf="mqtt: {shared: {strategy: sticky}}")
+    first = connect(broker, "first", "$share/g/t")
+    for _ in range(2):
+        Api(broker).post("/api/v1/mqtt/message", {"topic_name": "t"})
+        first.expect_message()
+        connect(broker, "second", "$share/g/t", **wire.persistent(V5))
+    found = causes(broker, "second")
+    assert "sticky gives all messages to one member" in found["group-strategy"]
+    assert "nothing-matched" not in found
+
+
+def test_messages_that_have_expired(spawn, connect):
+    broker = spawn()
+    leave(connect(broker, "c", **wire.persistent(V5)))
+    sent = Api(broker).get("/api/v1/mqtt/stat/overall")["time"]
+    Api(broker).post("/api/v1/mqtt/message", {"topic_name": "t", "qos": 1, "properties": {"message_expiry": 1}})
+    eventually(lambda: Api(broker).get("/api/v1/mqtt/stat/overall")["time"], lambda now: now > sent + 2, "it has expired")
+    connect(broker, "c", **wire.persistent(V5))
+    found = causes(broker, "c")
+    assert (list(found), "Message Expiry Interval" in found["dropped"]) == (["dropped"], True)
