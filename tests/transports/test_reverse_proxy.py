@@ -9,6 +9,7 @@ import subprocess
 import pytest
 import yaml
 
+from api.routes import eventually
 from auth.service import Service
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
@@ -163,9 +164,9 @@ def test_behind_nginx_each_client_has_its_own_limit_of_connections(spawn, tmp_pa
             second.send(connect(V5, unique("r")))
             second.expect_closed()
         broker.await_line("connections-per-ip", "last=127.0.0.2:0")
-        mark = broker.log_mark()
         clients[0].close()
-        broker.await_line("client disconnected", since=mark)
+        # the log line comes before the connection is released
+        eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 2, "two connections are left")
         assert logged_remote(broker, upgrade(front, source="127.0.0.2")) == "127.0.0.2:0"
 
 
