@@ -13,10 +13,11 @@ from harness import V5
 from harness.http import Api
 
 BOTH = rule("#", "both", 2)
+PAUSES = pytest.param(signal.SIGSTOP, marks=pytest.mark.full)
 ROUNDS = int(os.environ.get("CORQTT_TEST_ROUNDS", "1"))
 
 
-@pytest.mark.parametrize("transport", ["tcp", "mtls", "ws"])
+@pytest.mark.parametrize("transport", ["tcp", *(pytest.param(each, marks=pytest.mark.full) for each in ("mtls", "ws"))])
 def test_the_link_is_cut_the_remote_restarts_and_the_site_is_killed(bed, kind, version, transport):
     remote = bed.broker(kind, transport)
     link = bed.link(remote, round_trip=0.004)
@@ -54,7 +55,7 @@ def test_a_fallback_serves_until_the_first_address_is_back(bed):
         traffic.verify()
 
 
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP], ids=["dies", "stops", "pauses"])
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM, PAUSES], ids=["dies", "stops", "pauses"])
 def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
     remote = bed.broker("mosquitto")
     name, running, others = three_nodes(

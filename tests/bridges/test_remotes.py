@@ -112,7 +112,7 @@ def test_a_site_with_a_clean_session_keeps_its_changes_and_gets_those_of_the_hub
     assert retained(bed, site, "t/#") == retained(bed, remote, "t/#") == {"t/changed": b"new", "t/theirs": b"new"}
 
 
-@pytest.mark.parametrize("direction", ["out", "in", "both"])
+@pytest.mark.parametrize("direction", ["out", *(pytest.param(each, marks=pytest.mark.full) for each in ("in", "both"))])
 def test_a_loop_of_two_brokers_is_named_and_damped(bed, direction):
     brokers = [bed.broker(), bed.broker()]
     for at, broker in enumerate(brokers):

@@ -18,6 +18,7 @@ use corqtt_shards::BridgeSession;
 use super::deadlines::{Awaited, Missed};
 use super::flow::{BYTES_MAX, Blame, Flow, Sink};
 use super::handshake::state_message;
+use super::host::Host;
 use super::letters::{self, Resend};
 use super::limits::Limits;
 use super::link::Link;
@@ -30,7 +31,6 @@ use super::requests::Retries;
 use super::retained::Resync;
 use super::status::{Status, no_room};
 use super::subscriptions::Subscriptions;
-use super::task::Host;
 
 /// The session sends ahead of the remote's window, so that its commits overlap with the round trip.
 const LOCAL_WINDOW_MIN: usize = 64;

@@ -4,16 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::Proposer;
-use corqtt_events::dead_letters::DeadLetters;
-use corqtt_port::mailbox::Sender;
+use corqtt_platform::backoff::Backoff;
 use corqtt_settings::bridges::MqttBridgeSettings;
-use corqtt_shards::{Admission, Probe};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::dial::Dialer;
 use super::driver::{Driver, Order};
+use super::host::Host;
 use super::letters::Resend;
 use super::local::Local;
 use super::placement::Placement;
@@ -24,16 +22,13 @@ const STANDBY_POLL: Duration = Duration::from_millis(100);
 /// The least time between two local connections.
 const LOCAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// What bridges need of their node.
-pub struct Host {
-    pub probes: Vec<Sender<Probe>>,
-    /// The index of the shard that owns a client id.
-    pub owner: Box<dyn Fn(&str) -> usize + Send + Sync>,
-    pub cluster: Option<Proposer>,
-    pub admission: Arc<Admission>,
-    pub topic_levels_max: Option<u16>,
-    pub dead_letters: Arc<DeadLetters>,
-}
+/// While a slow hand-over runs, the session looks vacant. Without this, the nodes would keep taking it from each other.
+const AFTER_CONTENTION: Backoff = Backoff {
+    min: Duration::from_secs(2),
+    max: Duration::from_secs(16),
+};
+/// Attempts that lie further apart are no contention.
+const CONTENTION_SPAN: Duration = Duration::from_secs(60);
 
 pub(super) struct Task {
     pub(super) host: Arc<Host>,
@@ -44,9 +39,34 @@ pub(super) struct Task {
     pub(super) left_open: LeftOpen,
 }
 
+/// This node's recent attempts to open the session.
+#[derive(Default)]
+struct Attempts {
+    count: u32,
+    last: Option<Instant>,
+}
+
+impl Attempts {
+    fn recent(&self) -> u32 {
+        self.last
+            .filter(|at| at.elapsed() < CONTENTION_SPAN)
+            .map_or(0, |_| self.count)
+    }
+
+    fn note(&mut self) {
+        (self.count, self.last) = (self.recent().saturating_add(1), Some(Instant::now()));
+    }
+
+    fn extra_delay(&self) -> Duration {
+        self.recent()
+            .checked_sub(1)
+            .map_or(Duration::ZERO, |earlier| AFTER_CONTENTION.pause(earlier))
+    }
+}
+
 impl Task {
     pub(super) async fn run(mut self) {
-        let mut vacant_since = None;
+        let (mut vacant_since, mut attempts) = (None, Attempts::default());
         loop {
             let Order::Run(settings) = self.orders.borrow_and_update().clone() else {
                 return self.status.settle();
@@ -64,8 +84,13 @@ impl Task {
                     vacant_since = None;
                     self.status.stand_by();
                 }
-                (Some(broker_id), Some(delay)) => {
+                (Some(broker_id), Some(mut delay)) => {
+                    // the holder needs no hand-over
+                    if !delay.is_zero() {
+                        delay += attempts.extra_delay();
+                    }
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
+                        attempts.note();
                         pause = self.serve(settings, placement, broker_id).await;
                         vacant_since = None;
                     }

@@ -3,6 +3,7 @@
 
 import base64
 import json
+import threading
 import time
 from types import SimpleNamespace
 
@@ -17,7 +18,7 @@ from soak.clients import Source
 from soak.faults import FAULTS, Trait
 from soak.features import Feature
 
-RATE, SPELL_EVERY_SECONDS = 4, 5
+RATE, SPELL_EVERY_SECONDS, READ_EVERY_SECONDS = 4, 5, 3
 # events that come this soon after their node's start may be from before it, when a crash may lose them
 REPLAY_SECONDS = 30
 
@@ -30,6 +31,8 @@ class Unruly(Feature):
         self._moods = [Moods(soak.plan.seed, seconds, count, is_http=is_http) for is_http in (False, True)]
         # the messages that the remote has not taken at once, and each node's process with the time of its start
         self._troubled, self._starts = set(), {}
+        self._lettered, self._is_over = set(), threading.Event()
+        testbed.callback(self._is_over.set)
         with testbed.inside(testbed.services_place):
             self._remote = Remote(V5, self._judge, testbed.services_host)
             self._receiver, self._twin = (Receiver(host=testbed.services_host).open() for _ in range(2))
@@ -63,9 +66,11 @@ class Unruly(Feature):
             self._has_begun = True
             for moods in self._moods:
                 moods.start()
+            threading.Thread(target=self._keep_reading_letters, daemon=True).start()
 
     def end(self):
         self.tick(time.monotonic())
+        self._is_over.set()
         for moods in self._moods:
             moods.stop()
 
@@ -77,10 +82,19 @@ class Unruly(Feature):
                 yield from (base64.b64decode(letter["payload_base64"]) for letter in (page["items"] if status == 200 else ()))
                 start = page["next"] if status == 200 else None
 
+    def _read_letters(self):
+        self._lettered.update([key_of(SimpleNamespace(payload=payload)) for payload in self._letters("bridge/unruly")])
+
+    def _keep_reading_letters(self):
+        """Dead letters have no copies, so they are read before a fault can destroy their disk."""
+        while not self._is_over.wait(READ_EVERY_SECONDS):
+            self._read_letters()
+
     def pending(self):
+        self._read_letters()
         there = {key_of(message) for message in self._remote.messages if message.topic.startswith("far/")}
-        there |= {key_of(SimpleNamespace(payload=payload)) for payload in self._letters("bridge/unruly")}
-        # dead letters have no copies
+        there |= self._lettered
+        # a disk may be lost between two readings
         has_lost_disk = any(Trait.DESTROYS in FAULTS[name].traits for name in +self.soak.faults)
         if missing := self._source.acknowledged.keys() - there - (self._troubled if has_lost_disk else set()):
             yield f"the unruly remote lacks {len(missing)} messages, from {min(missing)} on"

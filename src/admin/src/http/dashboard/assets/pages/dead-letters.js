@@ -86,7 +86,7 @@ async function update(signal) {
   const chosen = sources.find(({ source, node }) => source === parameter('source') && node === parameter('node'));
   const shown = chosen ?? sources.at(0);
   find('#letters').hidden = !shown;
-  if (!shown) return;
+  if (!shown) return fillTable(find('#letters'), [], '');
   const selection = { source: shown.source, node: shown.node };
   /** @type {{items: Letter[], next: number | null}} */
   const page = await get(`${ROUTE}/messages`, { ...selection, from: chosen && parameter('from') }, signal);
