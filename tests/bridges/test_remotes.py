@@ -144,7 +144,7 @@ def test_a_forbidden_topic_holds_up_no_other_and_its_messages_can_be_sent_again(
     assert await_problem(site, "the bridge hub has dead letters")["page"] == "dead-letters"
     Api(site).request("GET", LETTERS).expect(401)
 
-    site.kill()
+    site.stop()
     site.start()
     report(site)
     admin = log_in(site)
