@@ -13,6 +13,7 @@ from cluster.losses import fill
 from cluster.sessions import admitted, resumed, sleeper
 from damage.load import LIMITS, store_queues
 from harness import V5, Deadline
+from harness.broker import resident_bytes
 from harness.redis import store_flags
 from harness.slow_disk import preload
 from harness.wire import opened, properties
@@ -58,6 +59,20 @@ def test_the_room_of_a_backlog_comes_back_although_small_messages_lie_between(sp
     while disk_bytes(tmp_path) > 64 * MIB or broker.metric("corqtt_store_full"):
         deadline.pause()
     assert resumed(broker, V5, small).expect_message().payload == BODY[:500]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("store", ["fjall", "redb"])
+def test_an_idle_store_frees_the_room_of_a_small_backlog_too(spawn, tmp_path, store):
+    broker = spawn(conf=yaml.safe_dump({"mqtt": LIMITS}), arguments=store_flags(store, tmp_path))
+    client_id, (publisher, _) = sleeper(broker, "large"), opened(broker)
+    for _ in range(24 * MIB // len(BODY)):
+        assert publisher.publish("large", BODY, qos=1).reason == 0
+    admitted(broker, V5, client_id, clean=True)[0].close()
+
+    deadline = Deadline("the room and the memory come back", 60)
+    while disk_bytes(tmp_path) > 8 * MIB or resident_bytes(broker.process.pid, "RssAnon") > 20 * MIB:
+        deadline.pause()
 
 
 @pytest.fixture

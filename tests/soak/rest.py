@@ -42,6 +42,12 @@ def descriptors_of(pid):
     return sum(each.parent.name not in ("tables", "blobs") for each in files)
 
 
+def disk_of(node):
+    """Without the stores beyond its third, each of which counts as an average one. Among five nodes, copies spread unevenly."""
+    stores = len(list(node.data.glob("store/replicas/*")))
+    return shutil.disk_usage(node.disk).used * 3 // max(stores, 3)
+
+
 def largest_directories(root):
     sizes = collections.Counter()
     for path in root.rglob("*"):
@@ -60,7 +66,7 @@ def measure(testbed):
         pid = node.process.pid
         cpu = (cpu_ns(pid) - cpu_before) / 1e9 / (time.monotonic() - began)
         descriptors = descriptors_of(pid) - node.metric("clients_connected")
-        usages.append((cpu, resident_bytes(pid, "RssAnon"), descriptors, shutil.disk_usage(node.disk).used))
+        usages.append((cpu, resident_bytes(pid, "RssAnon"), descriptors, disk_of(node)))
         with node.log.open(errors="replace") as log:
             log.seek(log_before)
             if line := log.readline():
@@ -74,7 +80,7 @@ def unrest(testbed, first):
     signs = [f"{name} still logs: {line}" for name, line in logged.items()]
     signs += [f"{name} is above {most}: {usage}" for name, most in vars(first.near).items() if getattr(usage, name) > most]
     for node in testbed.members:
-        if shutil.disk_usage(node.disk).used > first.near.disk:
+        if disk_of(node) > first.near.disk:
             signs.append(f"{node.name} has these MiB on its disk: {largest_directories(node.data)}")
         if (answer := node.ask("/readyz?copies=complete"))[0] != 200 or answer[1]["store"] != "ok":
             signs.append(f"{node.name} is not ready: {answer}")

@@ -22,6 +22,7 @@ mod damage;
 mod dropper;
 mod engine;
 mod fjall;
+mod idle;
 pub mod import;
 mod index;
 mod key;

@@ -12,6 +12,7 @@ use corqtt_port::integrity::{DamageFlag, Scan};
 use fjall::{AbstractTree, Database, Keyspace};
 
 use crate::engine::{Result, Row, Table};
+use crate::idle::{self, Idleness};
 use crate::reserve::{RESERVE_BYTES, Reserve};
 
 /// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
@@ -40,6 +41,7 @@ pub(super) struct Reclaimer {
     /// The bytes committed since `busy_at`, and when a memtable's worth was last complete.
     written_bytes: u64,
     busy_at: Instant,
+    idleness: Idleness,
     /// Rows outside the meta table may have changed since the last round began.
     is_behind: bool,
     /// The tables that this round has yet to compact. The largest is at the end, and is compacted first.
@@ -59,6 +61,7 @@ impl Reclaimer {
             removed_rows: [0; BULK_TABLES.len()],
             written_bytes: 0,
             busy_at: Instant::now(),
+            idleness: Idleness::new(),
             is_behind: true,
             left: Vec::new(),
             thread: None,
@@ -80,6 +83,7 @@ impl Reclaimer {
     pub(super) fn count(&mut self, (table, key, value): Row<'_>) {
         // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
         self.is_behind |= table != Table::Meta;
+        self.idleness.count((table, key, value));
         self.written_bytes +=
             (MEMTABLE_ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len)) as u64;
         if value.is_none()
@@ -111,6 +115,7 @@ impl Reclaimer {
         self.thread.is_some()
             || !self.left.is_empty()
             || self.is_behind && garbage >= GARBAGE_BYTES_MIN.max(bytes / GARBAGE_PART)
+            || self.is_behind && self.idleness.is_idle() && is_worth_tidying(keyspaces, garbage)
     }
 
     /// Takes the next step of a round, or begins one. Does not wait.
@@ -123,6 +128,9 @@ impl Reclaimer {
             let is_busy = self.busy_at.elapsed() < took;
             self.rests_until = now + took * if is_busy { BUSY_PAUSES } else { 1 };
             self.left.extend(again);
+            if self.left.is_empty() && self.idleness.is_idle() {
+                corqtt_platform::memory::trim();
+            }
             return Ok(release_files(database, keyspaces)?);
         }
         let is_flushed = |keyspace: &Keyspace| keyspace.sealed_memtable_count() == 0;
@@ -182,6 +190,13 @@ impl Reclaimer {
             }
         }
     }
+}
+
+/// Whether an idle engine begins a round. That frees the memtables too, but compacts all tables, however large.
+fn is_worth_tidying(keyspaces: &[Keyspace], garbage: u64) -> bool {
+    let memtables = keyspaces.iter().map(|of| of.tree.active_memtable().size());
+    let bytes: u64 = keyspaces.iter().map(Keyspace::disk_space).sum();
+    garbage + memtables.sum::<u64>() >= idle::GARBAGE_BYTES_MIN.max(bytes / GARBAGE_PART)
 }
 
 /// Copies a table without its deleted rows. Returns whether it has changed the stale blobs, and has left some.

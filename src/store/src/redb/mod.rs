@@ -33,6 +33,7 @@ use super::engine::{
     Each, EachRow, Engine, EngineError, Reader, Result, Revoker, Row, Rows, Salvaged, Snapshot,
     Span, SpanRows, Table, Walk, probe,
 };
+use super::idle::{self, Idleness};
 use editor::Editor;
 
 /// The size of one read-ahead request. The kernel may ignore what exceeds the disk's `read_ahead_kb`.
@@ -65,6 +66,7 @@ pub(crate) struct Redb {
     used_bytes: u64,
     /// The free space that the last compaction has left in the file.
     free_bytes_compacted: u64,
+    idleness: Idleness,
     /// The restore is over.
     serves: bool,
     /// Verify all pages when the database is opened.
@@ -237,6 +239,7 @@ impl Redb {
             revoker: Revoker::default(),
             used_bytes: 0,
             free_bytes_compacted: 0,
+            idleness: Idleness::new(),
             serves: false,
             checks,
             budget,
@@ -377,7 +380,11 @@ impl Engine for Redb {
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _durable: bool) -> Result<()> {
         self.reader.take();
-        match self.shared.with(|database| self.write(database, rows)) {
+        let mut idleness = self.idleness;
+        let rows = &mut rows.inspect(|row| idleness.count(*row));
+        let written = self.shared.with(|database| self.write(database, rows));
+        self.idleness = idleness;
+        match written {
             Ok(used_bytes) => {
                 self.used_bytes = used_bytes;
                 Ok(())
@@ -441,8 +448,12 @@ impl Engine for Redb {
     }
 
     fn has_garbage(&self) -> bool {
+        let least = match self.idleness.is_idle() {
+            true => idle::GARBAGE_BYTES_MIN,
+            false => GARBAGE_BYTES_MIN,
+        };
         self.used_bytes <= COMPACTED_BYTES_MAX
-            && self.free_bytes() >= GARBAGE_BYTES_MIN + self.free_bytes_compacted
+            && self.free_bytes() >= least + self.free_bytes_compacted
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
@@ -454,6 +465,7 @@ impl Engine for Redb {
                 self.close();
                 self.ready()?;
             }
+            corqtt_platform::memory::trim();
         }
         Ok(())
     }
