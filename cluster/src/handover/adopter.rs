@@ -253,6 +253,8 @@ impl Adopter {
 
     /// Queues the messages that the store has yet to deliver, except superseded wills.
     async fn settle(&self) -> Outcome<()> {
+        // the store takes a session that it still has for the client's current one
+        self.release().await?;
         let exchange = self.node.holder.exchange.clone();
         let settle = self.with(move |store, targets| {
             let dropped = store.drop_wills(&|id| exchange.is_superseded(id))?;
@@ -512,9 +514,8 @@ impl Adopter {
         for member in awaited.iter().copied().chain([self.node.proposer.me()]) {
             outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
-        if unsettled > 0 {
-            self.settle().await?;
-        }
+        // also without new pages, since late messages may have waited for the end of a hand-over
+        self.settle().await?;
         outcome?;
         Ok(self
             .node
@@ -556,7 +557,6 @@ impl Adopter {
     pub(super) fn deliver_all_to(&self, to: NodeId, index: u64) -> BoxFuture<'_, Outcome<()>> {
         Box::pin(async move {
             self.node.proposer.applied_here(index).await;
-            self.release().await?;
             self.settle().await?;
             self.deliver_to(to).await
         })

@@ -29,7 +29,7 @@ use super::orphan_queues::OrphanedQueues;
 use super::peers::{self, WatermarkRow};
 use super::queues::{Item as QueueItem, Part};
 use super::redis::Redis;
-use super::restore::{IdleStore, RestoreCounts};
+use super::restore::IdleStore;
 use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
 use super::writer::ADOPTABLE_ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, paging, reads, stored_number};
@@ -78,6 +78,8 @@ pub(super) struct AdoptedStore {
     /// receivers can drop duplicates.
     stream: u64,
     last_number: u64,
+    /// The clients whose sessions this adoption has copied or is ending. Whether they stay in this store is still open.
+    leaving: BTreeSet<String>,
 }
 
 impl AdoptedStore {
@@ -92,6 +94,7 @@ impl AdoptedStore {
             queues: OrphanedQueues::new(node, limits.page_bytes_max),
             stream: corqtt_platform::random::draw().context("no random numbers")?,
             last_number: 0,
+            leaving: BTreeSet::new(),
         }))
     }
 
@@ -169,7 +172,7 @@ impl AdoptedStore {
                         ops.push(self.pass_on(message, &group, targets));
                     }
                     (Some(message), None, Some(client_id)) => {
-                        self.relay(message, client_id, targets, &mut ops)
+                        self.relay(message, client_id, targets, &mut ops)?;
                     }
                     _ => continue,
                 }
@@ -193,6 +196,7 @@ impl AdoptedStore {
         fate: Fate,
         targets: &ForwardTargets,
     ) -> io::Result<Vec<Op>> {
+        self.leaving.insert(client_id.to_owned());
         let queue = QueueName::Session(client_id.into());
         let record = reads::record(&*self.store.engine, &queue)?;
         let mut ops = Vec::new();
@@ -250,13 +254,81 @@ impl AdoptedStore {
         }))
     }
 
+    fn has_session(&self, client_id: &str) -> Result<bool> {
+        Ok(self
+            .store
+            .engine
+            .get(Table::Sessions, client_id.as_bytes())?
+            .is_some())
+    }
+
+    /// Whether the client's session is still to be copied from this store. No member could take a message for it.
+    fn is_at_home(&self, client_id: &str) -> Result<bool> {
+        Ok(!self.leaving.contains(client_id) && self.has_session(client_id)?)
+    }
+
+    /// An intent record that treats the dead node as having a single shard.
+    fn intent(&mut self, message: Arc<Message>, only: Option<Arc<str>>) -> IntentRecord {
+        IntentRecord {
+            id: self.next_message_id(),
+            message,
+            publisher: 0,
+            shards: 1,
+            plain: 1,
+            of: 1,
+            groups: Vec::new(),
+            retained: None,
+            index: 0,
+            only,
+        }
+    }
+
+    fn forwarding_records(&self) -> Result<Vec<ForwardingRecord>> {
+        let mut all = Vec::new();
+        read_all(
+            &*self.store.engine,
+            Table::ForwardingRecords,
+            &[],
+            |key, value| {
+                all.push(peers::forwarding_record(key, value)?);
+                Result::Ok(())
+            },
+        )?;
+        Ok(all)
+    }
+
+    /// Relays the records' late messages, except for the sessions that are leaving: those hand-overs may still fail.
+    fn relay_late(&mut self, targets: &ForwardTargets) -> Result<()> {
+        for mut record in self.forwarding_records()? {
+            if record.late.is_empty() || self.leaving.contains(&*record.client_id) {
+                continue;
+            }
+            let mut ops = Vec::new();
+            for message in std::mem::take(&mut record.late) {
+                self.relay(message, &record.client_id, targets, &mut ops)?;
+            }
+            ops.push(Op::Tenure(Box::new(record)));
+            self.commit(ops)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a message to one client's session: in this store, or else at whichever member has it.
     fn relay(
         &mut self,
         message: Arc<Message>,
         client_id: &str,
         targets: &ForwardTargets,
         ops: &mut Vec<Op>,
-    ) {
+    ) -> Result<()> {
+        if self.is_at_home(client_id)? {
+            let owed = Box::new(self.intent(message, Some(client_id.into())));
+            ops.push(Op::Owed {
+                publisher: None,
+                owed,
+            });
+            return Ok(());
+        }
         let entry = OutboxEntry {
             plain: true,
             only: Some(client_id.into()),
@@ -269,6 +341,7 @@ impl AdoptedStore {
             }))
         };
         ops.extend(targets.members.iter().map(each));
+        Ok(())
     }
 
     fn session(&mut self, client_id: &str, after: u64) -> io::Result<Option<SessionCopy>> {
@@ -310,6 +383,30 @@ impl AdoptedStore {
         Ok(Some(copy))
     }
 
+    fn stored_filters(&self, client_id: &str) -> io::Result<Option<Vec<Filter>>> {
+        let engine = &*self.store.engine;
+        if !self.has_session(client_id)? {
+            return Ok(None);
+        }
+        let (prefix, mut filters) = (client_key(client_id, &[]), Vec::new());
+        read_all(engine, Table::Subscriptions, &prefix, |key, value| {
+            let row: SubscriptionRow = decode(value)?;
+            let options = row.options()?;
+            filters.push(Filter {
+                filter: rows::text(&key[prefix.len()..])?.into(),
+                subscription: Subscription {
+                    qos: options.qos,
+                    no_local: options.no_local,
+                    retain_as_published: options.retain_as_published,
+                    id: NonZeroU32::new(row.id),
+                },
+                wants_retained: options.retain_handling == RetainHandling::Send,
+            });
+            Result::Ok(())
+        })?;
+        Ok(Some(filters))
+    }
+
     /// A forwarding record for the client, from the Raft index at which its last record ends (0 without one) up to
     /// `until`. `None` if that range is empty.
     fn forwarding_record(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
@@ -323,7 +420,7 @@ impl AdoptedStore {
                 Result::Ok(())
             },
         )?;
-        let filters = self.filters(client_id)?.unwrap_or_default();
+        let filters = self.stored_filters(client_id)?.unwrap_or_default();
         let filters = filters.iter().map(|of| (&*of.filter, of.subscription));
         let record = ForwardingRecord::new(client_id.into(), since..until, filters);
         Ok((since < until).then(|| Op::Tenure(Box::new(record))))
@@ -354,7 +451,11 @@ impl OrphanedStore for AdoptedStore {
         for (client_id, epoch, fate) in sessions {
             ops.extend(self.ending(client_id, *epoch, *fate, targets)?);
         }
-        Ok(self.commit(ops)?)
+        self.commit(ops)?;
+        for (client_id, ..) in sessions {
+            self.leaving.remove(client_id);
+        }
+        Ok(())
     }
 
     fn receive(&mut self, mut batch: Batch, targets: &ForwardTargets) -> io::Result<()> {
@@ -399,19 +500,11 @@ impl OrphanedStore for AdoptedStore {
                 ops.push(self.pass_on(message.clone(), group, targets));
             }
             if publish.plain {
-                // the intent record treats the dead node as having a single shard
                 let will_id = publish.will();
                 let intent = IntentRecord {
-                    id: self.next_message_id(),
-                    message,
                     publisher: publish.publisher,
-                    shards: 1,
-                    plain: 1,
-                    of: 1,
-                    groups: Vec::new(),
-                    retained: None,
                     index: publish.index,
-                    only: publish.label.and_then(|label| label.only.clone()),
+                    ..self.intent(message, publish.label.and_then(|label| label.only.clone()))
                 };
                 ops.push(Op::Owed {
                     publisher: None,
@@ -427,9 +520,13 @@ impl OrphanedStore for AdoptedStore {
     }
 
     fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()> {
+        // a failed hand-over leaves a forwarding record beside its session, and so does a session that has come back
+        let mut at_home = BTreeSet::new();
+        for ForwardingRecord { client_id, .. } in self.forwarding_records()? {
+            at_home.extend(self.is_at_home(&client_id)?.then(|| client_id.to_string()));
+        }
         let hash_seed = self.store.hash_seed;
-        self.idle()
-            .replay_intents(hash_seed, &mut RestoreCounts::default())?;
+        self.idle().replay_orphaned_intents(hash_seed, &at_home)?;
         for (queue, record) in self.idle().unnamed_queues()? {
             if let Some(rest) = &record.rest {
                 let range = record.range();
@@ -448,52 +545,15 @@ impl OrphanedStore for AdoptedStore {
                 self.commit_with(None, &[QueueOp::Discard(queue)])?;
             }
         }
-        let mut late = Vec::new();
-        read_all(
-            &*self.store.engine,
-            Table::ForwardingRecords,
-            &[],
-            |key, value| {
-                late.extend(
-                    Some(peers::forwarding_record(key, value)?)
-                        .filter(|record| !record.late.is_empty()),
-                );
-                Result::Ok(())
-            },
-        )?;
-        for mut record in late {
-            let mut ops = Vec::new();
-            for message in std::mem::take(&mut record.late) {
-                self.relay(message, &record.client_id, targets, &mut ops);
-            }
-            ops.push(Op::Tenure(Box::new(record)));
-            self.commit(ops)?;
-        }
-        Ok(())
+        self.relay_late(targets)?;
+        // for what was relayed to the sessions in this store
+        Ok(self.idle().replay_orphaned_intents(hash_seed, &at_home)?)
     }
 
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>> {
-        let engine = &*self.store.engine;
-        if engine.get(Table::Sessions, client_id.as_bytes())?.is_none() {
-            return Ok(None);
-        }
-        let (prefix, mut filters) = (client_key(client_id, &[]), Vec::new());
-        read_all(engine, Table::Subscriptions, &prefix, |key, value| {
-            let row: SubscriptionRow = decode(value)?;
-            let options = row.options()?;
-            filters.push(Filter {
-                filter: rows::text(&key[prefix.len()..])?.into(),
-                subscription: Subscription {
-                    qos: options.qos,
-                    no_local: options.no_local,
-                    retain_as_published: options.retain_as_published,
-                    id: NonZeroU32::new(row.id),
-                },
-                wants_retained: options.retain_handling == RetainHandling::Send,
-            });
-            Result::Ok(())
-        })?;
-        Ok(Some(filters))
+        // a hand-over begins, so an earlier one has failed
+        self.leaving.remove(client_id);
+        self.stored_filters(client_id)
     }
 
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy> {
@@ -521,6 +581,7 @@ impl OrphanedStore for AdoptedStore {
         let copy = self
             .session(client_id, after)?
             .ok_or(io::ErrorKind::NotFound)?;
+        self.leaving.insert(client_id.to_owned());
         let record = if is_whole {
             None
         } else {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Restores a store at start: replays the intent records, removes what has expired, and reads the rest as operations.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -167,12 +167,32 @@ impl IdleStore<'_> {
             .map(drop)
     }
 
+    /// As [`Self::replay_intents`]. What a forwarding record would relay to one of the clients `at_home` is queued for it here.
+    pub(crate) fn replay_orphaned_intents(
+        &mut self,
+        hash_seed: u64,
+        at_home: &BTreeSet<String>,
+    ) -> Result<()> {
+        self.replay(hash_seed, None, at_home, &mut RestoreCounts::default())
+            .map(drop)
+    }
+
     /// As [`Self::replay_intents`], but the records of wills that were made with so many `shards` stay, and are returned.
     /// Those wills are only retained. A shard forwards them once the node knows which clients have connected again.
     pub(crate) fn replay_intents_but_wills(
         &mut self,
         hash_seed: u64,
         shards: Option<u8>,
+        counts: &mut RestoreCounts,
+    ) -> Result<Vec<IntentRecord>> {
+        self.replay(hash_seed, shards, &BTreeSet::new(), counts)
+    }
+
+    fn replay(
+        &mut self,
+        hash_seed: u64,
+        shards: Option<u8>,
+        at_home: &BTreeSet<String>,
         counts: &mut RestoreCounts,
     ) -> Result<Vec<IntentRecord>> {
         let (mut all, mut wills) = (Vec::new(), Vec::new());
@@ -206,7 +226,7 @@ impl IdleStore<'_> {
         find_receivers(&*self.engine, &mut all, &hasher)?;
         let mut writes = WriteBatch::default();
         let mut edit = self.index.edit(&*self.engine, &mut writes);
-        apply_forwarding_records(&*self.engine, &mut all, &hasher, &mut edit)?;
+        apply_forwarding_records(&*self.engine, &mut all, &hasher, at_home, &mut edit)?;
         let receivers = all.iter().flat_map(|replay| {
             let members = replay.members.values().map(|(_, client_id, _)| client_id);
             replay.plain.keys().chain(members)
@@ -503,21 +523,25 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
 /// queued here for that session's non-shared subscriptions. If the session was still to get the message from this node,
-/// the message is added to the forwarding record's `late` list, to be forwarded.
+/// the message is added to the forwarding record's `late` list, to be forwarded, or is queued after all if the
+/// client is `at_home`.
 fn apply_forwarding_records(
     engine: &dyn Engine,
     all: &mut [Replay],
     hasher: &NameHasher,
+    at_home: &BTreeSet<String>,
     edit: &mut Edit<'_>,
 ) -> Result<()> {
+    // kept apart until the end, since the client's next record covers the same indexes too
+    let mut kept = Vec::new();
     read_all(engine, Table::ForwardingRecords, &[], |key, value| {
         let mut record = peers::forwarding_record(key, value)?;
         let (hash, before) = (hasher.hash(&record.client_id), record.late.len());
-        for Replay { intent, plain, .. } in all.iter_mut() {
+        for (at, Replay { intent, plain, .. }) in all.iter_mut().enumerate() {
             if !(1..record.until).contains(&intent.index) {
                 continue;
             }
-            plain.remove(&*record.client_id);
+            let receiver = plain.remove_entry(&*record.client_id);
             let topic = TopicName::trusted(&intent.message.topic);
             let mut filters = record
                 .filters
@@ -527,14 +551,21 @@ fn apply_forwarding_records(
                 && is_pending_for(intent, &record.client_id, hash)
                 && filters.any(|filter| filter.matches(topic))
             {
-                record.late.push(intent.message.clone());
+                match at_home.contains(&*record.client_id) {
+                    true => kept.extend(receiver.map(|receiver| (at, receiver))),
+                    false => record.late.push(intent.message.clone()),
+                }
             }
         }
         if record.late.len() > before {
             edit.apply(&Op::Tenure(Box::new(record)))?;
         }
-        Ok(())
-    })
+        Result::Ok(())
+    })?;
+    for (at, (client_id, delivery)) in kept {
+        all[at].plain.insert(client_id, delivery);
+    }
+    Ok(())
 }
 
 /// Whether the message has yet to be offered to the client's non-shared subscriptions. `hash` is that of `client_id`.

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of adoption, run against both Redis and the simulation's disk to show that the two behave alike.
 
-use corqtt_port::orphan::{ForwardTargets, OrphanedStores};
+use corqtt_port::handover::Fate;
+use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::{self, Serial};
 
@@ -70,6 +71,39 @@ fn publishes(serials: &[(u64, u64)]) -> routes::Batch {
     batch
 }
 
+/// The session `c`, which subscribes to everything.
+fn keep_session(store: &mut Reopened) {
+    write_format(store).expect("it is its own");
+    let terms = Terms {
+        username: None,
+        version: Version::V5,
+        expiry_secs: 3600,
+    };
+    let options = SubscribeOptions {
+        qos: QoS::ExactlyOnce,
+        ..SubscribeOptions::default()
+    };
+    store.keep(vec![
+        Op::Session {
+            client_id: "c".into(),
+            terms,
+            fresh: true,
+        },
+        Op::Subscribed {
+            client_id: "c".into(),
+            filter: "#".into(),
+            options,
+            subscription_id: 0,
+        },
+    ]);
+}
+
+fn copied_topics(orphan: &mut dyn OrphanedStore) -> Vec<String> {
+    let copy = orphan.copy("c", TARGETS.index, true).expect("a session");
+    let messages = copy.messages.iter().flat_map(|each| &each.message);
+    messages.map(|message| message.topic.to_string()).collect()
+}
+
 #[test]
 fn the_double_has_the_rows_that_redis_has() {
     for seed in 1..=4 {
@@ -115,29 +149,7 @@ fn whoever_has_opened_a_store_last_is_the_only_one_who_commits() {
 #[test]
 fn an_heir_takes_each_serial_and_each_will_once() {
     for (mut store, orphans) in both() {
-        write_format(&mut store).expect("it is its own");
-        let terms = Terms {
-            username: None,
-            version: Version::V5,
-            expiry_secs: 3600,
-        };
-        let options = SubscribeOptions {
-            qos: QoS::ExactlyOnce,
-            ..SubscribeOptions::default()
-        };
-        store.keep(vec![
-            Op::Session {
-                client_id: "c".into(),
-                terms,
-                fresh: true,
-            },
-            Op::Subscribed {
-                client_id: "c".into(),
-                filter: "#".into(),
-                options,
-                subscription_id: 0,
-            },
-        ]);
+        keep_session(&mut store);
         let mut orphan = orphans.open(NODE).expect("it is there");
         for page in [[(5, 1), (8, 0), (8, 0)], [(5, 1), (5, 2), (8, 0)]] {
             orphan
@@ -145,9 +157,54 @@ fn an_heir_takes_each_serial_and_each_will_once() {
                 .expect("a commit");
         }
         orphan.settle(&TARGETS).expect("a commit");
-        let copy = orphan.copy("c", TARGETS.index, true).expect("a session");
-        let messages = copy.messages.iter().flat_map(|each| &each.message);
-        let topics: Vec<_> = messages.map(|message| message.topic.as_str()).collect();
-        assert_eq!(topics, ["5/1", "8/0", "5/2"]);
+        assert_eq!(copied_topics(&mut *orphan), ["5/1", "8/0", "5/2"]);
+    }
+}
+
+#[test]
+fn a_late_message_reaches_a_session_whether_its_hand_over_fails_or_succeeds() {
+    let targets = ForwardTargets {
+        members: vec![2],
+        ..TARGETS
+    };
+    for (mut store, orphans) in both() {
+        keep_session(&mut store);
+        // the record that the copy leaves covers every message of this test
+        let mut first = orphans.open(NODE).expect("it is there");
+        first.copy("c", 5, false).expect("a session");
+        drop(first);
+
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let receive = |orphan: &mut dyn OrphanedStore, number| {
+            orphan
+                .receive(publishes(&[(5, number)]), &targets)
+                .expect("a commit");
+            orphan.settle(&targets).expect("a commit");
+            assert!(
+                orphan.parcels(2, &[]).expect("it reads").is_empty(),
+                "no member has the session"
+            );
+        };
+        receive(&mut *orphan, 1);
+        assert_eq!(copied_topics(&mut *orphan), ["5/1"]);
+
+        // this hand-over fails after the copy
+        receive(&mut *orphan, 2);
+        orphan.filters("c").expect("it reads");
+        orphan.settle(&targets).expect("a commit");
+        assert_eq!(copied_topics(&mut *orphan), ["5/1", "5/2"]);
+
+        receive(&mut *orphan, 3);
+        orphan
+            .release("c", 8, Fate::Copied { shared_upto: 0 }, &targets)
+            .expect("a commit");
+        orphan.settle(&targets).expect("a commit");
+        let relayed = orphan.parcels(2, &[]).expect("it reads");
+        let relayed = Vec::from_iter(
+            relayed
+                .iter()
+                .map(|of| (of.message.topic.as_str(), of.only.as_deref())),
+        );
+        assert_eq!(relayed, [("5/3", Some("c"))]);
     }
 }
