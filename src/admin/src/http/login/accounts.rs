@@ -10,15 +10,15 @@ use super::users::User;
 
 /// Logouts that are remembered per user. One more ends all of the user's logins.
 const LOGOUTS_MAX: usize = 256;
-/// Deleted users that are remembered.
-const DELETED_MAX: usize = 256;
+/// Deleted and replaced hashes that are remembered.
+const DELETED_MAX: usize = 1024;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Accounts {
     /// Signs logins unless there is a `dashboard.secret-file`.
     key: String,
     users: BTreeMap<String, Account>,
-    /// Digests of the hashes of deleted users, so that an outdated file on a new node does not bring them back.
+    /// Digests of deleted and replaced hashes, so that an outdated file on a new node brings no deleted user back.
     deleted: VecDeque<String>,
     /// How many users were ever deleted. It makes the stamp of a user who is added again a new one.
     deletions: u64,
@@ -165,6 +165,13 @@ impl Accounts {
     }
 
     fn put(&mut self, user: User) -> &mut Account {
+        let known = self
+            .users
+            .get(&user.username)
+            .map(|account| &account.user.hash);
+        if let Some(replaced) = known.filter(|hash| **hash != user.hash).cloned() {
+            self.retire(&replaced);
+        }
         let new = || Account {
             stamp: self.deletions.to_string(),
             ..Account::default()
@@ -181,9 +188,13 @@ impl Accounts {
     fn delete(&mut self, user: &User) {
         if self.users.remove(&user.username).is_some() {
             self.deletions += 1;
-            self.deleted.push_front(sha256(&user.hash));
-            self.deleted.truncate(DELETED_MAX);
+            self.retire(&user.hash);
         }
+    }
+
+    fn retire(&mut self, hash: &str) {
+        self.deleted.push_front(sha256(hash));
+        self.deleted.truncate(DELETED_MAX);
     }
 }
 
