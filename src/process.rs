@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use corqtt_auth as auth;
-use corqtt_cli::{backup, check, health, import, outcome, recover, restore};
+use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
 use corqtt_platform::notify::{Notifier, SERVING};
 pub use corqtt_platform::signals::Signals;
 use corqtt_platform::{logging, memory, restart, signals};
@@ -26,6 +26,8 @@ pub fn main(edges: Edges) -> ExitCode {
     let mut words = std::env::args_os().skip(1);
     match words.next() {
         Some(word) if word == "passwd" => return auth::passwd::main(words),
+        Some(word) if word == "init" => return init::main(words),
+        Some(word) if word == "ctl" => return ctl::main(words),
         Some(word) if word == "health" => return health::main(words),
         Some(word) if word == "backup" => return backup::main(words),
         Some(word) if word == "restore" => return restore::main(words),

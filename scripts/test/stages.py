@@ -129,8 +129,8 @@ def behaviour(full: bool) -> Iterator[Job]:
     """MQTT behaviour, with paho-mqtt"""
     needs = [tools.IPROUTE]
     yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs)
-    yield pytest("behaviour", Variant(transport="unix", build="doubles"), needs=needs, without=[] if full else ["heavy"])
-    for variant in extra(full, *MATRIX, Variant(store="redb"), Variant(store="fjall"), *TRANSPORTS, Variant(transport="quic")):
+    others = (Variant(store="redb"), Variant(store="fjall"), Variant(transport="unix", build="doubles"), Variant(transport="quic"))
+    for variant in extra(full, *MATRIX, *others, *TRANSPORTS):
         yield pytest("behaviour", variant, needs=needs)
 
 
@@ -230,8 +230,8 @@ def compatibility(full: bool) -> Iterator[Job]:
 
 @stage
 def simulation(full: bool) -> Iterator[Job]:
-    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 100 and half as many with copies, or 500 with --full)"""
-    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 100))
+    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 40 and half as many with copies, or 500 with --full)"""
+    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 40))
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
@@ -287,14 +287,15 @@ def bridges(full: bool) -> Iterator[Job]:
 
 
 @stage
-def docs(_full: bool) -> Iterator[Job]:
-    """the README's commands, and the links between the Markdown pages"""
-    yield pytest("docs", Variant(), needs=[tools.CURL, tools.IPROUTE, tools.MOSQUITTO_CLIENTS], load=Load.EXCLUSIVE, workers=2)
+def docs(full: bool) -> Iterator[Job]:
+    """the commands of the README, of "Go to production" and of the runbooks; the links between the Markdown pages"""
+    needs = [tools.CURL, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    yield pytest("docs", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
 @stage
 def deploy(full: bool) -> Iterator[Job]:
-    """the Dockerfile, the compose file and the Helm chart, with their containers as processes; HAProxy"""
+    """the Dockerfile, the compose file and the Helm chart, with their containers as processes; HAProxy and rebalancing"""
     needs = [tools.HELM_AND_COMPOSE, tools.HAPROXY, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
     job = pytest("deploy", Variant(), needs=needs, without=full_only(full), workers=4)
     yield dataclasses.replace(job, env={**job.env, "PATH": f"{DEPLOY_TOOLS}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"})

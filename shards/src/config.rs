@@ -253,6 +253,43 @@ impl Limits {
     }
 }
 
+/// The limits per client that a running shard can take over.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ClientLimits {
+    /// Without `retain` and `message_expiry_max_secs`, which also apply to what is stored.
+    pub capabilities: Capabilities,
+    /// Without `memory_full` and `store_lags`.
+    pub session: corqtt_session::Limits,
+    /// As in [`Limits`].
+    pub publishes_per_sec: u64,
+    pub subscriptions_max: usize,
+    pub topic_levels_max: usize,
+    /// The limits of a stored session's queue; 0: no limit.
+    pub stored_messages_max: usize,
+    pub stored_bytes_max: usize,
+    /// The largest packet of a connection that has not logged in.
+    pub packet_bytes_max_before_login: u32,
+}
+
+impl ClientLimits {
+    pub(crate) fn apply(&self, config: &mut Config) {
+        config.capabilities = Capabilities {
+            retain: config.capabilities.retain,
+            message_expiry_max_secs: config.capabilities.message_expiry_max_secs,
+            ..self.capabilities
+        };
+        config.session = corqtt_session::Limits {
+            memory_full: config.session.memory_full,
+            store_lags: config.session.store_lags,
+            ..self.session
+        };
+        config.limits.publishes_per_sec = self.publishes_per_sec;
+        config.limits.subscriptions_max = self.subscriptions_max;
+        config.limits.topic_levels_max = self.topic_levels_max;
+    }
+}
+
 /// Everything a shard needs to know.
 #[derive(Clone, Debug)]
 pub struct Config {

@@ -30,7 +30,8 @@ mod slot;
 
 pub use access::ban_table::{Ban, BanTarget};
 pub use config::{
-    Capabilities, Certificates, Compatibilities, Config, Limits, Listener, Network, Runtime,
+    Capabilities, Certificates, ClientLimits, Compatibilities, Config, Limits, Listener, Network,
+    Runtime,
 };
 pub use limits::admission::Admission;
 pub use limits::limited::Limited;
@@ -43,7 +44,8 @@ pub use net::listener::{
 
 pub use observe::metrics::Clients;
 pub use observe::probe::{
-    ClientReport, Measure, Probe, Purged, QueuePage, Ranking, ReplyTo, Subscriber, Tapped,
+    ClientReport, Measure, Probe, Purged, QueuePage, Ranking, Rebalancing, ReplyTo, Subscriber,
+    Tapped,
 };
 pub use observe::problems::{Problem, ProblemKind};
 pub use observe::topic_rates::TopicRate;

@@ -12,7 +12,7 @@ use corqtt_node::cluster::Cluster;
 use corqtt_node::quic_listener::QuicListeners;
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::Leave;
-use corqtt_shards::{Clients, Driven, ToShard};
+use corqtt_shards::{Clients, Driven, Probe, ToShard};
 use corqtt_store::StoreThread;
 use corqtt_tls::ListenerCertificates;
 
@@ -21,6 +21,7 @@ use corqtt_tls::ListenerCertificates;
 pub struct Broker {
     pub(super) shards: Vec<Driven>,
     pub(super) inboxes: Vec<Sender<ToShard>>,
+    pub(super) probes: Vec<Sender<Probe>>,
     pub(super) clients: Arc<Clients>,
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,

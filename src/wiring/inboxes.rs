@@ -25,10 +25,7 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    pub(super) fn new(
-        inboxes: &[Sender<ToShard>],
-        ask: impl Fn(Sender<ShardId>) -> ToShard,
-    ) -> Self {
+    pub(super) fn new<T>(inboxes: &[Sender<T>], ask: impl Fn(Sender<ShardId>) -> T) -> Self {
         let (reply, replies) = mailbox::blocking();
         for inbox in inboxes {
             inbox.push(ask(reply.clone()));

@@ -4,18 +4,26 @@
 //! The cluster secret is read at SIGHUP only. The operator rotates it in steps, and decides when each node takes a step.
 
 use std::path::PathBuf;
-use std::time::{Instant, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 
 use corqtt_admin::http::Login;
 use corqtt_auth::Authority;
 use corqtt_events as events;
+use corqtt_node::client_limits;
 use corqtt_node::cluster::Cluster;
+use corqtt_platform::logging;
 use corqtt_settings::ExtendedSettings;
 use corqtt_settings::reload::Outcome;
 use corqtt_settings::reload::watch::FileSet;
+use corqtt_shards::Probe;
 use corqtt_tls::ListenerCertificates;
 
 use super::broker::Broker;
+use super::inboxes::Asked;
+
+/// How long a reload waits until the shards have the new limits, before it logs them as applied.
+const SHARDS_ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// A component whose files are reloaded together.
 #[derive(Clone, Copy)]
@@ -71,16 +79,42 @@ impl Broker {
             ("events", self.apply_events(settings)),
         ];
         let mut applied = settings.in_force.clone();
+        let mut is_valid = true;
         for (block, outcome) in &parts {
             if outcome.as_ref().is_some_and(Outcome::is_refused) {
                 applied[block].take();
+                is_valid = false;
             }
         }
+        let mut outcomes: Vec<_> = parts.into_iter().filter_map(|(_, of)| of).collect();
+        if is_valid {
+            self.apply_limits(settings);
+            logging::set_level(settings.log.level);
+            outcomes.push(Outcome::taken_over("limits and log level", "broker"));
+        } else {
+            let bridges = applied["mqtt"]["bridges"].take();
+            applied["log"].take();
+            applied["mqtt"].take();
+            if !bridges.is_null() {
+                applied["mqtt"]["bridges"] = bridges;
+            }
+            outcomes.push(Outcome::kept(
+                "limits and log level",
+                "broker",
+                "the settings have an error",
+            ));
+        }
         self.admin.show_reloaded(&applied);
-        parts
-            .into_iter()
-            .filter_map(|(_, outcome)| outcome)
-            .collect()
+        outcomes
+    }
+
+    fn apply_limits(&self, settings: &ExtendedSettings) {
+        let limits = Arc::new(client_limits(settings));
+        self.mqtt_bridges
+            .limit_topic_levels(settings.limits.topic_levels);
+        // a shard that is late takes them over all the same
+        Asked::new(&self.probes, |reply| Probe::Limits(limits.clone(), reply))
+            .wait(Some(Instant::now() + SHARDS_ANSWER_MAX));
     }
 
     fn apply_events(&self, settings: &ExtendedSettings) -> Option<Outcome> {

@@ -157,6 +157,7 @@ impl Broker {
         Ok(Self {
             shards,
             inboxes: node.inboxes,
+            probes: node.probes,
             clients: node.clients,
             certificates,
             admin,
@@ -394,7 +395,7 @@ impl<'a> Node<'a> {
             owner: Box::new(owner(&self.config)),
             cluster: self.cluster.as_ref().map(Cluster::proposer),
             admission,
-            topic_levels_max: self.settings.limits.topic_levels,
+            topic_levels_max: self.settings.limits.topic_levels.unwrap_or(0).into(),
             dead_letters: events.dead_letters(),
         };
         let bridges = MqttBridges::start(host, &self.settings.mqtt_bridges)?;
@@ -450,7 +451,8 @@ impl<'a> Node<'a> {
                 self.probes.clone(),
                 listeners,
                 events.status(),
-            ),
+            )
+            .with_drain_timeout(settings.limits.drain_timeout),
             mqtt_bridges,
             has_dashboard: settings.dashboard.is_some(),
             http,

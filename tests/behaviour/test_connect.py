@@ -209,7 +209,6 @@ def test_first_packets_in_one_segment_work_wherever_the_client_lives(spawn, vers
     assert not missing, "no client went from the first of these shards to the second"
 
 
-@pytest.mark.heavy
 def test_a_thousand_clients(mqtt):
     """Each one hears its neighbour and nobody else."""
     count = 1000

@@ -220,7 +220,6 @@ def test_overlapping_subscriptions_deliver_once_at_the_highest_qos(mqtt):
     assert [each.qos for each in client.fence(publisher)] == [2]
 
 
-@pytest.mark.heavy
 def test_ten_thousand_topics(mqtt):
     """Published by forty clients, heard by one that names each topic and by one with a wildcard."""
     count, publishers = 10_000, [mqtt.connect() for _ in range(40)]
@@ -239,7 +238,6 @@ def test_ten_thousand_topics(mqtt):
     assert sorted(int(each.payload) for each in wide.receive(100)) == list(range(42, count, 100))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("mebibytes", [1, 10])
 @pytest.mark.parametrize("qos", QOS)
 def test_large_payloads_both_ways(roomy, version, mebibytes, qos):

@@ -312,7 +312,6 @@ class Crowd:
         return got
 
 
-@pytest.mark.heavy
 def test_a_thousand_messages_in_turn(mqtt):
     """Each message once, and each member as many from each publisher."""
     crowd = Crowd(mqtt, publishers=5)

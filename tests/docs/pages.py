@@ -51,6 +51,16 @@ class Page:
             if not target.exists() or (anchor and target.suffix == ".md" and anchor not in Page(target).anchors())
         ]
 
+    def code_by_heading(self) -> dict[str, list[str]]:
+        """The texts of the blocks below each heading."""
+        found: dict[str, list[str]] = {}
+        for before, token in zip(self._tokens, self._tokens[1:], strict=False):
+            if before.type == "heading_open":
+                blocks = found.setdefault(token.content, [])
+            elif token.type in ("fence", "code_block"):
+                blocks.append(token.content)
+        return found
+
     def code_blocks(self) -> list[Token]:
         """Fenced and indented blocks, in order."""
         return [token for token in self._tokens if token.type in ("fence", "code_block")]

@@ -9,6 +9,9 @@ import pytest
 
 from cluster import storm
 from cluster.keeping import Plan, run
+from harness.backup import url
+from harness.cluster import Cluster
+from harness.ctl import Ctl
 
 
 @pytest.fixture
@@ -22,6 +25,21 @@ def test_nothing_acknowledged_is_lost(previous, store, tmp_path):
     print(figures, details)
     assert figures["verdict"] == "ok", figures
     assert figures["acked"] > 0
+
+
+def test_rebalancing_waits_for_the_last_node_of_the_release(previous, tmp_path):
+    cluster = Cluster(2, directory=tmp_path, store="fjall", at_once=True, program=previous)
+    try:
+        cluster.await_votes()
+        for place in cluster.places:
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=None)
+            ctl = Ctl(tmp_path, url(cluster.nodes[place]))
+            ctl.run("nodes", "--wait")
+            done = ctl.run("rebalance", "--wait", status=0 if place else 1)
+            assert place or "node2 cannot take part: its release does not know" in done.stderr
+    finally:
+        cluster.kill()
 
 
 def test_sessions_move_between_the_releases_and_the_level_decides_who_joins(previous):

@@ -18,6 +18,16 @@ pub(crate) struct Redirects {
     drained_since_ms: Option<u64>,
     /// The connection slot that was examined last.
     looked_at: usize,
+    pass: Option<Pass>,
+}
+
+/// A rebalancing's one pass over the connection slots.
+#[derive(Debug)]
+struct Pass {
+    rebalancing: u64,
+    /// The node's next `connect_number` when the pass began.
+    first_connect: u32,
+    next_slot: usize,
 }
 
 impl Redirects {
@@ -50,6 +60,35 @@ impl Redirects {
     pub(super) const fn next_slot(&mut self, slot_count: usize) -> ConnectionSlot {
         self.looked_at = (self.looked_at + 1) % slot_count;
         ConnectionSlot::new(self.looked_at)
+    }
+
+    /// Continues the pass of this rebalancing, or begins it. Returns the node's next `connect_number` at its beginning.
+    pub(super) fn join_rebalancing(
+        &mut self,
+        rebalancing: u64,
+        references: &[Arc<str>],
+        next_connect: impl FnOnce() -> u32,
+    ) -> u32 {
+        if self.directions.departure.is_none() {
+            self.directions.references = references.to_vec();
+        }
+        self.pass.take_if(|pass| pass.rebalancing != rebalancing);
+        let pass = self.pass.get_or_insert_with(|| Pass {
+            rebalancing,
+            first_connect: next_connect(),
+            next_slot: 0,
+        });
+        pass.first_connect
+    }
+
+    /// `None` at the end of the rebalancing's pass.
+    pub(super) fn next_slot_to_rebalance(&mut self, slot_count: usize) -> Option<ConnectionSlot> {
+        let pass = self
+            .pass
+            .as_mut()
+            .filter(|pass| pass.next_slot < slot_count)?;
+        pass.next_slot += 1;
+        Some(ConnectionSlot::new(pass.next_slot - 1))
     }
 
     pub(super) fn has_references(&self) -> bool {

@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What clients are told by a node that does not serve them any more (MQTT 5.0, section 4.11).
+//! What clients are told by a node that does not serve them any more, or that has too many (MQTT 5.0, section 4.11).
 
 use std::sync::Arc;
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::departure::{Departure, Directions};
 
+use crate::access::privileges::Privileges;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
+use crate::observe::probe::Rebalancing;
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer};
 use crate::slot::ConnectionSlot;
@@ -15,6 +17,7 @@ use crate::slot::ConnectionSlot;
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
 const LEAVING: &str = "this node leaves its cluster";
 const DRAINED: &str = "this node is drained";
+const REBALANCED: &str = "the cluster is rebalanced";
 /// About how many clients a drained node disconnects per second, over all shards. The other nodes have to admit them.
 const SENT_AWAY_PER_SEC: u64 = 1000;
 /// The most connection slots that one timer tick searches for clients to disconnect.
@@ -70,6 +73,62 @@ impl Shard {
             }
         }
         self.timers.schedule(now_ms + 1, Timer::SendAway);
+    }
+
+    /// See [`crate::Probe::Rebalance`].
+    pub(crate) fn rebalance(&mut self, rebalancing: &Rebalancing, count: usize) -> Option<usize> {
+        let next_connect = || self.limits.admission().next_connect_number();
+        let first_connect =
+            self.redirects
+                .join_rebalancing(rebalancing.id, &rebalancing.references, next_connect);
+        let mut sent = 0;
+        for _ in 0..LOOKED_AT_MAX {
+            if sent == count {
+                break;
+            }
+            let Some(slot) = self
+                .redirects
+                .next_slot_to_rebalance(self.connections.slot_count())
+            else {
+                return (sent > 0).then_some(sent);
+            };
+            // a later connection may be that of a client that has moved already
+            let age = first_connect.wrapping_sub(self.connections[slot].connect_number);
+            if age.cast_signed() > 0 && self.may_move(slot, rebalancing) {
+                // unlike in a drain, a delayed will that would be due sooner is held back too
+                let session = self.connections[slot].session;
+                let state = &self.sessions[session].session;
+                let due_secs = state
+                    .will()
+                    .map(|will| will.delay_secs.min(state.session_expiry_secs()));
+                if due_secs.is_some_and(|secs| secs < rebalancing.absence_secs) {
+                    self.defer_will(session);
+                }
+                let close = Close {
+                    reason: Some(ReasonCode::USE_ANOTHER_SERVER),
+                    why: Why::Broker(REBALANCED),
+                    ..self.departure_close(slot)
+                };
+                self.connections.close_soon(slot, close);
+                sent += 1;
+            }
+        }
+        Some(sent)
+    }
+
+    /// Whether the client can be sent away without a lost message and without its will.
+    fn may_move(&self, slot: ConnectionSlot, rebalancing: &Rebalancing) -> bool {
+        let connection = &self.connections[slot];
+        if connection.stage != Stage::Live
+            || connection.closing
+            || connection.privileges != Privileges::Client
+        {
+            return false;
+        }
+        let entry = &self.sessions[connection.session];
+        let outlasts = entry.session.session_expiry_secs() >= rebalancing.absence_secs.max(1);
+        (outlasts || rebalancing.moves_clean_sessions && !self.awaits_more(slot))
+            && (entry.will_is_announced || !entry.session.has_will())
     }
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use corqtt_port::paging::PagingLimits;
 use corqtt_session::Session;
 
-use crate::config::Config;
+use crate::config::{ClientLimits, Config};
 use crate::limits::admission::Admission;
+use crate::limits::announced::Announcements;
 use crate::limits::memory::Memory;
 use crate::limits::paced_windows::PacedWindows;
 use crate::limits::paths::Paths;
@@ -27,6 +28,8 @@ pub(crate) struct Limiters {
     paged: corqtt_session::Limits,
     /// As `paged`, with the length from which `queued-bytes` makes a queue full; `None` while it makes none full.
     level: Option<corqtt_session::Limits>,
+    announcements: Announcements,
+    packet_bytes_max_before_login: u32,
     queue_scan: QueueScan,
     rates: PublishRates,
     paths: Paths,
@@ -36,6 +39,8 @@ pub(crate) struct Limiters {
 impl Limiters {
     pub(crate) fn new(admission: Arc<Admission>, config: &Config, paging: &PagingLimits) -> Self {
         Self {
+            announcements: Announcements::new(config),
+            packet_bytes_max_before_login: admission.packet_bytes_max_before_login,
             admission,
             memory: Memory::new(config.limits.memory_bytes_max),
             session: config.session.clone(),
@@ -50,6 +55,35 @@ impl Limiters {
             paths: Paths::default(),
             windows: PacedWindows::default(),
         }
+    }
+
+    /// `config` has the `new` limits already.
+    pub(super) fn reload(&mut self, config: &Config, new: &ClientLimits) {
+        self.session = corqtt_session::Limits {
+            memory_full: self.session.memory_full,
+            ..config.session
+        };
+        self.paged = corqtt_session::Limits {
+            queue_messages_max: new.stored_messages_max,
+            queue_bytes_max: new.stored_bytes_max,
+            ..self.session
+        };
+        // the next turn sets it again
+        self.level = None;
+        self.announcements.reload(config);
+        self.packet_bytes_max_before_login = new.packet_bytes_max_before_login;
+        self.rates.set(new.publishes_per_sec);
+    }
+
+    #[inline]
+    pub(crate) const fn announcements(&self) -> &Announcements {
+        &self.announcements
+    }
+
+    /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
+    #[inline]
+    pub(crate) const fn packet_bytes_max_before_login(&self) -> u32 {
+        self.packet_bytes_max_before_login
     }
 
     #[inline]
@@ -92,7 +126,8 @@ impl Limiters {
         self.session.memory_full
     }
 
-    pub(super) const fn set_memory_full(&mut self, is_full: bool) {
+    pub(super) fn set_memory_full(&mut self, is_full: bool) {
+        self.announcements.set_memory_full(is_full);
         self.session.memory_full = is_full;
         self.paged.memory_full = is_full;
     }

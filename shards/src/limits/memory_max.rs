@@ -91,7 +91,9 @@ impl Shard {
             let text = format_args!("{total} of {maximum} bytes");
             self.limited(Limited::MemoryMax, text);
         }
-        self.limits.set_memory_full(full);
+        if full != self.limits.is_memory_full() {
+            self.limits.set_memory_full(full);
+        }
         if full {
             self.make_room(total);
         }

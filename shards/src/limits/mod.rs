@@ -2,6 +2,7 @@
 //! Admission, rates, memory and backpressure.
 
 pub(crate) mod admission;
+pub(crate) mod announced;
 pub(crate) mod backpressure;
 pub(crate) mod limited;
 pub(crate) mod limiters;
@@ -14,6 +15,7 @@ pub(crate) mod publish_rates;
 pub(crate) mod queue_scan;
 pub(crate) mod queued_bytes;
 pub(crate) mod rate;
+mod reload;
 pub(crate) mod report;
 pub(crate) mod shares;
 mod slow_start;

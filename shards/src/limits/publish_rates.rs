@@ -33,6 +33,10 @@ impl PublishRates {
         }
     }
 
+    pub(super) fn set(&mut self, per_second: u64) {
+        self.rate = Rate::per_second(per_second);
+    }
+
     #[inline]
     pub(crate) const fn are_limited(&self) -> bool {
         self.rate.is_some()

@@ -531,6 +531,7 @@ impl Shard {
 
     /// Writes CONNACK, unless it exceeds the client's Maximum Packet Size. Returns its size in either case.
     fn write_connack(&mut self, slot: ConnectionSlot, version: Version, terms: &Terms) -> usize {
+        self.connections[slot].announcement = self.limits.announcements().latest();
         let capabilities = &self.config.capabilities;
         let limits = &self.config.session;
         let mut via = PropertiesBuf::new();

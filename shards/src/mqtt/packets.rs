@@ -52,7 +52,9 @@ impl Shard {
         };
         let mut run = None;
         if *seeks_run {
-            let small_bytes_max = self.packet_bytes_max().min(SHARED_PAYLOAD_BYTES_MIN as u32);
+            let small_bytes_max = self
+                .packet_bytes_max(slot)
+                .min(SHARED_PAYLOAD_BYTES_MIN as u32);
             run = PublishRun::behind(frame, &publish, behind, small_bytes_max);
         }
         self.handle_publish(slot, &publish, received, run.as_mut());

@@ -43,7 +43,8 @@ impl Shard {
         run: Option<&mut PublishRun<'_>>,
     ) {
         self.metrics.count_received(publish.qos);
-        let capabilities = &self.config.capabilities;
+        let announcement = self.connections[slot].announcement;
+        let capabilities = &self.limits.announcements().get(announcement).capabilities;
         if publish.qos > capabilities.maximum_qos {
             // [MQTT5-3.2.2-11]
             return self.violation(
@@ -70,9 +71,10 @@ impl Shard {
             // the packet id's release must be stored before its new use
             self.record_changes(session);
         }
+        let limits = &self.limits.announcements().get(announcement).session;
         let inbound = self.sessions[session]
             .session
-            .handle_publish(publish, self.limits.session());
+            .handle_publish(publish, limits);
         let topic = match inbound {
             Ok(Inbound::Route(topic)) => topic,
             Ok(Inbound::Repeat) => {
@@ -205,7 +207,10 @@ impl Shard {
         }
         let levels_max = self.config.limits.topic_levels_max;
         // a topic has at most one level more than it has bytes
-        if levels_max > 0 && name.len() >= levels_max && topic.level_count() > levels_max {
+        if levels_max > 0 && name.len() >= levels_max && topic.level_count() > levels_max
+            // a bridge checks that itself, by the limit at the time of its connection
+            && self.connections[slot].privileges.is_limited()
+        {
             self.limited_client(Limited::TopicLevels, slot);
             return self.violation(
                 slot,

@@ -49,6 +49,7 @@ impl Shard {
         let mut run = self.begin_run(matches, publisher, source);
         self.acknowledge(slot, qos, first.packet_id, routed);
         let session = self.connections[slot].session;
+        let announcement = self.connections[slot].announcement;
         let work = 1 + (topic.as_str().len() / NAME_BYTES_PER_WORK) as i64;
         let work_left_min = (self.budget.left() - WORK_PER_LOOK).max(0);
         let mut count = 0;
@@ -69,10 +70,8 @@ impl Shard {
                 // a violation of Receive Maximum changes nothing in the session, so the normal path can check the packet
                 // again
                 let state = &mut self.sessions[session].session;
-                if state
-                    .handle_publish(&publish, self.limits.session())
-                    .is_err()
-                {
+                let limits = &self.limits.announcements().get(announcement).session;
+                if state.handle_publish(&publish, limits).is_err() {
                     break;
                 }
             }

@@ -59,7 +59,7 @@ impl Shard {
         subscribe: &Subscribe<'_>,
         whole: Option<&Bytes>,
     ) {
-        if subscribe.subscription_id.is_some() && !self.config.capabilities.subscription_ids {
+        if subscribe.subscription_id.is_some() && !self.capabilities_of(slot).subscription_ids {
             let reason = ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED;
             return self.violation(
                 slot,
@@ -289,7 +289,7 @@ impl Shard {
             };
             let options = SubscribeOptions {
                 // [MQTT5-3.2.2-10]
-                qos: options.qos.min(self.config.capabilities.maximum_qos),
+                qos: options.qos.min(self.capabilities_of(slot).maximum_qos),
                 no_local: options.no_local || (bridge && !filter.is_shared()),
                 // a bridge needs the RETAIN flag in order to retain the message at its other end
                 retain_as_published: options.retain_as_published || bridge,
@@ -416,7 +416,7 @@ impl Shard {
         if !self.connections[slot].privileges.is_limited() {
             return Ok(filter);
         }
-        let capabilities = &self.config.capabilities;
+        let capabilities = self.capabilities_of(slot);
         if filter.is_shared() && !capabilities.shared {
             return Err(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
         }

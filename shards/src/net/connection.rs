@@ -8,6 +8,7 @@ use corqtt_session::Output;
 use corqtt_transport::Carry;
 
 use crate::access::privileges::Privileges;
+use crate::limits::announced::Announcement;
 use crate::mqtt::pending::Pending;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
@@ -45,6 +46,7 @@ pub(crate) struct Connection {
     pub(crate) version: Version,
     /// Until CONNECT, those of its listener.
     pub(crate) privileges: Privileges,
+    pub(crate) announcement: Announcement,
     /// On the list of connections with output to flush.
     pub(crate) dirty: bool,
     /// On a list of connections to read.

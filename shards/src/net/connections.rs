@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use rustix::time::Timespec;
 
 use crate::access::privileges::Privileges;
+use crate::limits::announced::Announcement;
 use crate::net::connection::{BRIDGE_LISTENER, Connection, Stage};
 use crate::net::layers::{LayerScratch, Layered};
 use crate::net::listener::Peer;
@@ -148,6 +149,7 @@ impl Connections {
                 BRIDGE_LISTENER => Privileges::OwnBridge,
                 _ => Privileges::Client,
             },
+            announcement: Announcement::default(),
             dirty: false,
             ready: false,
             readable: false,

@@ -8,6 +8,7 @@ use corqtt_codec::{ReasonCode, any_frame_len};
 use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_transport::{Carry, reserve_for_read};
 
+use crate::config::Capabilities;
 use crate::net::connection::Stage;
 use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::net::deadline::ANSWER_MS;
@@ -98,7 +99,7 @@ impl Shard {
         let output_max = limits
             .out_buffer_bytes_max
             .saturating_add(answers_max)
-            .saturating_add(self.packet_bytes_max() as usize);
+            .saturating_add(self.packet_bytes_max(slot) as usize);
         if self.connections.output_len(slot) > output_max {
             return true;
         }
@@ -112,8 +113,16 @@ impl Shard {
         slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_paused_by_long_batch(session)
     }
 
-    pub(crate) fn packet_bytes_max(&self) -> u32 {
-        match self.config.capabilities.packet_bytes_max {
+    /// The capabilities that CONNACK has announced to this connection.
+    #[inline]
+    pub(crate) fn capabilities_of(&self, slot: ConnectionSlot) -> &Capabilities {
+        let announcement = self.connections[slot].announcement;
+        &self.limits.announcements().get(announcement).capabilities
+    }
+
+    #[inline]
+    pub(crate) fn packet_bytes_max(&self, slot: ConnectionSlot) -> u32 {
+        match self.capabilities_of(slot).packet_bytes_max {
             0 => u32::MAX,
             limit => limit,
         }

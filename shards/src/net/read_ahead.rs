@@ -77,7 +77,7 @@ impl Shard {
         while !self.budget.is_spent()
             && !self.connections[slot].closing
             && let Ok(Some((packet, size))) =
-                frame_of(&bytes[next..], self.packet_bytes_max(), version)
+                frame_of(&bytes[next..], self.packet_bytes_max(slot), version)
         {
             match packet.packet_type() {
                 DISCONNECT => break,

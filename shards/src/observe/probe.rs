@@ -8,11 +8,13 @@ use std::sync::Arc;
 use corqtt_codec::{Message, QoS};
 use corqtt_port::bridge::Dispatch;
 use corqtt_port::inspect::{ClientDetails, Disconnect, Response, Scan, Scanned, Search};
+use corqtt_port::mailbox::Sender;
 use corqtt_session::TransferredMessage;
+use corqtt_topics::ShardId;
 use futures_channel::oneshot;
 
 use crate::access::ban_table::Ban;
-use crate::config::Network;
+use crate::config::{ClientLimits, Network};
 use crate::mqtt::bridge_port::BridgeRequest;
 use crate::observe::problems::Problem;
 use crate::observe::topic_rates::TopicRate;
@@ -56,6 +58,23 @@ pub enum Probe {
     Dispatch(Arc<dyn Dispatch>),
     /// Publishes presence events, and answers when every persistent subscriber has them.
     Publish(Arc<[Message]>, ReplyTo<Response>),
+    /// Replaces the limits per client. Sent at SIGHUP; the shard answers once they apply.
+    Limits(Arc<ClientLimits>, Sender<ShardId>),
+    /// Sends the next clients of a rebalancing to other nodes. The answer is their number; `None` once no client is left to send.
+    Rebalance(Arc<Rebalancing>, usize, ReplyTo<Option<usize>>),
+}
+
+/// Which clients a rebalancing may send away. A shard leaves out those that connect after it first hears of the `id`.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Rebalancing {
+    pub id: u64,
+    /// `drain-timeout`: how long a client may take to reconnect.
+    pub absence_secs: u32,
+    /// Clients whose sessions end within that time are sent too.
+    pub moves_clean_sessions: bool,
+    /// The `server-reference` of each node that is to get clients.
+    pub references: Vec<Arc<str>>,
 }
 
 /// A session with its counters. They begin when the session begins on this node.

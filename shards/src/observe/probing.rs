@@ -82,6 +82,13 @@ impl Shard {
             Probe::Bridge(request) => self.handle_bridge_request(request),
             Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),
             Probe::Publish(messages, to) => self.publish_events(&messages, Caller::Probe(to)),
+            Probe::Limits(limits, to) => {
+                self.reload_limits(&limits);
+                to.push(self.me);
+            }
+            Probe::Rebalance(rebalancing, count, to) => {
+                reply(to, self.rebalance(&rebalancing, count))
+            }
             Probe::Bans(to) => reply(to, self.limits.admission().bans.all()),
             Probe::Commit(to) => self.respond_when_durable(Caller::Probe(to)),
             Probe::Trace(trace, to) => {

@@ -68,6 +68,11 @@ struct Command {
 }
 
 fn rule(text: &str) -> Result<(String, Permission), String> {
+    parse_rule(text).map(|(filter, access)| (filter, Permission::from_number(access)))
+}
+
+/// Reads `FILTER=ACCESS`.
+pub fn parse_rule(text: &str) -> Result<(String, i64), String> {
     let (filter, access) = text.rsplit_once('=').unwrap_or((text, ""));
     let access = access
         .parse()
@@ -76,7 +81,7 @@ fn rule(text: &str) -> Result<(String, Permission), String> {
     let access =
         access.ok_or("expected FILTER=ACCESS with an access of 0 to 3, like 'plant/#=3'")?;
     corqtt_codec::TopicFilter::parse(filter).map_err(|_| "this is not a topic filter")?;
-    Ok((filter.to_owned(), Permission::from_number(access)))
+    Ok((filter.to_owned(), access))
 }
 
 fn new_hash(text: &str) -> Result<NewHash, String> {
@@ -237,6 +242,13 @@ impl Command {
             .hash(&password, self.hash.unwrap_or(NewHash::Argon2id))
             .map(Some)
     }
+}
+
+/// A random secret, and what a users file stores for it. Nobody can guess 128 random bits, however fast the hash is.
+pub fn generate() -> anyhow::Result<(String, String)> {
+    let secret = hex::encode(fingerprint::random());
+    let stored = Scheme::Auto.hash(&secret, NewHash::Sha512)?;
+    Ok((secret, stored))
 }
 
 /// Asks at a terminal, or reads the first line of standard input.

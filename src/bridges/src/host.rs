@@ -2,6 +2,7 @@
 //! What bridges need of their node.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 
 use corqtt_cluster::Proposer;
 use corqtt_events::dead_letters::DeadLetters;
@@ -14,6 +15,7 @@ pub struct Host {
     pub owner: Box<dyn Fn(&str) -> usize + Send + Sync>,
     pub cluster: Option<Proposer>,
     pub admission: Arc<Admission>,
-    pub topic_levels_max: Option<u16>,
+    /// 0: no limit.
+    pub topic_levels_max: AtomicU16,
     pub dead_letters: Arc<DeadLetters>,
 }

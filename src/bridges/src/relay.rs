@@ -9,6 +9,7 @@ mod session;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use corqtt_codec::{Disconnect, Packet, PacketId, ReasonCode};
@@ -114,7 +115,8 @@ impl<'a> Relay<'a> {
         mut left_open: LeftOpen,
     ) -> Self {
         left_open.resize(settings.endpoints.len(), BTreeSet::new());
-        local.limits.levels_max = host.topic_levels_max;
+        local.limits.levels_max =
+            Some(host.topic_levels_max.load(Ordering::Relaxed)).filter(|max| *max > 0);
         let mut relay = Self {
             outbound: Direction {
                 mapping: Mapping::new(settings.outbound.clone()),

@@ -2,33 +2,93 @@
 //! A blocking client of a broker's HTTP API.
 
 use std::fmt;
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect};
+use corqtt_auth::passwd::read_password;
+use corqtt_settings::side_file::read_text;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
+pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// Longer than a broker waits for a silent peer, so that its own error arrives first.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const JSON_BYTES_MAX: u64 = 64 << 10;
+const LIST_BYTES_MAX: u64 = 256 << 20;
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// An answer with a status other than 2xx.
 #[derive(Debug)]
-struct Refusal {
-    text: String,
+pub(super) struct Refusal {
+    url: String,
+    pub(super) status: StatusCode,
+    pub(super) detail: String,
     is_transient: bool,
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        write!(f, "{} answers {}: {}", self.url, self.status, self.detail)
+    }
+}
+
+/// No answer came from this URL.
+#[derive(Debug)]
+pub(super) struct Unreachable(String);
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "no broker answers at {}; check --url, and for HTTPS --ca-cert",
+            self.0
+        )
+    }
+}
+
+/// An answer in JSON.
+pub(super) struct Answer {
+    pub(super) headers: HeaderMap,
+    pub(super) json: Value,
+}
+
+/// The URL of a broker's HTTP interface.
+pub(super) fn parse_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok();
+    url.filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'))
+        .ok_or("--url takes http://HOST:PORT or https://HOST:PORT")
+}
+
+/// A duration such as `90s`, or a number of seconds.
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().map(Duration::from_secs);
+    seconds
+        .or_else(|_| humantime::parse_duration(text))
+        .map_err(|_| "it takes a duration such as 0, 90s or 10m".to_owned())
+}
+
+pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
+    let shown = path.display();
+    let text = read_text(path).with_context(|| format!("--token-file {shown} cannot be read"))?;
+    let token = text.trim();
+    ensure!(
+        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
+        "--token-file {shown} must hold just a token, as corqtt dashboard token prints it"
+    );
+    Ok(token.to_owned())
+}
+
+/// Asks once at a terminal, or reads the first line of standard input.
+pub(super) fn ask_password() -> anyhow::Result<String> {
+    match io::stdin().is_terminal() {
+        true => Ok(rpassword::prompt_password("Password: ")?),
+        false => read_password(),
     }
 }
 
@@ -82,13 +142,15 @@ impl ApiClient {
             let request = self.client.get(format!("{}{path}", self.url));
             let outcome = self.send(request.bearer_auth(token));
             match outcome.as_ref().err().and_then(anyhow::Error::downcast_ref) {
-                Some(Refusal {
-                    text,
-                    is_transient: true,
-                }) if began.elapsed() < wait => {
-                    if shown != *text {
+                Some(
+                    refusal @ Refusal {
+                        is_transient: true, ..
+                    },
+                ) if began.elapsed() < wait => {
+                    let text = refusal.to_string();
+                    if shown != text {
                         eprintln!("waiting, since {text}");
-                        shown.clone_from(text);
+                        shown = text;
                     }
                     std::thread::sleep(RETRY_PERIOD);
                 }
@@ -97,15 +159,38 @@ impl ApiClient {
         }
     }
 
+    /// A request whose answer is JSON. `path` has its query.
+    pub(super) fn ask(
+        &self,
+        method: Method,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Answer> {
+        let mut request = self.client.request(method, format!("{}{path}", self.url));
+        if let Some(token) = token {
+            request = request.bearer_auth(token);
+        }
+        if let Some(body) = body {
+            request = request
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.to_string());
+        }
+        let body = self.send(request)?;
+        let headers = body.response.headers().clone();
+        let json = serde_json::from_reader(io::BufReader::new(body.take(LIST_BYTES_MAX)));
+        let json =
+            json.with_context(|| format!("{} gives no answer of corqtt; check --url", self.url))?;
+        Ok(Answer { headers, json })
+    }
+
     fn send(&self, request: RequestBuilder) -> anyhow::Result<Body<'_>> {
         let Self { url, runtime, .. } = self;
         // `send` starts a timer, so it must be called inside the runtime
         let response = runtime.block_on(async { request.send().await });
         let response = response
             .map_err(reqwest::Error::without_url)
-            .with_context(|| {
-                format!("no broker answers at {url}; check --url, and for HTTPS --ca-cert")
-            })?;
+            .with_context(|| Unreachable(url.clone()))?;
         let status = response.status();
         let is_transient = status == StatusCode::SERVICE_UNAVAILABLE
             && response.headers().contains_key(RETRY_AFTER);
@@ -115,10 +200,15 @@ impl ApiClient {
             unread: Bytes::new(),
         };
         if !status.is_success() {
-            let detail = body.field("detail");
-            let detail = detail.as_deref().unwrap_or("check --url");
-            let text = format!("{url} answers {status}: {detail}");
-            bail!(Refusal { text, is_transient });
+            let detail = body
+                .field("detail")
+                .unwrap_or_else(|| "check --url".to_owned());
+            bail!(Refusal {
+                url: url.clone(),
+                status,
+                detail,
+                is_transient
+            });
         }
         Ok(body)
     }

@@ -10,16 +10,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use argh::{EarlyExit, FromArgs};
-use corqtt_auth::passwd::{read_password, split_flags};
-use corqtt_settings::side_file::read_text;
+use corqtt_auth::passwd::split_flags;
 use corqtt_store::backup::Reader;
 use reqwest::Url;
 
-use super::api_client::ApiClient;
+use super::api_client::{
+    ApiClient, DEFAULT_URL, ask_password, parse_duration, parse_url, read_token,
+};
 use super::outcome::{self, STANDARD};
 use super::progress::{Progress, size};
 
-const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 /// The end of the year 9999. A later time cannot be printed.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
@@ -59,15 +59,8 @@ struct Command {
     url: String,
     #[argh(option)]
     ca_cert: Option<PathBuf>,
-    #[argh(option, default = "DEFAULT_WAIT", from_str_fn(parse_wait))]
+    #[argh(option, default = "DEFAULT_WAIT", from_str_fn(parse_duration))]
     wait: Duration,
-}
-
-fn parse_wait(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().map(Duration::from_secs);
-    seconds
-        .or_else(|_| humantime::parse_duration(text))
-        .map_err(|_| "it takes a duration such as 0, 90s or 10m".to_owned())
 }
 
 /// Runs the command. `words` are the arguments after `backup`.
@@ -88,18 +81,15 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<(Command, Url), EarlyE
         .partition(|word| *word == STANDARD);
     words.extend(dash.into_iter().flat_map(|dash| ["--", dash]));
     let command = Command::from_args(&["corqtt", "backup"], &words)?;
-    let url = Url::parse(&command.url)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'));
-    let problem = match url {
-        None => "--url takes http://HOST:PORT or https://HOST:PORT",
-        Some(url) if command.ca_cert.is_some() && url.scheme() == "http" => {
+    let problem = match parse_url(&command.url) {
+        Err(problem) => problem,
+        Ok(url) if command.ca_cert.is_some() && url.scheme() == "http" => {
             "--ca-cert needs a --url with https://"
         }
         _ if command.token_file.is_some() == command.user.is_some() => {
             "a backup needs an admin: give either --token-file or --user"
         }
-        Some(url) => return Ok((command, url)),
+        Ok(url) => return Ok((command, url)),
     };
     Err(problem.to_owned().into())
 }
@@ -169,24 +159,6 @@ pub(super) fn verify(from: impl Read, activity: &'static str) -> anyhow::Result<
         manifest.release,
         humantime::format_rfc3339_seconds(taken_at)
     ))
-}
-
-fn read_token(path: &Path) -> anyhow::Result<String> {
-    let shown = path.display();
-    let text = read_text(path).with_context(|| format!("--token-file {shown} cannot be read"))?;
-    let token = text.trim();
-    ensure!(
-        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
-        "--token-file {shown} must hold just a token, as corqtt dashboard token prints it"
-    );
-    Ok(token.to_owned())
-}
-
-fn ask_password() -> anyhow::Result<String> {
-    match io::stdin().is_terminal() {
-        true => Ok(rpassword::prompt_password("Password: ")?),
-        false => read_password(),
-    }
 }
 
 /// Writes what is read through it.

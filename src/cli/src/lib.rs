@@ -4,8 +4,10 @@
 mod api_client;
 pub mod backup;
 pub mod check;
+pub mod ctl;
 pub mod health;
 pub mod import;
+pub mod init;
 pub mod outcome;
 mod progress;
 pub mod recover;

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a command prints, and its exit code. Write errors, such as a closed pipe, are ignored.
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -23,6 +24,14 @@ pub(super) fn wrong_usage(command: &str, problem: impl Display) -> ExitCode {
         "corqtt: {problem}\n`corqtt {command} --help` shows the usage"
     );
     ExitCode::from(2)
+}
+
+/// Parses the arguments behind the command's name. The error is the exit code, after the help or the problem was printed.
+pub(super) fn parse<T: clap::Parser>(words: impl Iterator<Item = OsString>) -> Result<T, ExitCode> {
+    T::try_parse_from(std::iter::once(OsString::new()).chain(words)).map_err(|error| {
+        let _ = error.print();
+        ExitCode::from(if error.use_stderr() { 2 } else { 0 })
+    })
 }
 
 /// Prints the warnings that a store logs while it opens.

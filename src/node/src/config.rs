@@ -11,7 +11,9 @@ use corqtt_settings::{
     self as settings, ExtendedSettings, Limit, MinorityPublish, OutboxFull, Settings, StorageSync,
     StorageWay,
 };
-use corqtt_shards::{Capabilities, Compatibilities, Config, Limits, NameHasher, Restored, Runtime};
+use corqtt_shards::{
+    Capabilities, ClientLimits, Compatibilities, Config, Limits, NameHasher, Restored, Runtime,
+};
 use corqtt_tls::ListenerCertificates;
 use corqtt_topics::Strategy;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -82,6 +84,20 @@ pub fn config(
         calendar: Calendar::begin(),
         taken_bytes: (memory::taken() > 0).then(|| taken_bytes(settings)),
     })
+}
+
+/// The limits that running shards take over at SIGHUP.
+pub fn client_limits(settings: &ExtendedSettings) -> ClientLimits {
+    let (from, mut limits) = (&settings.limits, ClientLimits::default());
+    limits.capabilities = capabilities(&settings.capabilities);
+    limits.session = session_limits(settings);
+    limits.publishes_per_sec = from.publishes_per_sec.unwrap_or(0);
+    limits.subscriptions_max = from.subscriptions.map_or(0, size);
+    limits.topic_levels_max = from.topic_levels.map_or(0, usize::from);
+    limits.stored_messages_max = settings.stored_queues.messages.map_or(0, size);
+    limits.stored_bytes_max = settings.stored_queues.bytes.map_or(0, size);
+    limits.packet_bytes_max_before_login = settings.packet_bytes_max_before_login();
+    limits
 }
 
 /// The function with which the shards measure the process's memory.

@@ -7,6 +7,6 @@ mod listeners;
 mod placement;
 pub mod quic_listener;
 
-pub use config::{config, nothing, owner};
+pub use config::{client_limits, config, nothing, owner};
 pub use listeners::{distinct, networks};
 pub use placement::{missing_here, spare_cpu};

@@ -16,7 +16,7 @@ mod mqtt;
 mod storage;
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::mqtt::{capabilities, compatibilities, limit};
@@ -43,6 +43,7 @@ impl Sources<'_> {
             values: &layered.values,
             has_cluster_block: layered.has_cluster_block,
             host_name,
+            conf_dir: self.conf_dir(),
             problems: layered.problems,
             notices: layered.notices,
         }
@@ -54,6 +55,7 @@ pub(super) struct Builder<'a> {
     pub(super) values: &'a Values,
     pub(super) has_cluster_block: bool,
     pub(super) host_name: &'a str,
+    pub(super) conf_dir: Option<&'a Path>,
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
 }
@@ -240,7 +242,8 @@ fn to<T: TryFrom<u64>>(number: u64) -> T {
 
 /// Allows 1 to 128 letters, digits, dots, dashes and underscores, with no dot or dash first, because the node name is
 /// also a directory name.
-pub(super) fn is_node_name(name: &str) -> bool {
+#[must_use]
+pub fn is_node_name(name: &str) -> bool {
     (1..=128).contains(&name.len())
         && !name.starts_with(['.', '-'])
         && name

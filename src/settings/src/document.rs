@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use super::reloaded::Effect;
 use super::table::{ACTIONS, Preset, ROWS, Row};
 use super::value::{Dialect, Kind, Raw};
 
@@ -12,6 +13,8 @@ pub fn help() -> String {
     let mut text = String::from(
         "corqtt, a clustered MQTT broker\n\n\
          usage: corqtt [--flag=value]...\n\
+         \x20      corqtt init DIR NAME=ADDRESS... (settings, certificates and users of a secured broker or cluster)\n\
+         \x20      corqtt ctl COMMAND (operates a running broker or cluster; corqtt ctl --help has the commands)\n\
          \x20      corqtt passwd FILE USER [--flag=value]... (a users file; corqtt passwd --help has the flags)\n\
          \x20      corqtt health [--ready] [--flag=value]... (exits with 0 if the running broker is well)\n\
          \x20      corqtt dashboard passwd|token FILE NAME [--flag=value]... (users and tokens of the HTTP API)\n\
@@ -161,7 +164,7 @@ pub fn manual() -> String {
          |---|---|\n\
          | duration | `500ms`, `1m30s`, `1.5h`, `1d`; a plain number is in the unit of its row |\n\
          | size | `512Ki`, `64MiB`, `1.5GiB` (powers of 1024); `512k`, `64MB`, `1G` (powers of 1000); a plain number is bytes |\n\
-         | path | `~/corqtt.log`, `${DATA}/store`, `${DATA:-/data}/store`; `$$` is a dollar sign; an unset variable is an error |\n\
+         | path | `~/corqtt.log`, `${DATA}/store`, `${DATA:-/data}/store`; `${CORQTT_CONF_DIR}` is the folder of the settings file; `$$` is a dollar sign; an unset variable is an error |\n\
          | empty | an absent value or `\"\"` selects the default; `\"\"` switches a listener off |\n\n\
          Files may be UTF-8 or UTF-16. Comments may also be Latin-1; a key or value that is not UTF-8 is an error.\n\
          Anchors, aliases and merge keys work. Top-level keys that begin with `x-` are ignored, so they can hold anchors.\n\
@@ -185,8 +188,8 @@ pub fn manual() -> String {
             let _ = write!(
                 text,
                 "\n## {title}\n\n\
-                 | key | flag | environment | default | takes | unit | meaning |\n\
-                 |---|---|---|---|---|---|---|\n"
+                 | key | flag | environment | default | takes | unit | meaning | a change needs |\n\
+                 |---|---|---|---|---|---|---|---|\n"
             );
         }
         manual_row(&mut text, row);
@@ -225,6 +228,12 @@ fn manual_row(text: &mut String, row: &Row) {
         takes,
         unit.to_owned(),
         meaning,
+        match Effect::of(&row.name()) {
+            Effect::Restart => "restart",
+            Effect::Sighup => "SIGHUP",
+            Effect::NextConnect => "SIGHUP; for new connections",
+        }
+        .to_owned(),
     ];
     for cell in cells {
         text.push_str("| ");

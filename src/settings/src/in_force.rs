@@ -9,9 +9,6 @@ use super::table::{ROWS, Row};
 use super::value::{Kind, Value};
 use super::{ListenerSettings, Settings};
 
-/// The settings whose changes take effect at SIGHUP, as JSON pointers into the document.
-const RELOADED: [&str; 3] = ["/mqtt/bridges", "/events/topics", "/events/webhooks"];
-
 const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 
 /// The flags that open a listener and have no key in the file, each with the listener's kind.
@@ -34,22 +31,6 @@ pub(super) fn document(settings: &Settings, values: &Values) -> Json {
         listeners.extend(by_flag);
     }
     document
-}
-
-/// Whether SIGHUP applies the setting with this key.
-pub fn is_reloaded(key: &str) -> bool {
-    RELOADED
-        .iter()
-        .any(|pointer| pointer[1..].split('/').eq(key.split('.')))
-}
-
-/// Replaces the parts of `document` that SIGHUP applies with those of `newer`.
-pub fn take_reloaded(document: &mut Json, newer: &Json) {
-    for pointer in RELOADED {
-        if let Some((old, new)) = document.pointer_mut(pointer).zip(newer.pointer(pointer)) {
-            old.clone_from(new);
-        }
-    }
 }
 
 /// The keys that begin with `prefix`, which is empty or the path of a list with `[].` behind it.

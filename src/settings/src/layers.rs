@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::io::Read;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::encoding::{Comments, decode};
@@ -30,6 +30,8 @@ const COMQTT_PREFIX: &str = "COMQTT_";
 pub(super) struct FileText {
     pub(super) name: String,
     pub(super) text: String,
+    /// The folder that holds it.
+    pub(super) directory: Option<PathBuf>,
 }
 
 /// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` is read like `""`
@@ -72,7 +74,13 @@ pub(super) fn read_file(
         .filter(|path| !path.is_empty())?;
     let name = path.escape_debug().to_string();
     match read_text(path) {
-        Ok(text) => Some(FileText { name, text }),
+        Ok((text, path)) => Some(FileText {
+            name,
+            text,
+            directory: std::path::absolute(path)
+                .ok()
+                .and_then(|path| Some(path.parent()?.to_owned())),
+        }),
         Err(error) => {
             problems.push(Problem::new(
                 format!("cannot read the settings file {name}: {error}"),
@@ -83,12 +91,13 @@ pub(super) fn read_file(
     }
 }
 
-fn read_text(path: &str) -> std::io::Result<String> {
-    let path = paths::unless_existing(path)
+/// Also returns the expanded path.
+fn read_text(path: &str) -> std::io::Result<(String, PathBuf)> {
+    let path = paths::unless_existing(path, None)
         .map_err(std::io::Error::other)?
         .path;
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(path)?;
+    let file = std::fs::File::open(&path)?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(std::io::Error::new(
@@ -96,7 +105,7 @@ fn read_text(path: &str) -> std::io::Result<String> {
             "it is larger than 1 MiB",
         ));
     }
-    decode(&bytes, Comments::Yaml)
+    Ok((decode(&bytes, Comments::Yaml)?, path))
 }
 
 /// The raw flags, environment variables and file.
@@ -116,12 +125,16 @@ pub(super) struct Layered {
 }
 
 impl Sources<'_> {
+    pub(super) fn conf_dir(&self) -> Option<&Path> {
+        self.file?.directory.as_deref()
+    }
+
     /// Merges the sources. The environment overrides the file, and flags override both.
     pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
         let mut notices = Vec::new();
         let mut values = Values::default();
         let mut file_settings = yaml::FileSettings::default();
-        if let Some(FileText { name, text }) = self.file {
+        if let Some(FileText { name, text, .. }) = self.file {
             file_settings = yaml::read(text, name, &mut problems);
             values.take_file(
                 std::mem::take(&mut file_settings.scope),
@@ -140,7 +153,7 @@ impl Sources<'_> {
                 &mut problems,
             );
         }
-        values.expand_paths(&mut notices, &mut problems);
+        values.expand_paths(self.conf_dir(), &mut notices, &mut problems);
         Layered {
             values,
             has_cluster_block: file_settings.has_cluster_block,
@@ -398,9 +411,14 @@ impl Values {
     }
 
     /// Expands `~` and variables in paths. Warns if a text value looks like a variable, since it is not expanded.
-    fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
+    fn expand_paths(
+        &mut self,
+        conf_dir: Option<&Path>,
+        notices: &mut Vec<Notice>,
+        problems: &mut Vec<Problem>,
+    ) {
         for (_, item) in self.lists.values_mut().flatten() {
-            item.expand_paths(notices, problems);
+            item.expand_paths(conf_dir, notices, problems);
         }
         for (&index, Named { value, origin, .. }) in &mut self.rows {
             let warning = match value {
@@ -409,12 +427,12 @@ impl Values {
                     // log paths are expanded even if a file has the literal name, because the broker does not need its
                     // old log
                     let is_log = ROWS[index].name().starts_with("log.");
-                    let expanded = match paths::expand(&written) {
+                    let expanded = match paths::expand(&written, conf_dir) {
                         Ok(path) if is_log => Ok(paths::Expanded {
                             path,
                             warning: None,
                         }),
-                        _ => paths::unless_existing(&written),
+                        _ => paths::unless_existing(&written, conf_dir),
                     };
                     match expanded {
                         Ok(expanded) => {

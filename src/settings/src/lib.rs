@@ -29,6 +29,7 @@ mod nearest;
 mod paths;
 mod quantity;
 pub mod reload;
+mod reloaded;
 pub mod side_file;
 mod syntax;
 mod table;
@@ -48,6 +49,7 @@ use std::time::Duration;
 
 use crate::command_line::Args;
 
+pub use build::is_node_name;
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
     MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
@@ -62,8 +64,8 @@ pub use crate::compat::{Missing, Part, Parts};
 
 pub use choices::{BufferFull, EventName};
 pub use events::{EventSettings, Selection, WebhookSettings, without_secrets};
-pub use in_force::{is_reloaded, take_reloaded};
 pub(crate) use nearest::{nearest, typo_distance_max};
+pub use reloaded::take_reloaded;
 pub(crate) use value::read_bool;
 
 /// The broker's validated settings, with defaults filled in.
@@ -548,7 +550,7 @@ impl Settings {
 pub fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
-    if build::is_node_name(name) {
+    if is_node_name(name) {
         name.to_owned()
     } else {
         "corqtt".to_owned()

@@ -3,6 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+/// Stands for the folder of the settings file, in that file and in the flags and variables beside it.
+const CONF_DIR: &str = "CORQTT_CONF_DIR";
+
 /// The path to use.
 pub(super) struct Expanded {
     pub(super) path: PathBuf,
@@ -12,14 +15,14 @@ pub(super) struct Expanded {
 
 /// Expands a path, unless a file or a non-empty directory has the literal name: release 0.1.0 expanded nothing, and may
 /// have stored data there.
-pub(super) fn unless_existing(written: &str) -> Result<Expanded, String> {
+pub(super) fn unless_existing(written: &str, conf_dir: Option<&Path>) -> Result<Expanded, String> {
     let literal = Path::new(written);
     let has_entries = || {
         literal
             .read_dir()
             .is_ok_and(|mut entries| entries.next().is_some())
     };
-    match expand(written) {
+    match expand(written, conf_dir) {
         Ok(path) if path == literal => Ok(Expanded {
             path,
             warning: None,
@@ -38,7 +41,7 @@ pub(super) fn unless_existing(written: &str) -> Result<Expanded, String> {
 }
 
 /// Expands a path. The error is a sentence that names the cause.
-pub(super) fn expand(written: &str) -> Result<PathBuf, String> {
+pub(super) fn expand(written: &str, conf_dir: Option<&Path>) -> Result<PathBuf, String> {
     let written = match written.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("${{HOME}}{rest}"),
         Some(_) if written.contains('/') => {
@@ -57,6 +60,7 @@ pub(super) fn expand(written: &str) -> Result<PathBuf, String> {
         std::env::var(name)
             .ok()
             .filter(|value| !value.is_empty())
+            .or_else(|| Some(conf_dir.filter(|_| name == CONF_DIR)?.to_str()?.to_owned()))
             .map(Some)
             .ok_or(())
     };

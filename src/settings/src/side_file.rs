@@ -245,7 +245,7 @@ impl<'a> Field<'a> {
     #[must_use]
     pub fn path(&self) -> Option<PathBuf> {
         let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;
-        let expanded = paths::unless_existing(&written);
+        let expanded = paths::unless_existing(&written, None);
         let expanded = expanded.map_err(|cause| self.refuse(cause)).ok()?;
         if let Some(warning) = expanded.warning {
             log::warn!("{}:{}: {warning}", self.report.file, self.node.line);

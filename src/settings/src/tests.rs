@@ -36,6 +36,7 @@ fn resolve_extended(
         .map(|&(name, text)| (name.to_owned(), text.to_owned()))
         .collect();
     let file = FileText {
+        directory: None,
         name: "c.yml".into(),
         text: yaml.into(),
     };
@@ -514,7 +515,7 @@ fn the_documented_tables_have_a_row_for_every_setting() {
     assert_eq!(rows.len(), ROWS.len());
     for (row, line) in ROWS.iter().zip(rows) {
         let cells = line.replace("\\|", "").matches('|').count();
-        assert_eq!(cells, 8, "{line}");
+        assert_eq!(cells, 9, "{line}");
         assert!(line.contains(row.meaning), "{line}");
         if let Some(flag) = row.flag {
             assert!(line.contains(&format!("| `--{flag}` |")), "{line}");

@@ -3,6 +3,7 @@
 
 mod diagnosis;
 pub mod expiry;
+pub mod issue;
 mod listener;
 pub mod pem;
 mod server_trust;

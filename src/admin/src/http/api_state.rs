@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use corqtt_events as events;
 use corqtt_port::mailbox::Sender;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
 
+use super::rebalancer::Rebalancer;
 use super::scan_cache::ScanCache;
 use super::trace_table::TraceTable;
 use crate::shard_probes::ShardProbes;
@@ -32,6 +34,8 @@ pub struct ApiState {
     pub(super) has_recovered: AtomicBool,
     /// Held while dead letters are sent again, so that none is sent twice.
     pub(super) resending: Mutex<()>,
+    pub(super) rebalancer: Rebalancer,
+    pub(super) drain_timeout: Duration,
 }
 
 impl ApiState {
@@ -50,8 +54,16 @@ impl ApiState {
             listeners,
             has_recovered: AtomicBool::new(false),
             resending: Mutex::default(),
+            rebalancer: Rebalancer::default(),
             events,
+            drain_timeout: Duration::ZERO,
         }
+    }
+
+    #[must_use]
+    pub const fn with_drain_timeout(mut self, timeout: Duration) -> Self {
+        self.drain_timeout = timeout;
+        self
     }
 }
 

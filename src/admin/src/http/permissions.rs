@@ -128,6 +128,8 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/cluster/held",                Read,       Released),
         ("GET",         "/api/v1/cluster/links",               Read,       Api),
         ("GET",         "/api/v1/cluster/stores",              Read,       Api),
+        ("GET",         "/api/v1/cluster/rebalance",           Read,       Api),
+        ("POST DELETE", "/api/v1/cluster/rebalance",           Admin,      Api),
         ("GET",         "/api/v1/cluster/stat/overall",        Statistics, Released),
         ("GET",         "/api/v1/cluster/stat/online",         Statistics, Released),
         ("GET",         "/api/v1/cluster/stat/history",        Statistics, Api),

@@ -28,7 +28,7 @@ use log::LevelFilter;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::OFlags;
 
-use corqtt_settings::{LogFormat, LogSettings};
+use corqtt_settings::{Level, LogFormat, LogSettings};
 use file::RotatingFile;
 pub use writer::LogHandle;
 use writer::{FileSink, Levels, Sinks};
@@ -76,11 +76,20 @@ pub fn start(settings: &LogSettings) -> Result<LogHandle, LogError> {
     let console = settings
         .console
         .then(|| -> Box<dyn io::Write + Send> { Box::new(Stdout::new()) });
-    let (logger, handle) = logger(settings, console)?;
-    let level = logger.filter();
+    // the level is left to the `log` crate's own check, which can be changed later
+    let unfiltered = LogSettings {
+        level: Level::Debug,
+        ..settings.clone()
+    };
+    let (logger, handle) = logger(&unfiltered, console)?;
     log::set_boxed_logger(Box::new(logger)).map_err(|_| LogError::Taken)?;
-    log::set_max_level(level);
+    set_level(settings.level);
     Ok(handle)
+}
+
+/// Changes how much is logged from now on.
+pub fn set_level(level: Level) {
+    log::set_max_level(level.filter());
 }
 
 /// A logger, and the handle of the writer behind it.

@@ -276,8 +276,8 @@ impl Builder<'_> {
             );
         }
         let socket = if kind == ListenerKind::Unix {
-            let path =
-                paths::expand(&text).map_err(|cause| self.problems.push(origin.problem(cause)));
+            let path = paths::expand(&text, self.conf_dir)
+                .map_err(|cause| self.problems.push(origin.problem(cause)));
             ListenerSocket::Unix(path.ok()?)
         } else {
             let Some(address) = Address::read(&text) else {

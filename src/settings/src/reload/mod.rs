@@ -6,7 +6,8 @@ pub mod watch;
 use std::collections::BTreeSet;
 
 use crate::command_line::Args;
-use crate::{ExtendedSettings, Settings, is_reloaded, take_reloaded};
+use crate::reloaded::{Effect, after_reload};
+use crate::{ExtendedSettings, Secret, Settings};
 
 /// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl Outcome {
 /// Most settings are read only at start. Returns an outcome that says so if they have changed or become invalid.
 #[must_use]
 pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
-    settings_with(args, in_force, |_| Vec::new()).pop()
+    outcomes(args, in_force, false, |_| Vec::new()).pop()
 }
 
 /// As [`settings`], and passes valid settings to `apply`, which takes over those that can change at run time.
@@ -77,10 +78,19 @@ pub fn settings_with(
     in_force: &Settings,
     apply: impl FnOnce(&ExtendedSettings) -> Vec<Outcome>,
 ) -> Vec<Outcome> {
+    outcomes(args, in_force, true, apply)
+}
+
+fn outcomes(
+    args: &Args,
+    in_force: &Settings,
+    is_applied: bool,
+    apply: impl FnOnce(&ExtendedSettings) -> Vec<Outcome>,
+) -> Vec<Outcome> {
     match ExtendedSettings::load(args, std::env::vars_os()) {
         Ok(now) => {
             let mut outcomes = apply(&now);
-            outcomes.extend(changed(in_force, &now).map(|changed| {
+            outcomes.extend(changed(in_force, &now, is_applied).map(|changed| {
                 let why = format!("{changed} changed; restart the broker to apply that");
                 Outcome::waits("settings", "broker", why)
             }));
@@ -95,16 +105,19 @@ pub fn settings_with(
     }
 }
 
-/// The names of the settings that differ. The field `in_force` covers the keys that [`Settings`] has no field for.
-fn changed(before: &Settings, now: &Settings) -> Option<String> {
+/// The names of the settings that differ; if the reload `is_applied`, only those that need a restart. The field `in_force` covers the keys that [`Settings`] has no field for.
+fn changed(before: &Settings, now: &Settings, is_applied: bool) -> Option<String> {
     let meaning = |settings: &Settings| Settings {
         named: Vec::new(),
         notices: Vec::new(),
         ..settings.clone()
     };
-    let mut reloaded = meaning(before);
-    take_reloaded(&mut reloaded.in_force, &now.in_force);
-    if reloaded == meaning(now) {
+    let running = if is_applied {
+        &after_reload(before, now)
+    } else {
+        before
+    };
+    if meaning(running) == meaning(now) {
         return None;
     }
     let values = |settings: &Settings| -> BTreeSet<(String, String)> {
@@ -113,14 +126,33 @@ fn changed(before: &Settings, now: &Settings) -> Option<String> {
             .map(|named| (named.name.clone(), named.value.clone()))
             .collect()
     };
-    let names: BTreeSet<String> = values(before)
+    let mut names: BTreeSet<String> = values(before)
         .symmetric_difference(&values(now))
         .map(|(name, _)| name.clone())
-        .filter(|name| !is_reloaded(name))
+        .filter(|name| !is_applied || Effect::of(name) == Effect::Restart)
         .collect();
+    // `named` omits the listener blocks and masks secrets
+    let differs = |of: fn(&Settings) -> Option<&Secret>| of(before) != of(now);
+    let hidden = [
+        (
+            "mqtt.listeners",
+            before.in_force["mqtt"]["listeners"] != now.in_force["mqtt"]["listeners"],
+        ),
+        ("redis.options.addr", differs(|of| Some(&of.redis.address))),
+        (
+            "redis.options.password",
+            differs(|of| of.redis.password.as_ref()),
+        ),
+        (
+            "redis.sentinel.password",
+            differs(|of| of.redis.sentinel.as_ref()?.password.as_ref()),
+        ),
+    ];
+    names.extend(hidden.iter().filter(|of| of.1).map(|of| of.0.to_owned()));
     if names.is_empty() {
-        // `named` omits the listener blocks and masks secrets, so one of those has changed
-        return Some("mqtt.listeners or a secret".to_owned());
+        return Some(
+            "a bridge, a webhook, or what a host name or a variable stands for".to_owned(),
+        );
     }
     Some(names.into_iter().collect::<Vec<_>>().join(", "))
 }
@@ -140,22 +172,56 @@ mod tests {
         let (_, before) = with(&["--tcp=:1001", "--http=off"]);
         let mut now = before.clone();
         now.named[0].origin = "corqtt.yml:7".to_owned();
-        assert_eq!(changed(&before, &now), None);
+        assert_eq!(changed(&before, &now, true), None);
     }
 
     #[test]
     fn what_changed_is_named_whether_it_came_went_or_has_another_value() {
         let (_, before) = with(&["--tcp=:1001", "--shards=1"]);
         let (_, now) = with(&["--tcp=:1002", "--runtime=epoll"]);
-        let changed = changed(&before, &now);
+        let changed = changed(&before, &now, true);
         assert_eq!(changed.as_deref(), Some("mqtt.tcp, runtime, shards"));
+    }
+
+    #[test]
+    fn each_key_is_named_exactly_if_the_manual_says_that_it_needs_a_restart() {
+        let file = std::env::temp_dir().join(format!("corqtt-reload-{}.yml", std::process::id()));
+        let (_, before) = with(&[]);
+        let keys = crate::table::ROWS.iter().filter_map(|row| row.key);
+        let is_limit = |key: &&str| {
+            ["mqtt.limits.", "mqtt.options.capabilities.", "log.level"]
+                .iter()
+                .any(|of| key.starts_with(of))
+        };
+        for key in keys.filter(is_limit) {
+            let outcomes = ["1", "4", "true", "false", "reject"]
+                .into_iter()
+                .filter_map(|value| {
+                    let text = key.rsplit('.').fold(value.to_owned(), |inner, name| {
+                        format!("{{{name}: {inner}}}")
+                    });
+                    std::fs::write(&file, text).expect("a file");
+                    let args = crate::args::parse([format!("--conf={}", file.display()).into()])
+                        .expect("flags");
+                    Some(changed(&before, &Settings::load(&args, []).ok()?, true))
+                });
+            let outcomes: Vec<_> = outcomes.collect();
+            assert!(!outcomes.is_empty(), "no value suits {key}");
+            let is_named = outcomes.iter().any(Option::is_some);
+            assert_eq!(is_named, Effect::of(key) == Effect::Restart, "{key}");
+            assert!(
+                outcomes.iter().flatten().all(|named| named == key),
+                "{outcomes:?}"
+            );
+        }
+        std::fs::remove_file(file).expect("it was written");
     }
 
     #[test]
     fn a_key_of_the_extended_settings_is_named_too() {
         let (_, before) = with(&["--forwarded-from=10.0.0.1"]);
         let (_, now) = with(&["--forwarded-from=10.0.0.2"]);
-        let changed = changed(&before, &now);
+        let changed = changed(&before, &now, true);
         assert_eq!(changed.as_deref(), Some("mqtt.forwarded-from"));
     }
 
@@ -163,8 +229,8 @@ mod tests {
     fn what_is_not_shown_is_told_all_the_same() {
         let (_, before) = with(&["--redis-pass=a"]);
         let (_, now) = with(&["--redis-pass=b"]);
-        let changed = changed(&before, &now);
-        assert_eq!(changed.as_deref(), Some("mqtt.listeners or a secret"));
+        let changed = changed(&before, &now, true);
+        assert_eq!(changed.as_deref(), Some("redis.options.password"));
     }
 
     #[test]

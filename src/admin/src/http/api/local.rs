@@ -12,6 +12,7 @@ pub(super) mod membership;
 pub(super) mod publish;
 pub(super) mod queue;
 pub(super) mod ranking;
+pub(super) mod rebalance;
 pub(super) mod retained;
 pub(super) mod scrub;
 pub(super) mod system;
@@ -117,6 +118,11 @@ pub(crate) enum NodeRequest {
         source: String,
         letter: String,
     },
+    /// The last rebalancing that the node has coordinated.
+    Rebalance {
+        stops: bool,
+    },
+    SendAway(rebalance::SendAway),
 }
 
 impl NodeRequest {
@@ -144,6 +150,7 @@ impl NodeRequest {
                 | Self::CopyAge(_)
                 | Self::Scrub { .. }
                 | Self::DeadLetters
+                | Self::Rebalance { .. }
         )
     }
 
@@ -265,6 +272,8 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::SendLetter { source, letter } => {
             json!(dead_letters::send(sources, source, letter).await)
         }
+        NodeRequest::Rebalance { stops } => json!(rebalance::report(sources, *stops)),
+        NodeRequest::SendAway(order) => json!(rebalance::send_away(sources, order).await?),
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

@@ -26,6 +26,7 @@ mod paging;
 pub(crate) mod peers;
 mod publish;
 mod publishers;
+mod rebalance;
 mod resend;
 mod retained;
 mod scrub;
@@ -67,6 +68,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(backup::routes())
         .merge(joining::routes())
         .merge(drain::routes())
+        .merge(rebalance::routes())
         .merge(adoption::routes())
         .merge(webhooks::routes())
         .merge(dead_letters::routes())

@@ -100,6 +100,13 @@ pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
+/// The text of a users file with one admin.
+pub fn first_admin_file(name: &str, password: &str) -> anyhow::Result<String> {
+    let mut user = User::new(name, Role::Admin);
+    user.set_password(users::hash(password)?, false);
+    Ok(serde_json::to_string_pretty(&[user])? + "\n")
+}
+
 fn warn(text: &str) {
     // ignore write errors, such as a closed pipe
     let _ = writeln!(io::stderr(), "corqtt: warning: {text}");

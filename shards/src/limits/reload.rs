@@ -1,0 +1,16 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes over the limits per client at SIGHUP.
+
+use std::sync::Arc;
+
+use crate::config::ClientLimits;
+use crate::shard::Shard;
+
+impl Shard {
+    /// What exceeds a lowered limit stays, until the client next meets that limit.
+    pub(crate) fn reload_limits(&mut self, new: &ClientLimits) {
+        let config = Arc::make_mut(&mut self.config);
+        new.apply(config);
+        self.limits.reload(config, new);
+    }
+}

@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's part in a rebalancing.
+
+use std::sync::Arc;
+
+use corqtt_shards::{Probe, Rebalancing};
+use serde::{Deserialize, Serialize};
+
+use super::membership::is_draining;
+use crate::http::error::Failure;
+use crate::http::rebalancer::{Rebalance, RebalanceState};
+use crate::http::sources::Sources;
+use crate::shard_queries::Phase;
+
+/// From the coordinator to each node, several times a second.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SendAway {
+    pub(crate) id: u64,
+    /// How many clients to send away now.
+    pub(crate) count: u64,
+    pub(crate) clean_sessions: bool,
+    pub(crate) references: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SentAway {
+    /// Fewer than ordered if no client is left that may move.
+    pub(crate) sent: u64,
+    /// The connected clients, before these were sent away.
+    pub(crate) clients: u64,
+    pub(crate) takes_clients: bool,
+    pub(crate) reference: Option<String>,
+}
+
+pub(super) fn report(sources: &Sources, stops: bool) -> Option<Rebalance> {
+    if stops {
+        (sources.api.rebalancer).end(RebalanceState::Stopped, "an operator has stopped it");
+    }
+    sources.api.rebalancer.last()
+}
+
+pub(super) async fn send_away(sources: &Sources, order: &SendAway) -> Result<SentAway, Failure> {
+    let mut rebalancing = Rebalancing::default();
+    (rebalancing.id, rebalancing.moves_clean_sessions) = (order.id, order.clean_sessions);
+    rebalancing.absence_secs = sources
+        .api
+        .drain_timeout
+        .as_secs()
+        .try_into()
+        .unwrap_or(u32::MAX);
+    rebalancing.references = order
+        .references
+        .iter()
+        .map(|of| of.as_str().into())
+        .collect();
+    let (rebalancing, probes) = (Arc::new(rebalancing), &sources.api.probes);
+    let probe = |count: u64, to| Probe::Rebalance(rebalancing.clone(), count as usize, to);
+    probes.ask_each(|to| probe(0, to)).await?;
+    let clients = sources.queries.count().await?.overall.clients_connected;
+    let (mut sent, mut shards) = (0, Vec::from_iter(probes.shards()));
+    // so that small counts do not all fall to one shard
+    shards.rotate_left(clients as usize % probes.shards().len().max(1));
+    while sent < order.count && !shards.is_empty() {
+        let share = (order.count - sent).div_ceil(shards.len() as u64);
+        if let Some(count) = probes.ask(shards[0], |to| probe(share, to)).await? {
+            sent += count as u64;
+            shards.rotate_left(1);
+        } else {
+            shards.remove(0);
+        }
+    }
+    let reference = sources.settings.borrow()["cluster"]["server-reference"]
+        .as_str()
+        .map(str::to_owned);
+    Ok(SentAway {
+        sent,
+        clients,
+        takes_clients: sources.queries.phase() == Phase::Serving && !is_draining(sources),
+        reference,
+    })
+}

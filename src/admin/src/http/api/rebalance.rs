@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Evens out the connected clients of the nodes. The node that is asked coordinates that in the background.
+
+mod coordinator;
+mod round;
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use corqtt_port::kernel::wall_ms;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use self::coordinator::Coordinator;
+use super::local::NodeRequest;
+use super::local::clients::rfc3339;
+use super::local::membership::own_name;
+use super::peers::{Gathered, gather, list_headers};
+use crate::http::error::Failure;
+use crate::http::extract::Params;
+use crate::http::health::cluster_readiness;
+use crate::http::rebalancer::{Rebalance, RebalanceState};
+use crate::http::sources::Sources;
+
+const RATE: u64 = 100;
+const RATE_MAX: u64 = 10_000;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(status, start, stop))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Order {
+    /// Clients per second over all nodes, from 1 to 10,000; 100 by default.
+    rate: Option<u64>,
+    /// Also moves clients whose sessions end with their connections. They miss the messages that are published meanwhile.
+    clean_sessions: Option<bool>,
+}
+
+async fn all(sources: &Arc<Sources>, stops: bool) -> Result<Gathered<Option<Rebalance>>, Failure> {
+    sources.proposer()?;
+    Ok(gather(sources, &NodeRequest::Rebalance { stops }).await)
+}
+
+async fn latest(sources: &Arc<Sources>, stops: bool) -> Result<Response, Failure> {
+    let Gathered { answers, missing } = all(sources, stops).await?;
+    let known = answers.into_iter().filter_map(|(_, of)| of);
+    let latest =
+        known.max_by_key(|of| (of.state == RebalanceState::Running, of.started_at.clone()));
+    Ok((
+        list_headers(latest.is_some().into(), &missing),
+        Json(latest),
+    )
+        .into_response())
+}
+
+/// The running rebalancing, or else the last one that a running node knows of; null if there is none.
+#[utoipa::path(get, path = "/api/v1/cluster/rebalance", tag = "nodes", responses((status = OK, body = Option<Rebalance>)))]
+async fn status(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+    latest(&sources, false).await
+}
+
+/// Stops the running rebalancing, if there is one.
+#[utoipa::path(delete, path = "/api/v1/cluster/rebalance", tag = "nodes", responses((status = OK, body = Option<Rebalance>)))]
+async fn stop(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+    latest(&sources, true).await
+}
+
+/// Begins to send clients away from the nodes that have more than their share. 409 while a node is down or copies are incomplete.
+#[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "nodes", params(Order), responses((status = OK, body = Option<Rebalance>)))]
+async fn start(
+    State(sources): State<Arc<Sources>>,
+    Params(order): Params<Order>,
+) -> Result<Json<Option<Rebalance>>, Failure> {
+    sources.proposer()?;
+    let rate = order.rate.unwrap_or(RATE);
+    if !(1..=RATE_MAX).contains(&rate) {
+        return Err(Failure::bad_request(format!(
+            "rate must be from 1 to {RATE_MAX} clients per second"
+        )));
+    }
+    // in a task, so that a caller who leaves cannot leave a rebalancing that runs nowhere
+    let begun = tokio::spawn(begin(
+        sources,
+        rate,
+        order.clean_sessions.unwrap_or_default(),
+    ));
+    begun
+        .await
+        .map_err(|error| Failure::unavailable("the node is stopping", error.to_string()))?
+        .map(Json)
+}
+
+async fn begin(
+    sources: Arc<Sources>,
+    rate: u64,
+    clean_sessions: bool,
+) -> Result<Option<Rebalance>, Failure> {
+    let running = |node: &str| {
+        Failure::conflict(format!(
+            "a rebalancing runs already, on {node}; wait for its end, or stop it"
+        ))
+    };
+    let (rebalancer, own) = (&sources.api.rebalancer, own_name(&sources));
+    if rebalancer.update(|_| ()) {
+        return Err(running(&own));
+    }
+    check_cluster(&sources).await?;
+    let turn = rebalancer
+        .turn
+        .clone()
+        .try_lock_owned()
+        .map_err(|_| running(&own))?;
+    // first claimed and then checked, so that of two nodes that are asked at once at least one sees the other
+    let earlier = rebalancer.replace(Some(Rebalance {
+        state: RebalanceState::Running,
+        detail: String::new(),
+        coordinator: own.clone(),
+        started_at: rfc3339(wall_ms()),
+        sent: 0,
+        nodes: Vec::new(),
+    }));
+    let prepared = async {
+        let mut others = all(&sources, false)
+            .await?
+            .answers
+            .into_iter()
+            .filter_map(|(_, of)| of);
+        if let Some(other) =
+            others.find(|of| of.state == RebalanceState::Running && of.coordinator != own)
+        {
+            return Err(running(&other.coordinator));
+        }
+        Coordinator::new(sources.clone(), rate, clean_sessions)
+            .await
+            .map_err(Failure::conflict)
+    };
+    let coordinator = prepared
+        .await
+        .inspect_err(|_| drop(rebalancer.replace(earlier)))?;
+    log::info!(rate = rate, clean_sessions = clean_sessions; "rebalancing begins");
+    let begun = rebalancer.last();
+    tokio::spawn(async move {
+        coordinator.run().await;
+        drop(turn);
+    });
+    Ok(begun)
+}
+
+/// A hand-over asks every node, and would compete with the filling of copies.
+async fn check_cluster(sources: &Sources) -> Result<(), Failure> {
+    let proposer = sources.proposer()?;
+    let status = proposer.status();
+    cluster_readiness(&status)?;
+    let mut others = status
+        .members
+        .iter()
+        .filter(|of| of.row.node != status.node);
+    if let Some(down) = others.find(|of| !of.row.is_live || !of.is_linked) {
+        return Err(Failure::conflict(format!(
+            "{} is down; start or remove it before you rebalance",
+            down.row.name
+        )));
+    }
+    let lacking = proposer.redundancy().await.lacking_copies;
+    match lacking.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::conflict(format!(
+            "the stores of {} lack a current copy; wait until the copies are complete",
+            lacking.join(", ")
+        ))),
+    }
+}

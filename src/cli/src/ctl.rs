@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt ctl`: the operator's jobs, over the HTTP API.
+
+mod access;
+mod args;
+mod clients;
+mod cluster;
+mod context;
+mod exit;
+mod login;
+mod output;
+mod receivers;
+mod status;
+mod trace;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use clap::CommandFactory;
+
+use self::args::{Command, Ctl};
+use self::context::Context;
+use self::exit::Exit;
+use super::init::Init;
+use super::outcome;
+
+/// Runs the command. `words` are the arguments after `ctl`.
+pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    let outcome = match outcome::parse::<Ctl>(words) {
+        Ok(ctl) => run(ctl),
+        Err(code) => return code,
+    };
+    outcome.map_or_else(
+        |error| {
+            output::tell(&format!("corqtt: {}", exit::describe(&error)));
+            ExitCode::from(Exit::of(&error) as u8)
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn run(Ctl { flags, command }: Ctl) -> anyhow::Result<()> {
+    if let Command::Completion { shell } = command {
+        let mut all = clap::Command::new("corqtt").subcommands([Ctl::command(), Init::command()]);
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut all, "corqtt", &mut script);
+        // that nobody reads the output is no error
+        let _ = io::stdout().write_all(&script);
+        return Ok(());
+    }
+    let ctl = &mut Context::new(flags)?;
+    match command {
+        Command::Completion { .. } => Ok(()),
+        Command::Login { user } => ctl.log_in(&user),
+        Command::Logout => ctl.log_out(),
+        Command::Status => status::status(ctl),
+        Command::Nodes { expected } => cluster::nodes(ctl, &expected),
+        Command::Clients(selection) => clients::list(ctl, &selection),
+        Command::Why { client } => clients::why(ctl, &client),
+        Command::Trace(order) => trace::follow(ctl, &order),
+        Command::Top { limit } => status::top(ctl, limit),
+        Command::Queue {
+            client,
+            purge: true,
+            ..
+        } => clients::purge(ctl, &client),
+        Command::Queue { client, limit, .. } => clients::queue(ctl, &client, limit.limit),
+        Command::Kick {
+            client,
+            end_session,
+        } => clients::kick(ctl, &client, end_session),
+        Command::Ban(order) => access::ban(ctl, &order),
+        Command::Retained {
+            delete: Some(topic),
+            ..
+        } => clients::delete_retained(ctl, &topic),
+        Command::Retained { search, limit, .. } => {
+            clients::retained(ctl, search.as_deref(), limit.limit)
+        }
+        Command::Users { command } => access::users(ctl, command),
+        Command::Drain { node, undo } => cluster::drain(ctl, &node, undo),
+        Command::Remove {
+            node,
+            give_up_store,
+        } => cluster::remove(ctl, &node, give_up_store),
+        Command::Adopt { node } => cluster::adopt(ctl, &node),
+        Command::Rebalance(order) => cluster::rebalance(ctl, &order),
+        Command::Scrub { status } => status::scrub(ctl, !status),
+        Command::Bridges => receivers::bridges(ctl),
+        Command::Webhooks { test: Some(name) } => receivers::test_webhook(ctl, &name),
+        Command::Webhooks { test: None } => receivers::webhooks(ctl),
+        Command::DeadLetters(order) => receivers::dead_letters(ctl, &order),
+    }
+}

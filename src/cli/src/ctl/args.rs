@@ -1,0 +1,298 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The command line of `corqtt ctl`. Its comments are the help.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
+use reqwest::Url;
+
+use crate::api_client::{parse_duration, parse_url};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  done, and all is well
+  1  the broker has refused, or reports a problem
+  2  wrong command line
+  3  no broker answers
+  4  a login, or another role, is needed
+  5  no such client, node or other thing
+  6  a loss was not confirmed
+  7  --wait has timed out, or a node has not answered";
+
+/// Operates a running broker or cluster through its HTTP API.
+#[derive(Parser)]
+#[command(name = "ctl", bin_name = "corqtt ctl", after_help = EXIT_CODES)]
+pub(super) struct Ctl {
+    #[command(flatten)]
+    pub(super) flags: Flags,
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Options of all commands")]
+pub(super) struct Flags {
+    /// The HTTP interface of the broker or of any node [default: that of the last login, or http://127.0.0.1:8080]
+    #[arg(long, global = true, value_parser = parse_url)]
+    pub(super) url: Option<Url>,
+    /// The CA of its HTTPS certificate [default: that of the login, or the system's]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(super) ca_cert: Option<PathBuf>,
+    /// A token to use instead of the saved login, as `corqtt dashboard token` prints it
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(super) token_file: Option<PathBuf>,
+    /// Print JSON instead of tables
+    #[arg(long, global = true)]
+    pub(super) json: bool,
+    /// Wait until the job is done, and show its progress
+    #[arg(long, global = true)]
+    pub(super) wait: bool,
+    /// The longest time for --wait
+    #[arg(long, global = true, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    pub(super) timeout: Duration,
+    /// Accept a loss without being asked
+    #[arg(long, short, global = true)]
+    pub(super) yes: bool,
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Log in, and save the login; the password is asked for, or is the first line of standard input
+    Login {
+        #[arg(default_value = "admin")]
+        user: String,
+    },
+    /// End the saved login
+    Logout,
+    /// Show the load and the problems of each node; with --wait, until there are none
+    Status,
+    /// List the nodes; with --wait, until all are up and the next one may stop
+    Nodes {
+        /// With --wait, also wait for these nodes to join
+        #[arg(value_name = "NODE", requires = "wait")]
+        expected: Vec<String>,
+    },
+    /// List the clients, also offline ones
+    Clients(ClientSelection),
+    /// Say why a client is not connected or misses messages
+    Why { client: String },
+    /// Follow the packets of some clients or topics, until Ctrl-C
+    Trace(TraceOrder),
+    /// List the busiest topics and clients
+    Top {
+        /// Rows in each table
+        #[arg(long, short = 'n', default_value_t = 10)]
+        limit: usize,
+    },
+    /// List the messages that wait for a client
+    Queue {
+        client: String,
+        /// Drop them
+        #[arg(long)]
+        purge: bool,
+        #[command(flatten)]
+        limit: Limit,
+    },
+    /// Disconnect a client
+    Kick {
+        client: String,
+        /// Also end its session, with its subscriptions and queue
+        #[arg(long)]
+        end_session: bool,
+    },
+    /// Ban a client id, user or address; without one, list the bans
+    Ban(BanOrder),
+    /// List the retained messages
+    Retained {
+        /// A part of the topic
+        search: Option<String>,
+        /// Delete the retained message of this topic
+        #[arg(long, value_name = "TOPIC", conflicts_with = "search")]
+        delete: Option<String>,
+        #[command(flatten)]
+        limit: Limit,
+    },
+    /// List or change the users of MQTT clients
+    Users {
+        #[command(subcommand)]
+        command: Option<UserCommand>,
+    },
+    /// Take the clients off a node
+    Drain {
+        node: String,
+        /// Let the node take clients again
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Remove a node from its cluster; a running one hands its sessions over and stops
+    Remove {
+        node: String,
+        /// Remove a dead node although its store is not adopted, and lose its sessions
+        #[arg(long)]
+        give_up_store: bool,
+    },
+    /// Adopt a dead node's sessions from the last copy of its store
+    Adopt { node: String },
+    /// Even out the connected clients of the nodes
+    Rebalance(RebalanceOrder),
+    /// Have each node verify all its data
+    Scrub {
+        /// Only show the last pass, and the damage that was found
+        #[arg(long)]
+        status: bool,
+    },
+    /// List the bridges to other brokers
+    Bridges,
+    /// List the webhooks
+    Webhooks {
+        /// Send a test event to this webhook
+        #[arg(long, value_name = "NAME")]
+        test: Option<String>,
+    },
+    /// List, resend or delete what bridges and webhooks could not deliver
+    DeadLetters(LetterOrder),
+    /// Print the script that completes commands in a shell
+    Completion { shell: Shell },
+}
+
+#[derive(Args, Clone, Copy)]
+pub(super) struct Limit {
+    /// The most rows
+    #[arg(long, short = 'n', default_value_t = 100)]
+    pub(super) limit: usize,
+}
+
+#[derive(Args)]
+pub(super) struct ClientSelection {
+    /// A part of the client id or user name
+    pub(super) search: Option<String>,
+    #[arg(long, value_parser = ["online", "offline"])]
+    pub(super) state: Option<String>,
+    #[arg(long)]
+    pub(super) node: Option<String>,
+    /// An IP address, or a range such as 10.1.0.0/16
+    #[arg(long)]
+    pub(super) address: Option<String>,
+    /// Highest first
+    #[arg(long, value_parser = ["received_rate", "sent_rate", "bytes", "queue", "inflight", "dropped", "refused", "reconnects"])]
+    pub(super) sort: Option<String>,
+    #[command(flatten)]
+    pub(super) limit: Limit,
+}
+
+#[derive(Args)]
+pub(super) struct TraceOrder {
+    /// A client id
+    #[arg(required_unless_present_any = ["user", "address", "topic"])]
+    pub(super) client: Option<String>,
+    #[arg(long)]
+    pub(super) user: Option<String>,
+    /// An IP address, or a range such as 10.1.0.0/16
+    #[arg(long)]
+    pub(super) address: Option<String>,
+    #[arg(long, value_name = "FILTER")]
+    pub(super) topic: Option<String>,
+    /// End after this time
+    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    pub(super) duration: Duration,
+}
+
+#[derive(Args)]
+pub(super) struct BanOrder {
+    /// A client id
+    #[arg(group = "target")]
+    pub(super) client: Option<String>,
+    #[arg(long, group = "target")]
+    pub(super) user: Option<String>,
+    /// An IP address, or a range such as 10.1.0.0/16
+    #[arg(long, group = "target")]
+    pub(super) address: Option<String>,
+    #[arg(long, requires = "target")]
+    pub(super) reason: Option<String>,
+    /// End the ban after this time
+    #[arg(long = "for", value_name = "DURATION", requires = "target", value_parser = parse_duration)]
+    pub(super) duration: Option<Duration>,
+    /// Lift the ban
+    #[arg(long, requires = "target", conflicts_with_all = ["reason", "duration"])]
+    pub(super) lift: bool,
+    #[command(flatten)]
+    pub(super) limit: Limit,
+}
+
+#[derive(Subcommand)]
+pub(super) enum UserCommand {
+    /// List the users
+    List,
+    /// Add a user; the password is asked for, or is the first line of standard input
+    Add {
+        user: String,
+        /// Make a random password, and print it
+        #[arg(long)]
+        generate: bool,
+        #[command(flatten)]
+        rules: Rules,
+    },
+    /// Change a user's password
+    Passwd {
+        user: String,
+        /// Make a random password, and print it
+        #[arg(long)]
+        generate: bool,
+    },
+    /// List or change a user's rules
+    Acl {
+        user: String,
+        #[command(flatten)]
+        rules: Rules,
+        /// Remove the rule of this filter
+        #[arg(long, value_name = "FILTER")]
+        delete: Vec<String>,
+    },
+    /// Delete a user, and disconnect its clients
+    Delete { user: String },
+}
+
+#[derive(Args)]
+pub(super) struct Rules {
+    /// Add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+    #[arg(long, value_name = "FILTER=ACCESS", value_parser = corqtt_auth::passwd::parse_rule)]
+    pub(super) acl: Vec<(String, i64)>,
+}
+
+#[derive(Args)]
+pub(super) struct RebalanceOrder {
+    /// Clients per second
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    pub(super) rate: u64,
+    /// Also move clients with clean sessions, which miss the messages that are published meanwhile
+    #[arg(long)]
+    pub(super) clean_sessions: bool,
+    /// Only show the running or last rebalancing
+    #[arg(long, conflicts_with_all = ["rate", "clean_sessions", "stop"])]
+    pub(super) status: bool,
+    /// Stop the running rebalancing
+    #[arg(long, conflicts_with_all = ["rate", "clean_sessions"])]
+    pub(super) stop: bool,
+}
+
+#[derive(Args)]
+pub(super) struct LetterOrder {
+    /// bridge/NAME or webhook/NAME; without it, the sources are listed
+    pub(super) source: Option<String>,
+    /// Only the letters on this node
+    #[arg(long)]
+    pub(super) node: Option<String>,
+    /// Only this letter; in a cluster, each node numbers its own
+    #[arg(long, requires = "source")]
+    pub(super) id: Option<u64>,
+    /// Send the letters again, and delete those that are accepted
+    #[arg(long, requires = "source")]
+    pub(super) resend: bool,
+    /// Delete the letters
+    #[arg(long, requires = "source", conflicts_with = "resend")]
+    pub(super) delete: bool,
+    #[command(flatten)]
+    pub(super) limit: Limit,
+}

@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `clients`, `why`, `queue`, `kick` and `retained`.
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::args::ClientSelection;
+use super::context::{Context, part, with_query};
+use super::exit::Exit;
+use super::output::{Column, bytes, items, payload, plain, print, print_table, tell};
+
+const CLIENTS: &[Column] = &[
+    ("CLIENT", "/id", plain),
+    ("USER", "/username", plain),
+    ("NODE", "/node", plain),
+    ("ONLINE", "/online", plain),
+    ("ADDRESS", "/ip", plain),
+    ("SUBSCRIPTIONS", "/subscription_count", plain),
+    ("QUEUED", "/queue", plain),
+    ("IN/S", "/received_rate", plain),
+    ("OUT/S", "/sent_rate", plain),
+    ("DROPPED", "/dropped", plain),
+];
+const DISCONNECTS: &[Column] = &[
+    ("DISCONNECTED", "/at", plain),
+    ("NODE", "/node", plain),
+    ("ADDRESS", "/ip", plain),
+    ("REASON", "/reason", plain),
+];
+const QUEUE: &[Column] = &[
+    ("TOPIC", "/topic", plain),
+    ("QOS", "/qos", plain),
+    ("PACKET ID", "/packet_id", plain),
+    ("EXPIRES", "/expires_at", plain),
+    ("SIZE", "/payload_bytes", bytes),
+    ("PAYLOAD", "/payload", payload),
+];
+const RETAINED: &[Column] = &[
+    ("TOPIC", "/topic", plain),
+    ("QOS", "/qos", plain),
+    ("SIZE", "/payload_bytes", bytes),
+    ("PAYLOAD", "/payload", payload),
+];
+const DISCONNECTS_SHOWN: usize = 5;
+
+pub(super) fn route(ctl: &Context) -> anyhow::Result<&'static str> {
+    Ok(if ctl.is_cluster()? {
+        "/api/v1/cluster/clients"
+    } else {
+        "/api/v1/mqtt/clients"
+    })
+}
+
+fn of_client(path: &str, client: &str) -> String {
+    with_query(&format!("/api/v1/client{path}"), &[("id", Some(client))])
+}
+
+pub(super) fn list(ctl: &Context, of: &ClientSelection) -> anyhow::Result<()> {
+    let query = [
+        ("search", &of.search),
+        ("state", &of.state),
+        ("node", &of.node),
+        ("address", &of.address),
+        ("sort", &of.sort),
+    ];
+    let query = query.map(|(name, value)| (name, value.as_deref()));
+    let (rows, total) = ctl.pages(&with_query(route(ctl)?, &query), of.limit.limit)?;
+    ctl.list(CLIENTS, &rows, total)
+}
+
+pub(super) fn why(ctl: &Context, client: &str) -> anyhow::Result<()> {
+    let diagnosis = ctl.get(&of_client("", client))?;
+    let (session, disconnects) = (&diagnosis["client"], items(&diagnosis["disconnects"]));
+    ctl.show(&diagnosis, || {
+        for finding in items(&diagnosis["findings"]) {
+            print(&format!(
+                "{}: {}",
+                plain(&finding["severity"]),
+                plain(&finding["text"])
+            ));
+        }
+        if session.is_object() {
+            print("");
+            print_table(CLIENTS, std::slice::from_ref(session));
+        }
+        if !disconnects.is_empty() {
+            print("");
+            print_table(
+                DISCONNECTS,
+                &disconnects[..disconnects.len().min(DISCONNECTS_SHOWN)],
+            );
+        }
+    });
+    ctl.check_complete()?;
+    if session.is_null() && disconnects.is_empty() && items(&diagnosis["bans"]).is_empty() {
+        Err(Exit::NotFound.because(format!("no node knows the client {client}")))
+    } else if diagnosis["verdict"] == "error" {
+        Err(Exit::Failed.because(format!("{client} has a problem")))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn queue(ctl: &Context, client: &str, limit: usize) -> anyhow::Result<()> {
+    let (mut rows, mut next) = (Vec::new(), Some("0".to_owned()));
+    while next.is_some() && rows.len() <= limit {
+        let query = [("from", next.as_deref()), ("page_size", Some("100"))];
+        let page = ctl.get(&with_query(&of_client("/queue", client), &query))?;
+        rows.extend_from_slice(items(&page["items"]));
+        next = page["next"].as_u64().map(|next| next.to_string());
+    }
+    ctl.list(QUEUE, &rows[..limit.min(rows.len())], 0)?;
+    if rows.len() > limit {
+        tell(&format!("the first {limit}; --limit shows more"));
+    }
+    Ok(())
+}
+
+/// The session's queued messages and subscriptions.
+fn session_size(ctl: &Context, client: &str) -> anyhow::Result<(String, String)> {
+    let diagnosis = ctl.get(&of_client("", client))?;
+    let session = &diagnosis["client"];
+    if session.is_null() {
+        ctl.check_complete()?;
+        return Err(Exit::NotFound.because(format!("{client} has no session")));
+    }
+    Ok((
+        plain(&session["queue"]),
+        plain(&session["subscription_count"]),
+    ))
+}
+
+pub(super) fn purge(ctl: &Context, client: &str) -> anyhow::Result<()> {
+    let (queued, _) = session_size(ctl, client)?;
+    ctl.confirm(&format!(
+        "this drops the {queued} queued messages of {client}"
+    ))?;
+    let mut purged = 0;
+    loop {
+        let step = ctl.ask(Method::DELETE, &of_client("/queue", client), None)?;
+        purged += step["purged"].as_u64().unwrap_or_default();
+        let text = format!("dropped {purged} messages");
+        if step["complete"] != false {
+            return ctl.changed(&json!({"purged": purged}), &text);
+        }
+        tell(&text);
+    }
+}
+
+pub(super) fn kick(ctl: &Context, client: &str, ends_session: bool) -> anyhow::Result<()> {
+    if !ends_session {
+        let answer = ctl.ask(Method::POST, &of_client("/disconnect", client), None)?;
+        return ctl.changed(&answer, &format!("disconnected {client}"));
+    }
+    let (queued, subscriptions) = session_size(ctl, client)?;
+    ctl.confirm(&format!("this ends the session of {client}, with {subscriptions} subscriptions and {queued} queued messages"))?;
+    let answer = ctl.ask(Method::DELETE, &of_client("/session", client), None)?;
+    ctl.changed(&answer, &format!("ended the session of {client}"))
+}
+
+/// Every node has all retained messages.
+pub(super) fn retained(ctl: &Context, search: Option<&str>, limit: usize) -> anyhow::Result<()> {
+    let (rows, total) = ctl.pages(
+        &with_query("/api/v1/mqtt/retained", &[("search", search)]),
+        limit,
+    )?;
+    ctl.list(RETAINED, &rows, total)
+}
+
+pub(super) fn delete_retained(ctl: &Context, topic: &str) -> anyhow::Result<()> {
+    let path = format!("/api/v1/mqtt/retained/{}", part(topic)?);
+    ctl.confirm(&format!("this deletes the retained message of {topic}"))?;
+    ctl.changed(
+        &ctl.ask(Method::DELETE, &path, None)?,
+        &format!("deleted the retained message of {topic}"),
+    )
+}

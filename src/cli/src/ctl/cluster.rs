@@ -1,0 +1,317 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `nodes`, `drain`, `remove`, `adopt` and `rebalance`: the members of a cluster.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::args::RebalanceOrder;
+use super::context::{Context, Progress, part};
+use super::exit::{self, Exit};
+use super::output::{Column, items, plain, print, print_table};
+use super::status;
+
+const MEMBERS_ROUTE: &str = "/api/v1/cluster/nodes";
+const STORES_ROUTE: &str = "/api/v1/cluster/stores";
+const REBALANCE_ROUTE: &str = "/api/v1/cluster/rebalance";
+const NODES: &[Column] = &[
+    ("NODE", "/name", plain),
+    ("STATE", "/state", plain),
+    ("RAFT", "/raft", plain),
+    ("ADDRESS", "/addr", plain),
+    ("CLIENTS", "/clients", plain),
+    ("DRAINED", "/draining", plain),
+    ("STORE", "/store", store_state),
+    ("COPIES", "/store/copies", copies),
+];
+const REBALANCED: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("BEFORE", "/before", plain),
+    ("CLIENTS", "/clients", plain),
+];
+
+fn store_state(store: &Value) -> String {
+    let found = ["adopted", "complete"]
+        .into_iter()
+        .find(|state| store[state] == true);
+    found.unwrap_or("incomplete").to_owned()
+}
+
+fn copies(copies: &Value) -> String {
+    let shown = items(copies)
+        .iter()
+        .map(|copy| match plain(&copy["state"]).as_str() {
+            "current" => plain(&copy["node"]),
+            state => format!("{} ({state})", plain(&copy["node"])),
+        });
+    Vec::from_iter(shown).join(", ")
+}
+
+fn find<'a>(all: &'a Value, field: &str, name: &str) -> &'a Value {
+    items(all)
+        .iter()
+        .find(|of| of[field] == name)
+        .unwrap_or(&Value::Null)
+}
+
+/// The members by name, each with its clients and its store.
+fn members(ctl: &Context) -> anyhow::Result<Vec<Value>> {
+    let mut members = items(&ctl.get(MEMBERS_ROUTE)?).to_vec();
+    let (stores, loads) = (ctl.get(STORES_ROUTE)?, status::nodes(ctl)?.into());
+    members.retain(Value::is_object);
+    for member in &mut members {
+        let name = plain(&member["name"]);
+        member["store"] = find(&stores, "node", &name).clone();
+        member["clients"] = find(&loads, "node", &name)["clients"].clone();
+    }
+    members.sort_by_key(|member| plain(&member["name"]));
+    Ok(members)
+}
+
+pub(super) fn nodes(ctl: &Context, expected: &[String]) -> anyhow::Result<()> {
+    let members = ctl.settled(|| {
+        let members = members(ctl)?;
+        let pending = ctl
+            .flags
+            .wait
+            .then(|| unready(ctl, &members, expected))
+            .transpose()?;
+        Ok((members, pending.flatten()))
+    })?;
+    ctl.list(NODES, &members, 0)
+}
+
+/// Why the next node may not stop yet.
+fn unready(
+    ctl: &Context,
+    members: &[Value],
+    expected: &[String],
+) -> anyhow::Result<Option<String>> {
+    if let Some(name) = expected
+        .iter()
+        .find(|name| !members.iter().any(|of| of["name"] == **name))
+    {
+        return Ok(Some(format!("{name} has not joined")));
+    }
+    for member in members {
+        let name = plain(&member["name"]);
+        if member["state"] != "alive" {
+            return Ok(Some(format!("{name} is {}", plain(&member["state"]))));
+        } else if member["clients"].is_null() {
+            return Ok(Some(format!("{name} does not answer")));
+        } else if member["store"]["complete"] == false {
+            return Ok(Some(format!("the store of {name} lacks a current copy")));
+        }
+    }
+    // a drained node is never ready, so it cannot be asked about the voters
+    if !members
+        .iter()
+        .any(|of| of["self"] == true && of["draining"] == true)
+    {
+        ctl.get("/readyz?copies=complete")?;
+    }
+    Ok(None)
+}
+
+pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> anyhow::Result<()> {
+    let path = format!(
+        "/api/v1/node/{}/{}",
+        part(node)?,
+        if undoes { "undrain" } else { "drain" }
+    );
+    let answer = ctl.ask(Method::POST, &path, None)?;
+    if undoes {
+        return ctl.changed(&answer, &format!("{node} takes clients again"));
+    } else if !ctl.flags.wait {
+        return ctl.changed(&answer, &format!("{node} sends its clients away"));
+    }
+    ctl.until(|| {
+        Ok(
+            match find(&status::nodes(ctl)?.into(), "node", node)["clients"].as_u64() {
+                Some(0) => Progress::Done(()),
+                Some(clients) => Progress::Waiting(format!("{node} has {clients} clients")),
+                None => Progress::Waiting(format!("{node} does not answer")),
+            },
+        )
+    })?;
+    ctl.changed(&answer, &format!("{node} has no clients"))
+}
+
+/// The text of the 409 with which the broker answers a request that needs `force`.
+fn consequence(ctl: &Context, method: Method, path: &str) -> anyhow::Result<String> {
+    match ctl.ask(method, path, None) {
+        Err(error)
+            if exit::status(&error) == Some(409)
+                && exit::describe(&error).contains("?force=true") =>
+        {
+            let text = exit::describe(&error);
+            Ok(text
+                .rsplit_once("; ")
+                .map_or(&*text, |(loss, _)| loss)
+                .to_owned())
+        }
+        answer => answer
+            .and_then(|_| Err(Exit::Failed.because("the broker has not asked for a confirmation"))),
+    }
+}
+
+pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> anyhow::Result<()> {
+    let path = format!("/api/v1/node/{}", part(node)?);
+    let members = ctl.get(MEMBERS_ROUTE)?;
+    let member = find(&members, "name", node);
+    // a node that has just failed still counts as alive
+    if member["state"] == "alive"
+        && find(&status::nodes(ctl)?.into(), "node", node)["state"] != "down"
+    {
+        return leave(ctl, node, &path, member["self"] == true);
+    }
+    // `None`: nothing is lost
+    let loss = ctl.until(|| {
+        let state = plain(&find(&ctl.get(MEMBERS_ROUTE)?, "name", node)["state"]);
+        if matches!(&*state, "alive" | "suspect") {
+            let why = format!("{node} does not answer, but is not declared dead yet");
+            return if ctl.flags.wait {
+                Ok(Progress::Waiting(why))
+            } else {
+                Err(Exit::Failed.because(why + "; --wait waits for that"))
+            };
+        }
+        let store = find(&ctl.get(STORES_ROUTE)?, "node", node).clone();
+        let loss = consequence(ctl, Method::DELETE, &path)?;
+        if store["adopted"] == true || loss.contains("its store is adopted") {
+            Ok(Progress::Done(None))
+        } else if gives_up_store
+            || items(&store["copies"]).is_empty() && !loss.contains("not adopted yet")
+        {
+            Ok(Progress::Done(Some(loss)))
+        } else if ctl.flags.wait && !loss.starts_with("one copy") {
+            Ok(Progress::Waiting(loss))
+        } else {
+            let step = if loss.starts_with("one copy") {
+                format!("corqtt ctl adopt {node} saves them")
+            } else {
+                "--wait waits for that".to_owned()
+            };
+            Err(Exit::Failed.because(format!("{loss}; {step}, and --give-up-store gives them up")))
+        }
+    })?;
+    if let Some(loss) = loss {
+        ctl.confirm(&format!("{loss}; the removal gives that up"))?;
+    }
+    let answer = ctl.ask(Method::DELETE, &format!("{path}?force=true"), None)?;
+    ctl.changed(&answer, &format!("removed {node}"))
+}
+
+fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> anyhow::Result<()> {
+    if is_asked_node && ctl.flags.wait {
+        return Err(Exit::Usage.because(format!(
+            "{node} cannot tell when it has left; for --wait, log in at another node"
+        )));
+    }
+    ctl.confirm(&format!(
+        "{node} is running; it hands its sessions over, leaves the cluster for good and stops"
+    ))?;
+    ctl.ask(Method::DELETE, &format!("{path}?leave=true"), None)?;
+    if !ctl.flags.wait {
+        return ctl.changed(&json!({"leaving": node}), &format!("{node} is leaving"));
+    }
+    ctl.until(|| match find(&ctl.get(MEMBERS_ROUTE)?, "name", node) {
+        Value::Null => Ok(Progress::Done(())),
+        member if member["state"] == "dead" => Err(Exit::Failed.because(format!(
+            "{node} has stopped, and is still a member; start it with a longer drain-timeout and repeat, or remove it as a dead node"
+        ))),
+        _ => Ok(Progress::Waiting(format!("{node} hands its sessions over"))),
+    })?;
+    ctl.changed(
+        &json!({"removed": node, "sessions_lost": 0}),
+        &format!("removed {node}"),
+    )
+}
+
+pub(super) fn adopt(ctl: &Context, node: &str) -> anyhow::Result<()> {
+    let path = format!("/api/v1/node/{}/adopt", part(node)?);
+    let is_adopted = || anyhow::Ok(find(&ctl.get(STORES_ROUTE)?, "node", node)["adopted"] == true);
+    let loss = ctl.until(|| match consequence(ctl, Method::POST, &path) {
+        Err(error) if exit::status(&error) == Some(409) && is_adopted()? => {
+            Ok(Progress::Done(None))
+        }
+        // the node, or the one with its second copy, may have failed a moment ago
+        Err(error)
+            if ctl.flags.wait
+                && ["is not dead", "without this request"]
+                    .iter()
+                    .any(|of| exit::describe(&error).contains(of)) =>
+        {
+            Ok(Progress::Waiting(format!(
+                "{node} is neither adopted nor down to its last copy"
+            )))
+        }
+        loss => loss.map(|loss| Progress::Done(Some(loss))),
+    })?;
+    let Some(loss) = loss else {
+        return ctl.changed(
+            &json!({"node": node}),
+            &format!("{node} is adopted already"),
+        );
+    };
+    ctl.confirm(&loss)?;
+    let answer = ctl.ask(Method::POST, &format!("{path}?force=true"), None)?;
+    let text = format!(
+        "{} adopts the sessions of {node}",
+        plain(&answer["adopter"])
+    );
+    ctl.settled(|| Ok(((), (!is_adopted()?).then(|| text.clone()))))?;
+    ctl.changed(&answer, &text)
+}
+
+pub(super) fn rebalance(ctl: &Context, order: &RebalanceOrder) -> anyhow::Result<()> {
+    let begun = match (order.status, order.stop) {
+        (true, _) => ctl.get(REBALANCE_ROUTE)?,
+        (_, true) => ctl.ask(Method::DELETE, REBALANCE_ROUTE, None)?,
+        _ => ctl.ask(
+            Method::POST,
+            &format!(
+                "{REBALANCE_ROUTE}?rate={}&clean_sessions={}",
+                order.rate, order.clean_sessions
+            ),
+            None,
+        )?,
+    };
+    // the node that does not answer may be the coordinator
+    if begun["state"] != "running" {
+        ctl.check_complete()?;
+    }
+    if begun.is_null() {
+        return ctl.changed(&begun, "no running node knows of a rebalancing");
+    }
+    let summary = |of: &Value| format!("{}, {} clients sent away", plain(&of["state"]), of["sent"]);
+    let state = ctl.settled(|| {
+        let state = ctl.get(REBALANCE_ROUTE)?;
+        if state["started_at"].as_str() < begun["started_at"].as_str() {
+            if let Err(silence) = ctl.check_complete() {
+                return Ok((begun.clone(), Some(silence.to_string())));
+            }
+            return Err(Exit::Failed.because(format!(
+                "the rebalancing has ended with its coordinator {}",
+                plain(&begun["coordinator"])
+            )));
+        }
+        let clients = items(&state["nodes"])
+            .iter()
+            .map(|of| format!("{} {}", plain(&of["node"]), of["clients"]));
+        let progress = format!(
+            "{}; {}",
+            summary(&state),
+            Vec::from_iter(clients).join(", ")
+        );
+        let is_running = state["state"] == "running";
+        Ok((state, is_running.then_some(progress)))
+    })?;
+    ctl.show(&state, || {
+        print_table(REBALANCED, items(&state["nodes"]));
+        print(&summary(&state));
+    });
+    match state["state"] == "stopped" && !order.stop {
+        true => Err(Exit::Failed.because(plain(&state["detail"]))),
+        false => Ok(()),
+    }
+}

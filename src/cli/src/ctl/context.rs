@@ -1,0 +1,311 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What all commands share: the broker and the login, questions, waiting, and the choice between tables and JSON.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::args::Flags;
+use super::exit::{self, Exit};
+use super::login::{Login, Logins};
+use super::output::{self, Column, items, plain, tell};
+use crate::api_client::{Answer, ApiClient, DEFAULT_URL, ask_password, parse_url, read_token};
+
+const POLL_PERIOD: Duration = Duration::from_millis(250);
+/// A changed line of progress is shown no more often.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+const PAGE_SIZE_MAX: usize = 100;
+
+pub(super) struct Context {
+    pub(super) flags: Flags,
+    client: ApiClient,
+    url: String,
+    login: Login,
+    logins: Logins,
+    is_cluster: OnceCell<bool>,
+    /// The nodes that the answers so far lack.
+    missing: RefCell<BTreeSet<String>>,
+}
+
+/// A job that is done, or how far it has come.
+pub(super) enum Progress<T> {
+    Done(T),
+    Waiting(String),
+}
+
+/// Text as one part of a path.
+pub(super) fn part(text: &str) -> anyhow::Result<String> {
+    match text {
+        // HTTP clients resolve these, also if they are encoded
+        "" | "." | ".." => {
+            Err(Exit::Usage.because(format!("the API cannot take the name \"{text}\"")))
+        }
+        _ => Ok(utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()),
+    }
+}
+
+/// A path with those parameters that have a value.
+pub(super) fn with_query(path: &str, query: &[(&str, Option<&str>)]) -> String {
+    let mut text = path.to_owned();
+    for (name, value) in query
+        .iter()
+        .filter_map(|(name, value)| Some((name, (*value)?)))
+    {
+        text.push(if text.contains('?') { '&' } else { '?' });
+        text += &format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+    }
+    text
+}
+
+impl Context {
+    pub(super) fn new(flags: Flags) -> anyhow::Result<Self> {
+        let logins = Logins::read()?;
+        let url = match &flags.url {
+            Some(url) => url.clone(),
+            None => parse_url(logins.current.as_deref().unwrap_or(DEFAULT_URL))
+                .map_err(|why| anyhow!(why))?,
+        };
+        if flags.ca_cert.is_some() && url.scheme() == "http" {
+            return Err(Exit::Usage.because("--ca-cert needs a --url with https://"));
+        }
+        let key = url.as_str().trim_end_matches('/').to_owned();
+        let mut login = logins.by_url.get(&key).cloned().unwrap_or_default();
+        if let Some(path) = &flags.ca_cert {
+            login.ca_cert = Some(std::path::absolute(path)?);
+        }
+        if let Some(path) = &flags.token_file {
+            login.token = Some(read_token(path)?);
+        }
+        Ok(Self {
+            client: ApiClient::new(&url, login.ca_cert.as_deref())?,
+            url: key,
+            flags,
+            login,
+            logins,
+            is_cluster: OnceCell::new(),
+            missing: RefCell::default(),
+        })
+    }
+
+    /// With `--wait`, first waits until the node is ready, since a cluster that forms has yet to agree on the key for tokens.
+    pub(super) fn log_in(&mut self, user: &str) -> anyhow::Result<()> {
+        let password = self
+            .flags
+            .token_file
+            .is_none()
+            .then(ask_password)
+            .transpose()?;
+        let token = self.until(|| {
+            if self.flags.wait {
+                self.get("/readyz")?;
+            }
+            let token = password
+                .as_ref()
+                .map(|password| self.client.log_in(user, password));
+            Ok(Progress::Done(token.transpose()?))
+        })?;
+        self.login.token = token.or_else(|| self.login.token.take());
+        // fails for a token that is unknown, or whose password has to be changed first
+        self.until(|| self.get("/api/v1/mqtt/stat/online").map(Progress::Done))?;
+        self.logins
+            .by_url
+            .insert(self.url.clone(), self.login.clone());
+        self.logins.current = Some(self.url.clone());
+        let file = self.logins.write()?;
+        let text = format!("logged in at {}; saved in {}", self.url, file.display());
+        self.changed(&json!({"url": self.url, "file": file}), &text)
+    }
+
+    pub(super) fn log_out(&mut self) -> anyhow::Result<()> {
+        if let Some(login) = self.logins.by_url.get_mut(&self.url) {
+            login.token = None;
+            self.logins.write()?;
+        }
+        match self.ask(Method::POST, "/dashboard/logout", None) {
+            Err(error) if exit::status(&error) != Some(302) => {
+                Err(error).context("the saved login is deleted, but stays valid at the broker")
+            }
+            _ => self.changed(
+                &json!({"url": self.url}),
+                &format!("logged out at {}", self.url),
+            ),
+        }
+    }
+
+    fn answer(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Answer> {
+        let answer = self
+            .client
+            .ask(method, path, self.login.token.as_deref(), body)?;
+        let header = answer
+            .headers
+            .get("x-missing-nodes")
+            .and_then(|names| names.to_str().ok());
+        let of_header = header.unwrap_or_default().split(',').map(str::to_owned);
+        let missing = of_header.chain(items(&answer.json["missing_nodes"]).iter().map(plain));
+        self.missing
+            .borrow_mut()
+            .extend(missing.filter(|node| !node.is_empty()));
+        Ok(answer)
+    }
+
+    pub(super) fn ask(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Value> {
+        Ok(self.answer(method, path, body)?.json)
+    }
+
+    pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
+        self.ask(Method::GET, path, None)
+    }
+
+    pub(super) fn is_cluster(&self) -> anyhow::Result<bool> {
+        if let Some(is_cluster) = self.is_cluster.get() {
+            return Ok(*is_cluster);
+        }
+        let is_cluster = match self.get("/api/v1/cluster/stat/online") {
+            Err(error) if exit::status(&error) == Some(404) => false,
+            answer => answer.map(|_| true)?,
+        };
+        Ok(*self.is_cluster.get_or_init(|| is_cluster))
+    }
+
+    /// The first rows of a paged route, and the number of all.
+    pub(super) fn pages(&self, path: &str, limit: usize) -> anyhow::Result<(Vec<Value>, u64)> {
+        let (mut rows, size) = (Vec::new(), limit.clamp(1, PAGE_SIZE_MAX));
+        loop {
+            let numbers = [rows.len() / size + 1, size].map(|number| number.to_string());
+            let query = [
+                ("page", Some(&*numbers[0])),
+                ("page_size", Some(&*numbers[1])),
+            ];
+            let Answer { headers, json } =
+                self.answer(Method::GET, &with_query(path, &query), None)?;
+            let counted = headers
+                .get("x-total-count")
+                .and_then(|count| count.to_str().ok()?.parse().ok());
+            let (page, total) = (
+                items(json.get("items").unwrap_or(&json)),
+                json["total"].as_u64().or(counted),
+            );
+            rows.extend_from_slice(page);
+            if page.len() < size || rows.len() >= limit {
+                rows.truncate(limit);
+                return Ok((rows, total.unwrap_or_default()));
+            }
+        }
+    }
+
+    /// Prints rows as a table or as a JSON array, and says if they are not all.
+    pub(super) fn list(
+        &self,
+        columns: &[Column],
+        rows: &[Value],
+        total: u64,
+    ) -> anyhow::Result<()> {
+        self.show(&rows.into(), || output::print_table(columns, rows));
+        if total > rows.len() as u64 {
+            tell(&format!("{} of {total}; --limit shows more", rows.len()));
+        }
+        self.check_complete()
+    }
+
+    pub(super) fn show(&self, json: &Value, for_people: impl FnOnce()) {
+        match self.flags.json {
+            true => _ = output::print_json(json),
+            false => for_people(),
+        }
+    }
+
+    /// Reports a change. A node that an earlier answer has lacked does not matter any more.
+    pub(super) fn changed(&self, json: &Value, text: &str) -> anyhow::Result<()> {
+        self.show(json, || _ = output::print(text));
+        self.missing
+            .replace(items(&json["missing_nodes"]).iter().map(plain).collect());
+        self.check_complete()
+    }
+
+    /// Fails if an answer has lacked a node.
+    pub(super) fn check_complete(&self) -> anyhow::Result<()> {
+        let missing = Vec::from_iter(self.missing.take());
+        match missing.is_empty() {
+            true => Ok(()),
+            false => Err(Exit::Incomplete.because(format!(
+                "no answer from {}, so this may be incomplete",
+                missing.join(", ")
+            ))),
+        }
+    }
+
+    /// Fails unless the operator accepts the loss, at a terminal or with `--yes`.
+    pub(super) fn confirm(&self, loss: &str) -> anyhow::Result<()> {
+        if self.flags.yes {
+            return Ok(());
+        } else if !io::stdin().is_terminal() {
+            return Err(Exit::Unconfirmed.because(format!("{loss}; confirm that with --yes")));
+        }
+        tell(&format!("{loss}. Go on? [y/N]"));
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Exit::Unconfirmed.because("nothing was changed")),
+        }
+    }
+
+    /// Looks until the job is done. With `--wait`, also while no broker answers or it is not ready.
+    pub(super) fn until<T>(
+        &self,
+        mut look: impl FnMut() -> anyhow::Result<Progress<T>>,
+    ) -> anyhow::Result<T> {
+        let (began, mut shown) = (Instant::now(), None::<(String, Instant)>);
+        let may_pass = |error: &anyhow::Error| {
+            let is_distrusted = corqtt_tls::distrust(error.as_ref()).is_some();
+            self.flags.wait
+                && (Exit::of(error) == Exit::Unreachable && !is_distrusted
+                    || exit::status(error) == Some(503))
+        };
+        loop {
+            self.missing.take();
+            let state = match look() {
+                Ok(Progress::Done(done)) => return Ok(done),
+                Ok(Progress::Waiting(state)) => state,
+                Err(error) if may_pass(&error) => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            if began.elapsed() >= self.flags.timeout {
+                let waited = humantime::format_duration(self.flags.timeout);
+                return Err(Exit::Incomplete.because(format!("not done after {waited}: {state}")));
+            }
+            if shown
+                .as_ref()
+                .is_none_or(|(text, at)| *text != state && at.elapsed() >= PROGRESS_PERIOD)
+            {
+                tell(&format!("waiting: {state}"));
+                shown = Some((state, Instant::now()));
+            }
+            std::thread::sleep(POLL_PERIOD);
+        }
+    }
+
+    /// With `--wait`, looks until nothing is pending. Otherwise it looks once.
+    pub(super) fn settled<T>(
+        &self,
+        mut look: impl FnMut() -> anyhow::Result<(T, Option<String>)>,
+    ) -> anyhow::Result<T> {
+        self.until(|| {
+            Ok(match look()? {
+                (_, Some(pending)) if self.flags.wait => Progress::Waiting(pending),
+                (state, _) => Progress::Done(state),
+            })
+        })
+    }
+}

@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Why a command has failed, as an exit code and as a sentence.
+
+use std::fmt;
+
+use crate::api_client::{Refusal, Unreachable};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    Failed = 1,
+    Usage = 2,
+    Unreachable = 3,
+    Denied = 4,
+    NotFound = 5,
+    Unconfirmed = 6,
+    Incomplete = 7,
+}
+
+#[derive(Debug)]
+struct Ended(Exit, String);
+
+impl fmt::Display for Ended {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.1)
+    }
+}
+
+impl Exit {
+    pub(super) fn because(self, text: impl Into<String>) -> anyhow::Error {
+        anyhow::anyhow!(Ended(self, text.into()))
+    }
+
+    pub(super) fn of(error: &anyhow::Error) -> Self {
+        match (error.downcast_ref::<Ended>(), status(error)) {
+            (Some(Ended(exit, _)), _) => *exit,
+            (_, Some(400)) => Self::Usage,
+            (_, Some(401 | 403)) => Self::Denied,
+            (_, Some(404)) => Self::NotFound,
+            _ if error.is::<Unreachable>() => Self::Unreachable,
+            _ => Self::Failed,
+        }
+    }
+}
+
+/// The HTTP status, if the broker has refused.
+pub(super) fn status(error: &anyhow::Error) -> Option<u16> {
+    Some(error.downcast_ref::<Refusal>()?.status.as_u16())
+}
+
+pub(super) fn describe(error: &anyhow::Error) -> String {
+    match error.downcast_ref::<Refusal>() {
+        Some(refusal) if refusal.status == 401 => {
+            format!("{refusal}; corqtt ctl login saves a login")
+        }
+        Some(refusal) if refusal.status == 409 => refusal.detail.clone(),
+        _ => format!("{error:#}"),
+    }
+}

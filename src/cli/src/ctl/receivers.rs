@@ -1,0 +1,197 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `bridges`, `webhooks` and `dead-letters`: what the broker sends to other systems.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::args::LetterOrder;
+use super::context::{Context, part, with_query};
+use super::exit::Exit;
+use super::output::{Column, bytes, duration, items, payload, plain, tell};
+
+const LETTERS_ROUTE: &str = "/api/v1/dead-letters";
+const BRIDGES: &[Column] = &[
+    ("BRIDGE", "/name", plain),
+    ("NODE", "/node", plain),
+    ("STATE", "/state", plain),
+    ("REMOTE", "/address", plain),
+    ("QUEUED", "/queued", plain),
+    ("OUT/S", "/out/per_second", plain),
+    ("IN/S", "/in/per_second", plain),
+    ("PROBLEMS", "/problems", plain),
+];
+const WEBHOOKS: &[Column] = &[
+    ("WEBHOOK", "/name", plain),
+    ("NODE", "/node", plain),
+    ("STATE", "/state", plain),
+    ("URL", "/url", plain),
+    ("BACKLOG", "/backlog_bytes", bytes),
+    ("AGE", "/backlog_age_seconds", duration),
+    ("LAST ERROR", "/last_error", plain),
+];
+const TESTS: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("STATUS", "/status", plain),
+    ("MS", "/duration_ms", plain),
+    ("ERROR", "/error", plain),
+];
+const SOURCES: &[Column] = &[
+    ("SOURCE", "/source", plain),
+    ("NODE", "/node", plain),
+    ("LETTERS", "/count", plain),
+    ("SIZE", "/bytes", bytes),
+];
+const LETTERS: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("ID", "/id", plain),
+    ("AT", "/at", plain),
+    ("TOPIC", "/topic", plain),
+    ("CLIENT", "/client_id", plain),
+    ("REASON", "/reason", plain),
+    ("PAYLOAD", "/payload", payload),
+];
+
+pub(super) fn bridges(ctl: &Context) -> anyhow::Result<()> {
+    let bridges = ctl.settled(|| {
+        let bridges = ctl.get("/api/v1/bridges")?;
+        let down = items(&bridges).iter().find(|of| of["state"] != "connected");
+        let pending = down.map(|of| format!("{} is {}", plain(&of["name"]), plain(&of["state"])));
+        Ok((bridges, pending))
+    })?;
+    ctl.list(BRIDGES, items(&bridges), 0)
+}
+
+pub(super) fn webhooks(ctl: &Context) -> anyhow::Result<()> {
+    ctl.list(WEBHOOKS, items(&ctl.get("/api/v1/webhooks")?), 0)
+}
+
+pub(super) fn test_webhook(ctl: &Context, name: &str) -> anyhow::Result<()> {
+    let answer = ctl.ask(
+        Method::POST,
+        &format!("/api/v1/webhooks/{}/test", part(name)?),
+        None,
+    )?;
+    let results = items(&answer["results"]);
+    ctl.list(TESTS, results, 0)?;
+    match results.iter().all(|of| of["error"].is_null()) {
+        true => Ok(()),
+        false => {
+            Err(Exit::Failed.because(format!("the receiver of {name} has not accepted the test")))
+        }
+    }
+}
+
+/// The letters of one source on one node.
+struct Holder {
+    node: String,
+    query: String,
+    count: u64,
+}
+
+pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> anyhow::Result<()> {
+    let mut sources = items(&ctl.get(LETTERS_ROUTE)?).to_vec();
+    sources.retain(|of| order.node.as_ref().is_none_or(|node| of["node"] == *node));
+    let Some(source) = &order.source else {
+        return ctl.list(SOURCES, &sources, 0);
+    };
+    let id = order.id.map(|id| id.to_string());
+    let holders = sources
+        .iter()
+        .filter(|of| of["source"] == *source)
+        .map(|of| Holder {
+            node: plain(&of["node"]),
+            query: with_query(
+                "",
+                &[
+                    ("source", Some(source)),
+                    ("node", of["node"].as_str()),
+                    ("id", id.as_deref()),
+                ],
+            ),
+            count: of["count"].as_u64().filter(|_| id.is_none()).unwrap_or(1),
+        });
+    let holders = Vec::from_iter(holders);
+    let count = holders.iter().map(|of| of.count).sum();
+    if holders.is_empty() {
+        ctl.check_complete()?;
+        return Err(Exit::NotFound.because(format!("{source} has no dead letters")));
+    } else if holders.len() > 1 && id.is_some() {
+        return Err(Exit::Usage.because("several nodes have such letters, so --id needs --node"));
+    }
+    let incomplete = ctl.check_complete();
+    if order.resend {
+        resend(ctl, &holders)?;
+    } else if order.delete {
+        ctl.confirm(&format!("this deletes {count} dead letters of {source}"))?;
+        let mut deleted = 0;
+        for Holder { query, .. } in &holders {
+            let answer = ctl.ask(
+                Method::DELETE,
+                &format!("{LETTERS_ROUTE}/messages{query}"),
+                None,
+            )?;
+            deleted += answer["deleted"].as_u64().unwrap_or_default();
+        }
+        ctl.changed(
+            &json!({"deleted": deleted}),
+            &format!("deleted {deleted} letters"),
+        )?;
+    } else {
+        ctl.list(LETTERS, &read(ctl, &holders, order.limit.limit)?, count)?;
+    }
+    incomplete
+}
+
+fn read(ctl: &Context, holders: &[Holder], limit: usize) -> anyhow::Result<Vec<Value>> {
+    let mut rows = Vec::new();
+    for Holder { node, query, .. } in holders {
+        let mut next = Some(0);
+        while let Some(from) = next.filter(|_| rows.len() < limit) {
+            let page = ctl.get(&format!(
+                "{LETTERS_ROUTE}/messages{query}&from={from}&page_size=100"
+            ))?;
+            for mut letter in items(&page["items"])
+                .iter()
+                .filter_map(Value::as_object)
+                .cloned()
+            {
+                letter.insert("node".to_owned(), node.as_str().into());
+                rows.push(letter.into());
+            }
+            next = page["next"].as_u64();
+        }
+    }
+    rows.truncate(limit);
+    Ok(rows)
+}
+
+fn resend(ctl: &Context, holders: &[Holder]) -> anyhow::Result<()> {
+    let (mut sent, mut failed, mut error) = (0, 0, None);
+    for Holder { query, .. } in holders {
+        loop {
+            let step = ctl.ask(
+                Method::POST,
+                &format!("{LETTERS_ROUTE}/resend{query}"),
+                None,
+            )?;
+            sent += step["sent"].as_u64().unwrap_or_default();
+            // each request begins with the letters that have failed before
+            if step["complete"] != false || step["sent"] == 0 {
+                failed += step["failed"].as_u64().unwrap_or_default();
+                error = error.or_else(|| step["error"].as_str().map(str::to_owned));
+                break;
+            }
+            tell(&format!("sent {sent} letters"));
+        }
+    }
+    ctl.changed(
+        &json!({"sent": sent, "failed": failed, "error": error}),
+        &format!("sent {sent} letters"),
+    )?;
+    match error {
+        Some(error) => Err(Exit::Failed.because(format!(
+            "{failed} letters have failed again, and stay with those behind them: {error}"
+        ))),
+        None => Ok(()),
+    }
+}

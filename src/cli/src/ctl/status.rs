@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `status`, `top` and `scrub`: how the nodes are doing.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::clients;
+use super::context::{Context, with_query};
+use super::exit::Exit;
+use super::output::{Column, bytes, duration, items, plain, print, print_table};
+
+const STATUS: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("STATE", "/state", plain),
+    ("VERSION", "/version", plain),
+    ("UPTIME", "/uptime", duration),
+    ("CLIENTS", "/clients", plain),
+    ("SESSIONS", "/sessions", plain),
+    ("IN/S", "/received_rate", plain),
+    ("OUT/S", "/sent_rate", plain),
+    ("QUEUED", "/queued_messages", plain),
+    ("MEMORY", "/memory_bytes", bytes),
+    ("DISK FREE", "/disk_free_bytes", bytes),
+];
+const TOPICS: &[Column] = &[
+    ("TOPIC", "/topic", plain),
+    ("MESSAGES/S", "/message_rate", plain),
+    ("BYTES/S", "/byte_rate", bytes),
+    ("A PUBLISHER", "/client_id", plain),
+];
+const SCRUBS: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("RUNNING", "/running", plain),
+    ("LAST PASS", "/last_pass/ended_at", plain),
+    ("READ", "/last_pass/bytes", bytes),
+    ("DAMAGED COPIES", "/damaged_copies", plain),
+];
+
+/// The metrics and problems of each node, as the Overview has them.
+pub(super) fn nodes(ctl: &Context) -> anyhow::Result<Vec<Value>> {
+    let histories = match ctl.is_cluster()? {
+        true => ctl.get("/api/v1/cluster/stat/history?seconds=10")?,
+        false => json!([ctl.get("/api/v1/mqtt/stat/history?seconds=10")?]),
+    };
+    Ok(items(&histories).iter().map(summary).collect())
+}
+
+fn summary(history: &Value) -> Value {
+    let current = &history["current"];
+    let intervals = || {
+        items(&history["samples"])
+            .last()
+            .into_iter()
+            .chain([current])
+    };
+    let sum = |pointer| {
+        intervals()
+            .filter_map(|of| of.pointer(pointer)?.as_f64())
+            .sum::<f64>()
+    };
+    let rate = |pointer| {
+        current
+            .is_object()
+            .then(|| sum(pointer) / sum("/seconds").max(1.0))
+    };
+    let silence = Some(plain(&history["err"])).filter(|why| !why.is_empty());
+    let problems = match &silence {
+        Some(why) => vec![format!("it does not answer: {why}")],
+        None => items(&history["problems"]).iter().map(plain).collect(),
+    };
+    let has_error = items(&history["findings"])
+        .iter()
+        .any(|of| of["severity"] == "error");
+    let state = match (silence, problems.is_empty()) {
+        (Some(_), _) => "down",
+        (_, true) => "ok",
+        _ if has_error => "error",
+        _ => "warning",
+    };
+    json!({
+        "node": plain(&history["node"]),
+        "state": state,
+        "problems": problems,
+        "version": history["version"],
+        "uptime": history["uptime"],
+        "clients": current["total"]["clients"],
+        "sessions": current["total"]["sessions"],
+        "received_rate": rate("/total/received"),
+        "sent_rate": rate("/total/sent"),
+        "queued_messages": current["store"]["queued_messages"],
+        "memory_bytes": current["memory_bytes"],
+        "disk_free_bytes": current["store"]["disk_free_bytes"],
+    })
+}
+
+fn problems(nodes: &[Value]) -> Vec<String> {
+    let of_node = |node: &Value| {
+        let name = Some(plain(&node["node"])).filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| "broker".to_owned());
+        Vec::from_iter(
+            items(&node["problems"])
+                .iter()
+                .map(|text| format!("{name}: {}", plain(text))),
+        )
+    };
+    nodes.iter().flat_map(of_node).collect()
+}
+
+pub(super) fn status(ctl: &Context) -> anyhow::Result<()> {
+    let nodes = ctl.settled(|| {
+        let nodes = nodes(ctl)?;
+        let first = problems(&nodes).into_iter().next();
+        Ok((nodes, first))
+    })?;
+    let problems = problems(&nodes);
+    ctl.show(&json!({"ok": problems.is_empty(), "nodes": nodes}), || {
+        print_table(STATUS, &nodes);
+        for problem in &problems {
+            print(problem);
+        }
+    });
+    match problems.len() {
+        0 => Ok(()),
+        count => Err(Exit::Failed.because(crate::outcome::counted(count as u64, "problem"))),
+    }
+}
+
+pub(super) fn top(ctl: &Context, limit: usize) -> anyhow::Result<()> {
+    let topics = ctl.get("/api/v1/topics/busiest")?;
+    let topics = &items(&topics)[..limit.min(items(&topics).len())];
+    let busiest = |measure: &str| -> anyhow::Result<Vec<Value>> {
+        let (mut rows, _) = ctl.pages(
+            &with_query(clients::route(ctl)?, &[("sort", Some(measure))]),
+            limit,
+        )?;
+        rows.retain(|row| row[measure].as_f64() > Some(0.0));
+        Ok(rows)
+    };
+    let (publishers, subscribers) = (busiest("received_rate")?, busiest("sent_rate")?);
+    ctl.show(
+        &json!({"topics": topics, "publishers": publishers, "subscribers": subscribers}),
+        || {
+            print_table(TOPICS, topics);
+            print("");
+            print_table(
+                &[
+                    ("PUBLISHER", "/id", plain),
+                    ("NODE", "/node", plain),
+                    ("MESSAGES/S", "/received_rate", plain),
+                ],
+                &publishers,
+            );
+            print("");
+            let columns: &[Column] = &[
+                ("SUBSCRIBER", "/id", plain),
+                ("NODE", "/node", plain),
+                ("MESSAGES/S", "/sent_rate", plain),
+                ("QUEUED", "/queue", plain),
+            ];
+            print_table(columns, &subscribers);
+        },
+    );
+    ctl.check_complete()
+}
+
+/// Fails while a node has damaged copies, or if this pass has found damage.
+pub(super) fn scrub(ctl: &Context, begins: bool) -> anyhow::Result<()> {
+    const ROUTE: &str = "/api/v1/scrub";
+    let before = ctl.get(ROUTE)?;
+    if items(&before).is_empty() {
+        return Err(Exit::Failed
+            .because("only an embedded store is scrubbed, and no node that answers has one"));
+    } else if begins {
+        ctl.ask(Method::POST, ROUTE, None)?;
+    }
+    let earlier = |now: &Value, field: &str| {
+        let same_node = items(&before).iter().find(|of| of["node"] == now["node"]);
+        same_node.map(|of| of[field].clone()).unwrap_or_default()
+    };
+    let scrubs = ctl.settled(|| {
+        let scrubs = ctl.get(ROUTE)?;
+        let pending = items(&scrubs)
+            .iter()
+            .filter(|of| of["running"] == true)
+            .count();
+        let state = (pending > 0)
+            .then(|| format!("{pending} of {} scrubs are running", items(&scrubs).len()));
+        Ok((scrubs, state))
+    })?;
+    let scrubs = items(&scrubs);
+    ctl.list(SCRUBS, scrubs, 0)?;
+    for scrub in scrubs.iter().filter(|_| !ctl.flags.json) {
+        for of in items(&scrub["findings"]) {
+            let line = [
+                &scrub["node"],
+                &of["found_at"],
+                &of["damage"],
+                &of["outcome"],
+            ]
+            .map(plain);
+            print(format!("{} {}: {}; {}", line[0], line[1], line[2], line[3]).trim_start());
+        }
+    }
+    let is_unfinished =
+        |of: &Value| begins && ctl.flags.wait && of["last_pass"] == earlier(of, "last_pass");
+    if scrubs
+        .iter()
+        .any(|of| of["damaged_copies"] != 0 || of["findings"][0] != earlier(of, "findings")[0])
+    {
+        Err(Exit::Failed.because("damage was found"))
+    } else if scrubs.iter().any(is_unfinished) {
+        Err(Exit::Failed.because(
+            "a pass has ended early, at damage or an unreadable file; see that node's log",
+        ))
+    } else {
+        Ok(())
+    }
+}

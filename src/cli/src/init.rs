@@ -1,0 +1,315 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt init`: writes a folder for each node of a secured broker or cluster.
+
+mod certificates;
+mod files;
+mod node_settings;
+mod record;
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use clap::Parser;
+use corqtt_settings::side_file::read_text;
+
+use self::certificates::{CA_CERT, CertificateFlags, Source};
+use self::files::{Access, NewFiles};
+use self::record::{ADMIN, MQTT_USER, Node, Record, host};
+use super::outcome;
+
+const SECRET: &str = "cluster-secret";
+const ADMIN_PASSWORD: &str = "admin.password";
+const MQTT_PASSWORD: &str = "mqtt.password";
+const NODES_MAX: usize = corqtt_cluster::ProtocolLevel::SUPPORTED.members_max();
+
+/// Writes the settings, certificates and first users of a secured broker or cluster.
+///
+/// Each node gets a folder DIR/NAME, which works wherever it is copied. Keep DIR: the same command adds a node to it later.
+/// No file is overwritten, except the certificates with --renew.
+#[derive(Parser)]
+#[command(
+    name = "init",
+    bin_name = "corqtt init",
+    after_help = "Example: corqtt init site c01=10.0.0.1 c02=10.0.0.2 c03=10.0.0.3"
+)]
+pub(super) struct Init {
+    /// The folder to write to
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Each node's name, and the IP address or DNS name at which clients and the other nodes reach it
+    #[arg(value_name = "NAME=ADDRESS", value_parser = Node::parse, required_unless_present = "renew")]
+    nodes: Vec<Node>,
+    /// A further name or address for every certificate, such as the load balancer's; may be repeated
+    #[arg(long = "name", value_name = "HOST", value_parser = host)]
+    names: Vec<String>,
+    /// Replace the certificates of all nodes in DIR
+    #[arg(long)]
+    renew: bool,
+    #[command(flatten)]
+    certificates: CertificateFlags,
+}
+
+/// Runs the command. `words` are the arguments after `init`.
+pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    match outcome::parse::<Init>(words) {
+        Ok(init) => outcome::report(init.run()),
+        Err(code) => code,
+    }
+}
+
+impl Init {
+    /// Returns what to print. After an error, the new files are removed again.
+    fn run(&self) -> anyhow::Result<String> {
+        let (directory, shown) = (&self.directory, self.directory.display());
+        let earlier = Record::read(directory)?;
+        ensure!(
+            earlier.is_some() || !self.renew,
+            "{shown} has no certificates to renew; name the folder that corqtt init has written"
+        );
+        let is_first = earlier.is_none();
+        let mut files = NewFiles::begin(directory)?;
+        let mut record = match earlier {
+            Some(record) => record,
+            None => found(&mut files, self.nodes.len() > 1)?,
+        };
+        let known = record.nodes.len();
+        self.extend(&mut record)
+            .with_context(|| format!("cannot add to {shown}"))?;
+        let (old, new) = record.nodes.split_at(known);
+        if new.is_empty() && !self.renew {
+            return Ok(format!(
+                "{shown} has these nodes already, and stays as it is; --renew renews their certificates"
+            ));
+        }
+        let source = Source::choose(&self.certificates, is_first, &mut files)?;
+        for node in new {
+            write_node(&mut files, &record, node, &source)?;
+        }
+        let renewed = if self.renew { old } else { &[] };
+        let renewals = renewed
+            .iter()
+            .map(|node| source.renewal(directory, node, &record.names));
+        for renewal in renewals.collect::<anyhow::Result<Vec<_>>>()? {
+            renewal.write()?;
+        }
+        record.write(directory)?;
+        files.keep()?;
+        Ok(next_steps(directory, &record, renewed, new))
+    }
+
+    /// Adds the nodes and names of the command line that the record lacks.
+    fn extend(&self, record: &mut Record) -> anyhow::Result<()> {
+        let known = record.nodes.len();
+        for node in &self.nodes {
+            match record.nodes.iter().position(|of| of.name == node.name) {
+                None => record.nodes.push(node.clone()),
+                Some(at) => {
+                    let (name, address) = (&node.name, &record.nodes[at].address);
+                    ensure!(at < known, "{name} is named twice");
+                    ensure!(
+                        *address == node.address || self.renew,
+                        "{name} has the address {address}; --renew issues its certificate for another one"
+                    );
+                    record.nodes[at].address.clone_from(&node.address);
+                }
+            }
+        }
+        ensure!(
+            known != 1 || record.nodes.len() == 1,
+            "it holds a single broker; write a cluster into a new folder, and move the data with corqtt backup and corqtt restore"
+        );
+        ensure!(
+            record.nodes.len() <= NODES_MAX,
+            "a cluster has at most {NODES_MAX} nodes"
+        );
+        for name in &self.names {
+            if !record.names.contains(name) {
+                ensure!(
+                    known == 0 || self.renew,
+                    "the present certificates lack {name}; add --renew"
+                );
+                record.names.push(name.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Writes the secrets that all nodes share.
+fn found(files: &mut NewFiles, is_cluster: bool) -> anyhow::Result<Record> {
+    let generate = corqtt_auth::passwd::generate;
+    let ((admin_password, _), (mqtt_password, stored)) = (generate()?, generate()?);
+    files.create(
+        ADMIN_PASSWORD,
+        &format!("{admin_password}\n"),
+        Access::Private,
+    )?;
+    files.create(
+        MQTT_PASSWORD,
+        &format!("{mqtt_password}\n"),
+        Access::Private,
+    )?;
+    if is_cluster {
+        files.create(
+            SECRET,
+            &format!("{}{}\n", generate()?.0, generate()?.0),
+            Access::Private,
+        )?;
+    }
+    let mqtt_users = format!(
+        "# The users of MQTT clients. `corqtt ctl users` changes them, and so does `corqtt passwd` with this file.\n\
+         # Access: 0 deny, 1 read, 2 write, 3 both.\n\
+         users:\n  {MQTT_USER}:\n    password: \"{stored}\"\n    acl:\n      \"#\": 3\n"
+    );
+    Ok(Record::new(
+        mqtt_users,
+        corqtt_admin::http::first_admin_file(ADMIN, &admin_password)?,
+    ))
+}
+
+fn write_node(
+    files: &mut NewFiles,
+    record: &Record,
+    node: &Node,
+    source: &Source,
+) -> anyhow::Result<()> {
+    let path = |name: &str| Path::new(&node.name).join(name);
+    files.create_folder(&node.name)?;
+    files.create_folder(path("users"))?;
+    files.create(
+        path("corqtt.yml"),
+        &node_settings::text(record, node),
+        Access::Public,
+    )?;
+    files.create(
+        path(node_settings::MQTT_USERS),
+        &record.mqtt_users,
+        Access::Private,
+    )?;
+    files.create(
+        path(node_settings::DASHBOARD_USERS),
+        &record.dashboard_users,
+        Access::Private,
+    )?;
+    if record.is_cluster() {
+        let file = files.directory().join(SECRET);
+        let secret = read_text(&file).with_context(|| {
+            format!("cannot read {}; copy it there from a node", file.display())
+        })?;
+        files.create(path(SECRET), &secret, Access::Private)?;
+    }
+    source.write(files, node, &record.names)
+}
+
+fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node]) -> String {
+    let path = |name: &str| quoted(&directory.join(name));
+    let copy = |node: &Node, files: &str| {
+        let (from, to) = (path(&node.name), &node.address);
+        format!(
+            "  tar -cC {from} {files} | ssh {to} 'sudo tar -xC /etc/corqtt && sudo chown -R corqtt: /etc/corqtt"
+        )
+    };
+    let names = |nodes: &[Node]| Vec::from_iter(nodes.iter().map(|node| &*node.name)).join(", ");
+    let mut text = String::new();
+    if !renewed.is_empty() {
+        let _ = writeln!(
+            text,
+            "Renewed the certificates of {}. Copy them to the nodes, which need no restart:",
+            names(renewed)
+        );
+        for node in renewed {
+            let _ = writeln!(text, "{}'", copy(node, "server.pem server.key"));
+        }
+    }
+    let Some(first) = new.first() else {
+        return text.trim_end().to_owned();
+    };
+    let _ = writeln!(
+        text,
+        "Wrote the folders of {} in {}. Keep it safe: it has the secrets.\n",
+        names(new),
+        quoted(directory)
+    );
+    let _ = writeln!(
+        text,
+        "Start each node with its folder. With the Debian package:"
+    );
+    for node in new {
+        let _ = writeln!(
+            text,
+            "{} && sudo systemctl restart --no-block corqtt'",
+            copy(node, ".")
+        );
+    }
+    let _ = writeln!(
+        text,
+        "Without it: corqtt --conf={}\n",
+        path(&format!("{}/corqtt.yml", first.name))
+    );
+    let ports = record.ports(first);
+    let _ = write!(
+        text,
+        "Open TCP {} to MQTT clients, and TCP {} to operators.",
+        ports.mqtt, ports.http
+    );
+    if record.is_cluster() {
+        let _ = write!(
+            text,
+            " Between the nodes, open TCP and UDP {}, and UDP {}.",
+            ports.gossip,
+            ports.gossip + 10_000
+        );
+    }
+    if new.len() < record.nodes.len() {
+        let _ = write!(
+            text,
+            "\n\nThen:\n  corqtt ctl nodes --wait {}\n  corqtt ctl rebalance --wait",
+            names(new).replace(',', "")
+        );
+        return text;
+    } else if new.len() == 2 {
+        text += "\nTwo nodes stop when either fails; it takes three to survive the loss of one.";
+    }
+    let has_ca = directory.join(CA_CERT).exists();
+    let trust = |flag: &str| {
+        if has_ca {
+            format!(" {flag} {}", path(CA_CERT))
+        } else {
+            String::new()
+        }
+    };
+    let _ = write!(
+        text,
+        "\n\nThen log in, and publish a first message:\n  \
+         corqtt ctl login --url https://{}{} --wait < {}\n  \
+         corqtt ctl status\n  \
+         mosquitto_pub -h {} -p {}{} -u {MQTT_USER} -P \"$(cat {})\" -t hello -m world",
+        first.with_port(ports.http),
+        trust("--ca-cert"),
+        path(ADMIN_PASSWORD),
+        first.address,
+        ports.mqtt,
+        if has_ca {
+            trust("--cafile")
+        } else {
+            " --tls-use-os-certs".to_owned()
+        },
+        path(MQTT_PASSWORD),
+    );
+    text
+}
+
+/// As one word of a shell.
+fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    match text
+        .chars()
+        .all(|char| char.is_ascii_alphanumeric() || "/._-".contains(char))
+    {
+        true => text,
+        false => format!("'{}'", text.replace('\'', "'\\''")),
+    }
+}

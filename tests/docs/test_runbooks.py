@@ -1,0 +1,220 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The commands of "Go to production" and of each runbook work as written."""
+
+import contextlib
+import json
+import os
+import re
+import socket
+import ssl
+
+import pytest
+
+from docs.machines import Machines
+from docs.pages import Page
+from harness import DEADLINE, V5, Deadline
+from harness.broker import ROOT
+from harness.wire import CONNACK, Wire, connect
+
+PRODUCTION = Page(ROOT / "docs/production.md").code_by_heading()["Go to production"]
+OPERATIONS = Page(ROOT / "docs/operations.md").code_by_heading()
+# The runbooks that a test has asked for.
+TESTED = set()
+OPERATORS = "etc/corqtt/users/dashboard.json"
+MESSAGES = [f"reading {number}" for number in range(20)]
+
+
+def runbook(heading):
+    TESTED.add(heading)
+    return OPERATIONS[heading]
+
+
+class Site(Machines):
+    def go_to_production(self):
+        for block in PRODUCTION:
+            printed = self.run(block).splitlines()
+            if promised := re.findall(r"# prints: (.*)", block):
+                assert printed == promised
+
+    def follow(self, blocks):
+        for block in blocks:
+            self.run(block)
+
+    def ctl(self, words):
+        return json.loads(self.run(f"corqtt ctl --json {words}"))
+
+    def nodes(self):
+        return {node["name"]: node for node in self.ctl("nodes")}
+
+    def mqtt(self, program, host, words):
+        login = '--cafile site/ca.pem -u app -P "$(cat site/mqtt.password)"'
+        return self.run(f"mosquitto_{program} -h 10.0.0.{host} -p 8883 {login} -q 1 -t readings {words}")
+
+    def queue_messages(self, host):
+        """For a session on that server."""
+        self.mqtt("sub", host, "-i archive -c -E")
+        (self.home / "messages").write_text("\n".join(MESSAGES) + "\n")
+        self.mqtt("pub", host, "-l < messages")
+
+    def expect_messages(self, host):
+        deadline = Deadline("the session is adopted", DEADLINE * 2)
+        while not json.loads(self.run("corqtt ctl --json clients archive || [ $? = 7 ]")):
+            deadline.pause()
+        assert self.mqtt("sub", host, f"-i archive -c -C {len(MESSAGES)} -W {DEADLINE:.0f}").splitlines() == MESSAGES
+
+    def tls(self, host, port=8883):
+        context = ssl.create_default_context(cafile=self.home / "site/ca.pem")
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        with self.at_operator():
+            return context.wrap_socket(
+                socket.create_connection((f"10.0.0.{host}", port), DEADLINE), server_hostname=f"10.0.0.{host}"
+            )
+
+    def await_users_file(self, host, text):
+        deadline = Deadline("the dashboard's users are replicated")
+        while json.loads((self.root(host) / OPERATORS).read_text()) != json.loads(text):
+            deadline.pause()
+
+    def add(self, number):
+        self.follow(block.replace("c04", f"c0{number}").replace("10.0.0.4", f"10.0.0.{number}") for block in ADD)
+
+
+@pytest.fixture
+def site(tmp_path, request):
+    if os.geteuid():
+        pytest.skip("namespaces and another user need root")
+    with Site(tmp_path, getattr(request, "param", 3)) as site:
+        site.build()
+        site.go_to_production()
+        yield site
+
+
+ADD, SETTINGS, DRAIN = runbook("Add a node"), runbook("Change settings"), runbook("Take the clients off a node")
+RENEW, ROTATE, REBALANCE = runbook("Renew the certificates"), runbook("Rotate the cluster secret"), runbook("Rebalance the clients")
+RESTART, LEAVE, REMOVE = runbook("Restart all nodes"), runbook("Remove a running node"), runbook("Remove a dead node")
+ADOPT, REPLACE = runbook("Adopt from the last copy"), runbook("Replace a node that lost its disk")
+MOVE, RECOVER = runbook("Change a node's address"), runbook("Recover from a lost majority")
+
+
+def test_production_takes_at_most_ten_commands():
+    def commands(block):
+        loop = re.match(r"for \w+ in (.*); do\n", block)
+        return len(loop[1].split()) * (len(block.splitlines()) - 2) if loop else len(block.splitlines())
+
+    assert sum(map(commands, PRODUCTION)) <= 10
+
+
+def test_every_runbook_has_a_test():
+    headings = list(OPERATIONS)
+    assert set(headings[headings.index("Cluster runbooks") + 1 :]) <= TESTED
+
+
+def test_a_new_cluster_is_closed_follows_the_quick_runbooks_and_survives_the_loss_of_a_node(site):
+    for number in (1, 2, 3):
+        listening = site.run_on(number, "ss -Hltun").splitlines()
+        assert {line.split()[4].rpartition(":")[2] for line in listening} == {"8883", "8080", "7946", "17946"}
+        local = "curl -s -o /dev/null -w '%{http_code}' --cacert /etc/corqtt/ca.pem https://localhost:8080"
+        assert site.run_on(number, f"{local}/api/v1/cluster/nodes; {local}/metrics") == "401401"
+    password = (site.home / "site/mqtt.password").read_text().strip().encode()
+    for login, reason in (
+        ({}, 0x86),
+        ({"username": "app", "password": b"guess"}, 0x86),
+        ({"username": "app", "password": password}, 0),
+    ):
+        with contextlib.closing(Wire(None, V5, site.tls(2))) as wire:
+            wire.send(connect(V5, "visitor", **login))
+            assert wire.expect(CONNACK).reason == reason
+    with site.at_operator(), socket.create_connection(("10.0.0.2", 8883), DEADLINE) as plain:
+        plain.sendall(connect(V5, "visitor", username="app", password=password))
+        with contextlib.suppress(ConnectionError):
+            assert plain.recv(1) != b"\x20"
+
+    site.run_on(2, "printf 'log:\\n  level: debug\\n' >> /etc/corqtt/corqtt.yml\n" + SETTINGS[0])
+    site.follow(DRAIN[:1])
+    assert [node["draining"] for node in site.nodes().values()] == [False, False, True]
+    site.follow([*DRAIN[1:], *REBALANCE])
+    assert site.ctl("status")["ok"]
+
+    site.queue_messages(3)
+    site.kill(3)
+    site.follow(REMOVE)
+    assert list(site.nodes()) == ["c01", "c02"]
+    site.expect_messages(2)
+    assert " DEBUG " in site.log(2)
+
+
+@pytest.mark.full
+def test_renewed_certificates_and_a_rotated_secret_outlast_a_restart_of_all_nodes(site):
+    def serial(host, port):
+        with site.tls(host, port) as connection:
+            return connection.getpeercert()["serialNumber"]
+
+    site.queue_messages(3)
+    old = {(host, port): serial(host, port) for host in (1, 2, 3) for port in (8883, 8080)}
+    secret = (site.home / "site/cluster-secret").read_text()
+    site.follow(RENEW + ROTATE)
+    deadline = Deadline("all listeners have new certificates")
+    while any(serial(*listener) == number for listener, number in old.items()):
+        deadline.pause()
+    assert secret != (site.root(2) / "etc/corqtt/cluster-secret").read_text() == (site.home / "site/c03/cluster-secret").read_text()
+    site.follow(RESTART)
+    assert all("cluster founded" not in site.log(number) for number in (1, 2, 3))
+    site.expect_messages(1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("site", [4], indirect=True)
+def test_a_new_node_has_the_later_users_and_takes_the_place_of_one_that_leaves(site):
+    site.queue_messages(3)
+    site.run("corqtt ctl users passwd app --generate > site/mqtt.password")
+    # the first admin gets another password, and is then deleted
+    users = "sudo -u corqtt corqtt dashboard passwd /etc/corqtt/users/dashboard.json"
+    for user, password in ("admin", "the second one"), ("ann", "one of her own"):
+        site.run_on(1, f"echo {password} | {users} {user}; systemctl reload corqtt")
+        site.await_users_file(2, (site.root(1) / OPERATORS).read_text())
+    site.run("echo one of her own | corqtt ctl login ann")
+    site.run_on(1, f"{users} admin --delete; systemctl reload corqtt")
+    site.await_users_file(2, (site.root(1) / OPERATORS).read_text())
+    site.follow(ADD + LEAVE)
+    assert [user["username"] for user in json.loads((site.root(4) / OPERATORS).read_text())] == ["ann"]
+    assert list(site.nodes()) == ["c01", "c02", "c04"]
+    site.expect_messages(4)
+
+
+@pytest.mark.full
+def test_a_node_returns_with_an_empty_disk_and_then_with_another_address(site):
+    site.queue_messages(3)
+    site.kill(3)
+    site.install(3)
+    site.follow(REPLACE)
+    site.move(3, "10.0.0.9")
+    site.follow(MOVE)
+    deadline = Deadline("gossip has the new address")
+    while site.nodes()["c03"]["addr"] != "10.0.0.9":
+        deadline.pause()
+    site.expect_messages(9)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("site", [5], indirect=True)
+def test_the_last_copy_is_adopted(site):
+    site.add(4)
+    site.add(5)
+    site.queue_messages(3)
+    follower = max(copy["node"] for copy in site.nodes()["c03"]["store"]["copies"] if copy["node"] != "c03")
+    site.kill(3)
+    site.kill(int(follower[1:]))
+    assert "adopts the sessions of c03" in site.run(*ADOPT)
+    site.expect_messages(1)
+
+
+@pytest.mark.full
+def test_a_lost_majority_is_recovered(site):
+    site.queue_messages(1)
+    site.kill(2)
+    site.kill(3)
+    assert "c02" in site.run_on(1, RECOVER[0], status=1)
+    site.run_on(1, RECOVER[1])
+    site.run("corqtt ctl login --wait < site/admin.password")
+    assert list(site.nodes()) == ["c01"]
+    site.expect_messages(1)

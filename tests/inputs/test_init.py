@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`corqtt init`. docs/test_runbooks.py runs a cluster from its folders."""
+
+import contextlib
+import json
+import random
+import shutil
+import socket
+import ssl
+import subprocess
+
+import pytest
+import yaml
+from cryptography import x509
+
+from harness import DEADLINE, V5
+from harness.backup import corqtt
+from harness.broker import binary
+from harness.certificates import Authority
+from harness.ctl import Ctl
+from harness.wire import Wire
+
+NODES = ("a=10.0.0.1", "b=b.example.org", "c=fd00::3")
+
+
+def init(*words, status=0):
+    return corqtt("init", *words, status=status).decode()
+
+
+def files(directory):
+    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def names(certificate):
+    found = x509.load_pem_x509_certificate(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    return [str(name.value) for name in found.value]
+
+
+def verify(site, node):
+    chain = site / node / "server.pem"
+    subprocess.run(
+        ["openssl", "verify", "-purpose", "sslserver", "-CAfile", site / "ca.pem", "-untrusted", chain, chain], check=True
+    )
+
+
+def test_secrets_are_private_and_no_node_has_the_key_of_the_ca(tmp_path):
+    assert "corqtt ctl login --url https://10.0.0.1:8080" in init(tmp_path, *NODES, "--name=mqtt.example.org")
+    written = files(tmp_path)
+    public = {name for name in written if (tmp_path / name).stat().st_mode & 0o777 != 0o600}
+    assert public == {"ca.pem"} | {f"{node}/{name}" for node in "abc" for name in ("corqtt.yml", "server.pem", "ca.pem")}
+    for secret in ("ca.key", "admin.password", "mqtt.password"):
+        assert [name for name, content in written.items() if written[secret].strip() in content] == [secret]
+    assert names(written["c/server.pem"]) == ["fd00::3", "mqtt.example.org", "localhost", "127.0.0.1"]
+    clusters = [yaml.safe_load(written[f"{node}/corqtt.yml"])["cluster"] for node in "abc"]
+    assert [cluster["raft-bootstrap"] for cluster in clusters] == [True, False, False]
+    assert clusters[0]["members"] == ["10.0.0.1:7946", "b.example.org:7946", "[fd00::3]:7946"]
+    verify(tmp_path, "b")
+
+
+def test_later_runs_add_a_node_or_renew_and_change_nothing_else(tmp_path):
+    init(tmp_path, *NODES)
+    first = files(tmp_path)
+    assert "stays as it is" in init(tmp_path, *NODES)
+    for words, cause in (["a=10.0.0.7"], "has the address"), (["d=10.0.0.4", "--name=new.example.org"], "add --renew"):
+        assert cause in init(tmp_path, *words, status=1)
+    assert files(tmp_path) == first
+
+    init(tmp_path, *NODES, "d=10.0.0.4")
+    second = files(tmp_path)
+    assert [name for name in first if first[name] != second[name]] == ["init.json"]
+    assert all(second[f"d/{name}"] == first[f"a/{name}"] for name in ("cluster-secret", "users/mqtt.yml", "users/dashboard.json"))
+
+    init(tmp_path, "--renew", "--name=new.example.org")
+    third = files(tmp_path)
+    assert {name for name in third if third[name] != second[name]} == {"init.json"} | {f"{node}/server.pem" for node in "abcd"}
+    assert "new.example.org" in names(third["d/server.pem"])
+    verify(tmp_path, "a")
+
+
+def test_a_record_of_format_1_is_read(tmp_path):
+    init(tmp_path, *NODES)
+    nodes = [{"name": "x", "address": "10.0.0.1"}, {"name": "y", "address": "10.0.0.1"}]
+    record = {"format": 1, "nodes": nodes, "names": [], "mqtt_users": "users: {}\n", "dashboard_users": "[]\n"}
+    (tmp_path / "init.json").write_text(json.dumps(record))
+    init(tmp_path, "z=10.0.0.1")
+    members = yaml.safe_load((tmp_path / "z/corqtt.yml").read_text())["cluster"]["members"]
+    assert members == ["10.0.0.1:7946", "10.0.0.1:7947", "10.0.0.1:7948"]
+
+
+@pytest.mark.parametrize("existing", ["b", "ca.key", "admin.password"])
+def test_an_existing_file_ends_the_run_which_leaves_nothing(tmp_path, existing):
+    (tmp_path / existing).write_text("mine")
+    assert f"{existing} exists" in init(tmp_path, *NODES, status=1)
+    assert [path.name for path in tmp_path.iterdir()] == [existing]
+    assert (tmp_path / existing).read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "cause"),
+    [
+        ([], 2, "NAME=ADDRESS"),
+        (["10.0.0.1"], 2, "NAME=ADDRESS"),
+        (["../a=10.0.0.1"], 2, "letters"),
+        (["a=10.0.0.1:1883"], 2, "without a port"),
+        (["a=0.0.0.0"], 2, "one machine"),
+        (['a=x"\nmqtt: {}'], 2, "one machine"),
+        (["a=10.0.0.1", "a=10.0.0.2"], 1, "named twice"),
+        ([f"n{number}=10.0.0.{number}" for number in range(1, 34)], 1, "at most 32"),
+        (["--renew"], 1, "no certificates"),
+        (["a=10.0.0.1", "--ca-key=missing"], 1, "needs --ca-cert"),
+        (["a=10.0.0.1", "--ca-cert=missing.pem", "--ca-key=missing"], 1, "missing.pem"),
+    ],
+)
+def test_a_wrong_command_is_explained_and_writes_nothing(tmp_path, words, status, cause):
+    assert cause in init(tmp_path / "site", *words, status=status)
+    assert not (tmp_path / "site").exists()
+
+
+@pytest.mark.parametrize("key", ["genrsa -traditional", "ecparam -genkey -name secp384r1", "genpkey -algorithm ed25519"])
+def test_the_operators_ca_signs_and_its_key_is_not_copied(tmp_path, key):
+    script = f"openssl {key} > own.key && openssl req -x509 -key own.key -subj '/C=DE/O=Plant/CN=Plant CA' > own.pem"
+    subprocess.run(f"{script} && cat own.key own.pem > both.pem", shell=True, cwd=tmp_path, check=True, capture_output=True)
+    site, both = tmp_path / "site", tmp_path / "both.pem"
+    init(site, *NODES, "--ca-cert", both, "--ca-key", both)
+    verify(site, "c")
+    assert [name for name, content in sorted(files(site).items()) if b"PRIVATE" in content] == [
+        f"{node}/server.key" for node in "abc"
+    ]
+    assert "--ca-key" in init(site, "d=10.0.0.4", status=1)
+    init(site, "d=10.0.0.4", "--ca-key", both)
+    verify(site, "d")
+
+
+def test_the_operators_certificate_must_name_the_node(tmp_path):
+    (authority := Authority(tmp_path)).issue_server()
+    given = ["--cert", authority.file("server.pem"), "--key", authority.file("server.key"), "--ca-cert", authority.file("ca.pem")]
+    assert "does not name 10.0.0.1" in init(tmp_path / "site", "a=10.0.0.1", *given, status=1)
+    init(tmp_path / "site", "a=10.0.0.1", "--name=localhost", *given)
+    verify(tmp_path / "site", "a")
+    assert "single broker" in init(tmp_path / "site", "b=10.0.0.2", *given, status=1)
+
+
+def test_a_single_broker_runs_from_a_copied_folder_and_warns_of_its_certificate(tmp_path):
+    address, site = "127." + ".".join(str(random.randrange(1, 255)) for _ in range(3)), tmp_path / "site"
+    init(site, f"only={address}", "--days=20")
+    folder = shutil.move(site / "only", tmp_path / "else where")
+    (work := tmp_path / "work").mkdir()
+    with (
+        subprocess.Popen([binary(), "--conf=../else where/corqtt.yml", "--shards=1"], cwd=work, env={}) as broker,
+        contextlib.ExitStack() as stack,
+    ):
+        stack.callback(broker.terminate)
+        ctl, url = Ctl(tmp_path), f"--url=https://{address}:8080"
+        ctl.run(
+            "login", url, "--ca-cert", folder / "ca.pem", "--wait", "--timeout=25s", stdin=(site / "admin.password").read_text()
+        )
+        assert "expires within 30 days" in ctl.run("status", status=1).stdout
+        Authority(tmp_path)
+        assert "--ca-cert" in ctl.run("status", "--wait", "--ca-cert", tmp_path / "ca.pem", status=3).stderr
+
+        context = ssl.create_default_context(cafile=site / "ca.pem")
+        wire = Wire(None, V5, context.wrap_socket(socket.create_connection((address, 8883), DEADLINE), server_hostname=address))
+        wire.connect(username="app", password=(site / "mqtt.password").read_bytes().strip())
+        assert wire.publish("any/topic", qos=1).reason < 0x80
+        wire.close()
+    assert broker.returncode == 0
+    assert (work / "data/only").is_dir()
