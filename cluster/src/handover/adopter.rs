@@ -235,6 +235,8 @@ impl Adopter {
                 Err(_) if !self.goes_on() => return,
                 Err(cause @ HandOverError::NoRoom) => {
                     log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now");
+                    // a copy's disk may be the full one; the next attempt meets any error again
+                    let _ = self.free_room().await;
                     sleep(STEP_MAX).await;
                 }
                 Err(_) => sleep(TIDY_PERIOD).await,
@@ -243,7 +245,8 @@ impl Adopter {
         log::info!(node = name; "all sessions of a dead node are adopted");
         while self.goes_on() {
             let is_whole = self.collect_last().await.is_ok();
-            if self.deliver().await && is_whole && self.propose_adopted(true).await.is_ok() {
+            let (is_delivered, is_freed) = (self.deliver().await, self.free_room().await.is_ok());
+            if is_delivered && is_freed && is_whole && self.propose_adopted(true).await.is_ok() {
                 reached("an adoption is finalised");
                 return log::info!(node = name; "nothing is left of a dead node: it can be removed without a loss");
             }
@@ -262,6 +265,11 @@ impl Adopter {
         });
         self.count_dropped_wills(settle.await?);
         Ok(())
+    }
+
+    /// Deletes the queues of the released sessions, from now on at once.
+    async fn free_room(&self) -> Outcome<()> {
+        self.with(|store, _| store.defer_deletion(false)).await
     }
 
     fn count_dropped_wills(&self, count: usize) {
@@ -376,15 +384,17 @@ impl Adopter {
         received: &mut Received,
     ) -> Outcome<()> {
         let read = move |after| async move {
-            let (of, calendar) = (client_id.clone(), self.calendar);
+            let of = client_id.clone();
+            let page = self
+                .with(move |store, _| store.queue_page(&of, after))
+                .await?;
+            let mut messages = page.messages.iter().flat_map(|of| &of.message);
+            if messages.all(|message| message.expires_at_ms.is_none()) {
+                return Ok(page);
+            }
             // the encoding converts expiry times from one calendar to the other
-            let page = self.with(move |store, _| {
-                Ok(encode_page(
-                    &store.queue_page(&of, after)?,
-                    calendar.now_ms(),
-                ))
-            });
-            let page = decode_page(&page.await?, self.node.holder.calendar.now_ms());
+            let page = encode_page(&page, self.calendar.now_ms());
+            let page = decode_page(&page, self.node.holder.calendar.now_ms());
             page.map_err(|_| HandOverError::Unreadable)
         };
         let copied = self.node.copy_pages(client_id, began, received, read);

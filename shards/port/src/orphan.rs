@@ -115,4 +115,12 @@ pub trait OrphanedStore: Send {
     /// Deletes the `delivered` entries from the outbox for `peer`, and returns the first page of the remaining outbox
     /// entries.
     fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>>;
+
+    /// Whether the queues of released sessions keep their room for now. With `false`, those so far are deleted.
+    ///
+    /// # Errors
+    /// The store cannot be written.
+    fn defer_deletion(&mut self, _defers: bool) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -6,6 +6,9 @@ const MEMORY_PART: u64 = 8;
 const MIB: u64 = 1 << 20;
 /// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
+/// fjall's first thread passes requests for compactions on, and spins while no other is free to take them. Two others are
+/// often busy, with a flush and a compaction.
+const WORKERS: usize = 4;
 /// The most that a follower's caches and buffers are sized from.
 const FOLLOWER_BYTES_MAX: u64 = 96 * MIB;
 
@@ -26,6 +29,7 @@ pub(crate) struct EngineOptions {
 pub(crate) struct Budget {
     bytes: u64,
     files: usize,
+    workers: usize,
 }
 
 impl Default for Budget {
@@ -33,6 +37,7 @@ impl Default for Budget {
         Self {
             bytes: u64::MAX,
             files: FILES_MAX,
+            workers: WORKERS,
         }
     }
 }
@@ -54,11 +59,18 @@ impl Budget {
         Self {
             bytes: (Self::of(memory_max).bytes / 2).min(FOLLOWER_BYTES_MAX),
             files: FILES_MAX / 8,
+            // a single thread never spins, and no acknowledgement waits for its flushes
+            workers: 1,
         }
     }
 
     pub(crate) const fn files(self) -> usize {
         self.files
+    }
+
+    /// fjall's threads for flushes and compactions.
+    pub(crate) const fn workers(self) -> usize {
+        self.workers
     }
 
     /// The cache of pages or blocks. It is small, because most values are read only once, at start.

@@ -138,7 +138,7 @@ impl AdoptedStore {
         }
         self.idle().commit(writes)?;
         // no store thread deletes the discarded queues of this store
-        while self.store.index.queues.discarded > 0 {
+        while self.store.index.queues.discarded > 0 && !self.store.index.queues.defers_deletion {
             self.idle().commit(WriteBatch::default())?;
         }
         Ok(())
@@ -513,6 +513,14 @@ impl OrphanedStore for AdoptedStore {
             }
         }
         Ok(self.commit(ops)?)
+    }
+
+    fn defer_deletion(&mut self, defers: bool) -> io::Result<()> {
+        self.store.index.queues.defers_deletion = defers;
+        if !defers && self.store.index.queues.discarded > 0 {
+            self.commit(None)?;
+        }
+        Ok(())
     }
 
     fn drop_wills(&mut self, is_superseded: &dyn Fn(u64) -> bool) -> io::Result<usize> {

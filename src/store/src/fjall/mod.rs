@@ -44,9 +44,6 @@ const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// fjall's first thread passes requests for compactions on, and spins while no other is free to take them. Two others are
-/// often busy, with a flush and a compaction.
-const WORKERS: usize = 4;
 /// A value of a bulk table lies in a blob file from this size on.
 const BLOB_BYTES_MIN: u32 = 256;
 /// A blob file is rewritten once this part of it is deleted, which keeps the files below 1.5 times their live rows.
@@ -386,7 +383,7 @@ fn open(directory: &Path, options: EngineOptions) -> Result<Open> {
         .cache_size(budget.cache_bytes() as u64)
         .max_journaling_size(JOURNALS_BYTES_MAX)
         .journal_compression(CompressionType::None)
-        .worker_threads(WORKERS)
+        .worker_threads(budget.workers())
         .max_cached_files(Some(budget.files()))
         .open()
         .map_err(named)?;

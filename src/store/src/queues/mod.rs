@@ -41,6 +41,8 @@ pub(crate) struct QueueTotals {
     body_bytes: u64,
     /// The rows of [`Table::Discarded`].
     pub(crate) discarded: u64,
+    /// Commits leave the chunks of discarded queues alone.
+    pub(crate) defers_deletion: bool,
 }
 
 impl QueueTotals {

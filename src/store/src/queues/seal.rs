@@ -361,7 +361,12 @@ impl Sealing<'_> {
     /// Deletes the next chunks of the discarded queues, of which `new` have no row yet.
     fn delete_discarded(&mut self, new: Vec<(u64, DiscardedRow)>) -> Result<()> {
         let mut queues = Vec::new();
-        if self.totals.discarded > 0 {
+        let queues_max = if self.totals.defers_deletion {
+            0
+        } else {
+            DISCARD_QUEUES
+        };
+        if self.totals.discarded > 0 && queues_max > 0 {
             let mut rows = Vec::new();
             self.engine.scan(Table::Discarded, &[], &mut |key, value| {
                 rows.push((rows::number(key), decode(value)));
@@ -378,7 +383,7 @@ impl Sealing<'_> {
             }
         }
         queues.extend(new.into_iter().map(|(id, row)| (id, row, false)));
-        let count = queues.len().min(DISCARD_QUEUES);
+        let count = queues.len().min(queues_max);
         let bytes_max = (DISCARD_BYTES + 2 * self.new_chunks * ROW_BYTES) / count.max(1);
         let to_span = |(id, row, _): &(u64, DiscardedRow, bool)| Span {
             has_values: row.has_bodies,

@@ -15,15 +15,19 @@ use corqtt_settings::StorageWay;
 use super::applier::{Applier, Source};
 use super::logged::{Home, Logged, User};
 use crate::budget::Budget;
-use crate::engine::EngineError;
+use crate::engine::{Engine, EngineError};
 use crate::lock::Lock;
 use crate::orphan::AdoptedStore;
+use crate::reserve::Reserve;
 use crate::row_list;
 use crate::verify_engine;
 use crate::{EngineOptions, FORMAT, exists, open_flagged, paging, stored_number};
 
 /// A file in the directory of a follower into which `corqtt store` has applied entries that may never be committed.
 pub(super) const DETACHED: &str = "DETACHED";
+
+/// An adopter deletes queues only at the end if its disk has this many times the store's size free.
+const DEFERRING_ROOM: u64 = 3;
 
 struct Follower {
     way: StorageWay,
@@ -150,8 +154,13 @@ impl ReplicaEngine for Follower {
         engine
             .applier()
             .catch_up(writer.log(), writer.first_read_index())?;
-        AdoptedStore::open(Box::new(engine), node, paging::limits(self.memory_max))
-            .map_err(io::Error::other)
+        // The sessions share the engine's files, so deleting them one by one would rewrite each file several times.
+        let free_bytes = Reserve::new(&self.directory, 0).free_bytes();
+        let has_room = free_bytes.is_some_and(|free| free / DEFERRING_ROOM >= engine.bytes());
+        let store = AdoptedStore::open(Box::new(engine), node, paging::limits(self.memory_max));
+        let mut store = store.map_err(io::Error::other)?;
+        store.defer_deletion(has_room)?;
+        Ok(store)
     }
 
     fn damage(&self) -> Option<String> {

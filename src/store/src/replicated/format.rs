@@ -10,7 +10,9 @@ use crate::engine::{Reader, Result, Table};
 use crate::row_list::{VERSION, put};
 
 /// A page ends with the row that takes it to this size.
-const PAGE_BYTES: u64 = 1 << 20;
+const PAGE_BYTES: u64 = 4 << 20;
+/// Room for that last row, unless it is a large one.
+const SLACK_BYTES: u64 = 64 << 10;
 
 /// Reads a page of the rows of `tables` that are wanted. A cursor is a table's number and a key.
 pub(super) fn read_page(
@@ -20,7 +22,11 @@ pub(super) fn read_page(
     is_wanted: impl Fn(Table, &[u8]) -> bool,
 ) -> Result<SnapshotPage> {
     let (first, key) = cursor.split_first().unwrap_or((&0, &[]));
-    let (mut page, mut next) = (vec![VERSION], None);
+    let (mut page, mut next) = (
+        Vec::with_capacity(scaled(PAGE_BYTES + SLACK_BYTES) as usize),
+        None,
+    );
+    page.push(VERSION);
     for &table in tables.iter().filter(|table| **table as u8 >= *first) {
         let from = if table as u8 == *first { key } else { &[] };
         reader.scan_from(table, from, &mut |key, value| {
