@@ -22,9 +22,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from cluster import pace
 from cluster.figures import await_equal_tables, running
 from cluster.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
-from harness import V5
+from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.callgrind import counting, instructions_during
 from harness.cluster import Cluster
@@ -50,6 +51,12 @@ MANY = "many"
 IDLE_SECONDS = 10
 # Two counts of one binary's instructions differ by about this factor, because the batches differ.
 COUNT_TOLERANCE = 1.01
+COMMANDED_DEVICES = 200
+FLEET_PAIRS = 1000
+RETAINED_TOPICS = 100_000
+LONE_REQUESTS = 60
+# Longer than the cluster's pause between two entries, so that each request is alone.
+LONE_PAUSE_SECONDS = 0.05
 
 
 def bench(directory: str | Path, *words: str) -> tuple[subprocess.Popen, Path]:
@@ -177,11 +184,11 @@ def wake_ups(pid: int) -> int:
 
 def per_idle_second(read: Callable[[int], float]) -> Load:
     def load(stage: Stage) -> float:
-        pid = stage.nodes[0].pid
-        await_rest(pid)
-        before = read(pid)
+        for node in stage.nodes:
+            await_rest(node.pid)
+        before = sum(read(node.pid) for node in stage.nodes)
         time.sleep(IDLE_SECONDS)
-        return (read(pid) - before) / IDLE_SECONDS
+        return (sum(read(node.pid) for node in stage.nodes) - before) / IDLE_SECONDS
 
     return load
 
@@ -213,6 +220,70 @@ def idle_bytes(stage: Stage) -> float:
     return stage.run(("idle", f"--watch={stage.asked.seconds}", stage.nodes[0].target))[0]["rss_bytes_per_connection"]
 
 
+@contextlib.contextmanager
+def generating(stage: Stage) -> Iterator[pace.Fleet]:
+    """This process is the generator, and keeps off the core of pinned brokers."""
+    allowed = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {1} if stage.is_pinned else allowed)
+    try:
+        with pace.fleet(stage.asked.payload) as fleet:
+            yield fleet
+    finally:
+        os.sched_setaffinity(0, allowed)
+
+
+def command_wait(*, is_online: bool) -> Load:
+    def load(stage: Stage) -> float:
+        with generating(stage) as fleet:
+            topics = [fleet.add_device(stage.brokers[-1], is_online=is_online) for _ in range(COMMANDED_DEVICES)]
+            return statistics.median(fleet.send_in_turn(fleet.add_publisher(stage.brokers[0]), topics, stage.asked.seconds)) * 1e6
+
+    return load
+
+
+def steady(figure: str, *, is_persistent: bool = True, retain: bool = False) -> Load:
+    """Pairs at one message a second each. Retained messages have no subscriber. `figure` is p50, p99 or cpu."""
+
+    def load(stage: Stage) -> float:
+        with generating(stage) as fleet:
+            device = functools.partial(fleet.add_device, stage.brokers[-1], is_persistent=is_persistent)
+            pairs = [(fleet.add_publisher(stage.brokers[0]), unique("fleet/") if retain else device()) for _ in range(FLEET_PAIRS)]
+            fleet.send_steadily(pairs, 1, retain=retain)
+            before_ns = sum(cpu_ns(node.pid) for node in stage.nodes)
+            waits = fleet.send_steadily(pairs, stage.asked.seconds, retain=retain)
+            spent_ns = sum(cpu_ns(node.pid) for node in stage.nodes) - before_ns
+        percentiles = statistics.quantiles(waits, n=100)
+        return {"p50": percentiles[49] * 1e6, "p99": percentiles[98] * 1e6, "cpu": spent_ns / len(waits) / 1e3}[figure]
+
+    return load
+
+
+def retained_rate(stage: Stage) -> float:
+    with generating(stage):
+        return RETAINED_TOPICS / pace.retain_flat_out(stage.brokers[0], RETAINED_TOPICS, stage.asked.payload)
+
+
+def retained_bytes(stage: Stage) -> float:
+    before = sum(pace.written_bytes(node.pid) for node in stage.nodes)
+    retained_rate(stage)
+    for node in stage.nodes:
+        await_rest(node.pid)
+    return (sum(pace.written_bytes(node.pid) for node in stage.nodes) - before) / RETAINED_TOPICS
+
+
+def lone(request: Callable[[SpawnedBroker], float]) -> Load:
+    """The median over all nodes, the leader and its followers."""
+
+    def load(stage: Stage) -> float:
+        waits = []
+        for number in range(LONE_REQUESTS):
+            time.sleep(LONE_PAUSE_SECONDS)
+            waits.append(request(stage.brokers[number % len(stage.brokers)]))
+        return statistics.median(waits) * 1e6
+
+    return load
+
+
 def hold_subscriptions(broker: SpawnedBroker, count: int, stack: contextlib.ExitStack) -> None:
     """Idle clients with filters that begin as the load's topics do, and match none of them."""
     for first in range(0, count, FILTERS_PER_CLIENT):
@@ -234,10 +305,12 @@ class Setup:
     is_counted: bool = False
     is_across: bool = True
     shards: int | str = 1
+    # In the place of --store.
+    store: str | None = None
 
     @contextlib.contextmanager
     def start(self, program: str, directory: Path, asked: argparse.Namespace) -> Iterator[Stage]:
-        store = asked.store if self.is_durable else "memory"
+        store = self.store or (asked.store if self.is_durable else "memory")
         prefix = counting(directory / PROFILE) if self.is_counted else PINNED if self.is_pinned else ()
         settings = {"program": program, "shards": asked.shards if self.shards == MANY else self.shards, "prefix": prefix}
         with contextlib.ExitStack() as stack:
@@ -313,17 +386,23 @@ class Row:
     must_not_rise: bool = False
     # One round is enough: the figure hardly varies, or its load is long.
     is_steady: bool = False
+    # The figure must be at most this share of the first binary's.
+    share_of_first: float | None = None
+    # The load on the second setup, if it is another.
+    second_load: Load | None = None
 
     @property
     def goal(self) -> str:
         if self.must_not_rise:
             return "no rise"
+        if self.share_of_first:
+            return f"≤ {self.share_of_first:.2g} of the first"
         return f"≤ {self.at_most}" if self.at_most else f"≥ {self.at_least}" if self.at_least else ""
 
-    def is_met(self, value: float, first: float) -> bool:
-        """`first` is the figure of the first binary."""
-        if self.must_not_rise:
-            return value <= first * COUNT_TOLERANCE
+    def is_met(self, value: float, first: float | None) -> bool:
+        """`first` is the figure of the first binary, if `value` is another's."""
+        if self.must_not_rise or self.share_of_first:
+            return first is None or value <= first * (self.share_of_first or COUNT_TOLERANCE)
         return (self.at_most is None or value <= self.at_most) and (self.at_least is None or value >= self.at_least)
 
 
@@ -334,6 +413,10 @@ DURABLE = (Setup(is_durable=True, is_pinned=False), Setup(is_pinned=False))
 # The broker's defaults: its number of shards, a store on disk, and no pinning.
 DEFAULT = Setup(is_cluster=True, is_durable=True, is_pinned=False, shards=DEFAULT_SHARDS)
 MANY_SHARDS = (Setup(is_pinned=False, shards=MANY), Setup(is_pinned=False, shards=2))
+
+# The default store, and in a cluster the default copies.
+ONE, THREE = Setup(store="fjall"), Setup(is_cluster=True, store="fjall")
+FREE_ONE, FREE_THREE = replace(ONE, is_pinned=False), replace(THREE, is_pinned=False)
 
 
 def across(qos: int, at_most: float | None = None) -> Row:
@@ -378,6 +461,40 @@ def one_shard(title: str, *words: str) -> Row:
     return Row(f"One shard, {title}", load, "instructions", setups, must_not_rise=True, is_steady=True)
 
 
+def commands(where: str, setup: Setup) -> Row:
+    title, offline = f"Commands one by one {where}, PUBACK: distant / offline devices", command_wait(is_online=False)
+    return Row(title, command_wait(is_online=True), "µs", (setup, setup), at_most=1.5, second_load=offline)
+
+
+def three_to_one(title: str, load: Load, unit: str, **goal: float) -> Row:
+    return Row(f"{title}: three nodes / one", load, unit, (THREE, ONE), **goal)
+
+
+def idle_cluster(what: str, read: Callable[[int], float], unit: str, at_most: float) -> Row:
+    return Row(f"Three idle nodes, {what}", per_idle_second(read), unit, (FREE_THREE,), at_most=at_most, is_steady=True)
+
+
+def lone_request(what: str, request: Callable[[SpawnedBroker], float]) -> Row:
+    return Row(f"One at a time in a cluster: {what}", lone(request), "µs", (FREE_THREE,), share_of_first=1 / 2)
+
+
+PACE_ROWS = {
+    "commands": commands("on one node", FREE_ONE),
+    "commands-across": commands("to another node", FREE_THREE),
+    "fleet-p50": Row("Distant devices, PUBACK p50", steady("p50"), "µs", (ONE,)),
+    "fleet-p99": Row("Distant devices, PUBACK p99", steady("p99"), "µs", (ONE,), share_of_first=1 / 6),
+    "fleet-clean": three_to_one("Clean devices, CPU", steady("cpu", is_persistent=False), "µs", at_most=3),
+    "fleet-persistent": three_to_one("Distant devices, CPU", steady("cpu"), "µs", at_most=3.5),
+    "fleet-retained": three_to_one("Retained messages, CPU", steady("cpu", retain=True), "µs", at_most=3),
+    "fleet-retained-p50": three_to_one("Retained messages, PUBACK p50", steady("p50", retain=True), "µs", at_most=5),
+    "retained-rate": three_to_one("Retained flat out, rate", retained_rate, "messages/s", at_least=0.25),
+    "retained-bytes": three_to_one("Retained flat out, written", retained_bytes, "bytes", at_most=4),
+    "idle-wake-ups": idle_cluster("wake-ups", wake_ups, "per second", 200),
+    "idle-cpu": idle_cluster("CPU", lambda pid: cpu_ns(pid) / 1e6, "ms per second", 30),
+    "lone-subscribe": lone_request("SUBSCRIBE", pace.time_subscribe),
+    "lone-will": lone_request("CONNECT with a will", pace.time_connect_with_will),
+    "lone-session": lone_request("new persistent session", pace.time_new_session),
+}
 SCALING_ROWS = {
     "filters": filter_memory(f"N shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
     "filters-at-once": filter_memory("N shards, all clients at once", MANY_SHARDS[0], 1200, at_once=True),
@@ -409,11 +526,13 @@ ROWS = {
     "connect": Row("Clean client, CPU: cluster / one node", connect_cpu, "µs", ACROSS, (relay("{} µs", connect_cpu),), at_most=2),
     "stresser": Row("Stresser, CPU: two nodes / one", stresser_cpu, "ms", ACROSS, (relay("{} ms", stresser_cpu),), at_most=1.8),
     "idle": Row("Memory per idle connection", idle_bytes, "bytes", (Setup(),), (relay("{} bytes", idle_bytes),), at_most=630),
+    **PACE_ROWS,
 }
 GROUPS = {
     "scaling": [*SCALING_ROWS],
-    "memory": [name for name in ROWS if not name.startswith("durable")],
+    "memory": [name for name in ROWS if not name.startswith("durable") and name not in PACE_ROWS],
     "durable": [name for name in ROWS if name.startswith("durable")],
+    "pace": [*PACE_ROWS],
 }
 
 
@@ -441,10 +560,11 @@ class Runs:
 def measure_row(row_name: str, asked: argparse.Namespace) -> tuple[dict[str, list[Runs]], list[Runs]]:
     """The runs of each binary on each setup, and those of each floor."""
     row = ROWS[row_name]
+    loads = (row.load, row.second_load or row.load)
 
-    def measure(setup: Setup | Relay, name: str, directory: Path) -> float:
+    def measure(setup: Setup | Relay, load: Load, name: str, directory: Path) -> float:
         with setup.start(asked.brokers[name], directory, asked) as stage:
-            figure = row.load(stage)
+            figure = load(stage)
         if asked.profiles and (profile := directory / f"{PROFILE}.1").exists():
             shutil.copy(profile, asked.profiles / f"{row_name}.{name}.{setup.shards}")
         return figure
@@ -453,8 +573,8 @@ def measure_row(row_name: str, asked: argparse.Namespace) -> tuple[dict[str, lis
     floors = [Runs() for _ in row.floors]
     for _ in range(1 if row.is_steady else asked.rounds):
         for name in asked.brokers:
-            for setup, runs in zip(row.setups, brokers[name], strict=True):
-                runs.add(functools.partial(measure, setup, name))
+            for setup, load, runs in zip(row.setups, loads, brokers[name], strict=False):
+                runs.add(functools.partial(measure, setup, load, name))
         for floor, runs in zip(row.floors, floors, strict=True):
             runs.add(functools.partial(floor.measure, asked=asked))
     return brokers, floors
@@ -470,7 +590,8 @@ def broker_cell(row: Row, setups: list[Runs], first: Runs) -> tuple[str, bool]:
     else:
         value = setups[0].median / setups[1].median
         text = f"{value:.3g} ({figures})"
-    return (text, True) if row.is_met(value, first.median if first.figures else value) else (f"{text}: NO", False)
+    compared = first.median if first.figures and first is not setups[0] else None
+    return (text, True) if row.is_met(value, compared) else (f"{text}: NO", False)
 
 
 def floor_cell(row: Row, floors: list[Runs]) -> str:
@@ -503,7 +624,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--only",
         choices=GROUPS,
-        help=f"scaling: the rows up to {GROUPS['scaling'][-1]}; memory: those that store nothing; durable: the others",
+        help=f"scaling: the rows up to {GROUPS['scaling'][-1]}; memory: those that store nothing; "
+        "durable: those named so; pace: a fleet's pace",
     )
     parser.add_argument("--seconds", type=float, default=3, help="the measured time of a run of messages (3)")
     parser.add_argument("--pairs", type=int, default=50, help="publishers, each with one subscriber (50)")

@@ -31,7 +31,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if let Some(seq) = slot.session.take_only_dequeued() {
             let batch = self.persistence.batch_mut();
-            return batch.push_dequeued(session, || slot.client_id(), seq);
+            return batch.push_dequeued(session, || slot.client_id(), seq, self.now.mono_ms);
         }
         let (changes, effects, unreceived) = slot.session.take_changes();
         let generation = slot.generation;

@@ -4,6 +4,7 @@
 //! Three terms recur. The *open batch* collects operations for the next commit. A *token* is the number of a batch. A
 //! *receipt* counts the unacknowledged copies of a QoS 1 message, or of the messages of one stream batch.
 
+pub(crate) mod ack_speed;
 pub(crate) mod ack_wait;
 pub(crate) mod backlog;
 pub(crate) mod batch_writes;

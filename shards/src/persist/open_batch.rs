@@ -175,27 +175,26 @@ impl OpenBatch {
         change: Change,
         now_ms: u64,
     ) {
-        let ends_hold = match &change {
+        match &change {
             Change::Enqueued {
                 seq,
                 delivery,
                 packet_id: Some(_),
                 ..
             } if delivery.qos == QoS::AtLeastOnce => {
-                let position = self.positions() as u32;
-                self.in_flight.insert(session, *seq, position);
-                self.delay.is_slow(session, now_ms)
+                let position = self.positions();
+                self.in_flight.insert(session, *seq, position as u32);
+                self.delay.handle_sent(session, *seq, position, now_ms);
             }
-            Change::Dequeued { seq } => return self.push_dequeued(session, client_id, *seq),
-            _ => true,
-        };
+            Change::Dequeued { seq } => {
+                return self.push_dequeued(session, client_id, *seq, now_ms);
+            }
+            _ => self.delay.end(),
+        }
         self.ops.push(Op::Changed {
             client_id: client_id(),
             change,
         });
-        if ends_hold {
-            self.delay.end();
-        }
     }
 
     /// Cancels the message `seq` if it is in flight in this batch, and otherwise adds its removal. Neither ends the hold.
@@ -205,8 +204,12 @@ impl OpenBatch {
         session: SessionSlot,
         client_id: impl FnOnce() -> Arc<str>,
         seq: u64,
+        now_ms: u64,
     ) {
-        let Some(position) = self.in_flight.remove(session, seq) else {
+        let cancelled = self.in_flight.remove(session, seq).map(|at| at as usize);
+        self.delay
+            .handle_acknowledged(session, seq, cancelled, self.positions(), now_ms);
+        let Some(position) = cancelled else {
             self.ops.push(Op::Changed {
                 client_id: client_id(),
                 change: Change::Dequeued { seq },
@@ -216,11 +219,10 @@ impl OpenBatch {
         if let Some(Op::Changed {
             change: Change::Enqueued { message, .. },
             ..
-        }) = self.ops.take(position as usize)
+        }) = self.ops.take(position)
         {
             corqtt_session::recycle(message);
         }
-        self.delay.handle_cancelled(session, position as usize);
     }
 
     /// What to do with the batch now. A batch whose operations were all cancelled is not held.
@@ -238,7 +240,7 @@ impl OpenBatch {
 
     /// Takes all operations, and opens the next batch.
     pub(super) fn take_all(&mut self) -> Batch {
-        self.delay.begin();
+        self.delay.begin(self.positions());
         self.in_flight.clear();
         (self.retained, self.message_bytes) = (0, 0);
         let ops = std::mem::take(&mut self.ops);
@@ -248,9 +250,9 @@ impl OpenBatch {
     /// Takes the acknowledgements of stored messages, if there are any. The messages in flight move on to the next batch. If
     /// they were written too, their acknowledgements would need another commit, and so on for ever.
     pub(super) fn take_acks(&mut self, now_ms: u64) -> Option<Batch> {
+        self.delay.begin(self.positions());
         let staying = self.in_flight.take_from(&mut self.ops);
         let acks = std::mem::replace(&mut self.ops, staying);
-        self.delay.begin();
         // starts the clock for the messages that stay
         self.delay.poll(now_ms, self.positions(), &self.in_flight);
         (!acks.is_empty()).then(|| self.close(acks))

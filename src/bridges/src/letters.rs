@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::SystemTime;
 
 use corqtt_codec::{Message, ReasonCode};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_port::kernel::wall_ms;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -49,10 +49,7 @@ impl Writer {
     }
 
     pub(super) fn begin(&mut self, outbound: Vec<Letter>, inbound: Vec<Letter>) {
-        let at_ms = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_millis() as u64;
+        let at_ms = wall_ms();
         let letters = outbound
             .into_iter()
             .map(|letter| (letter, true))
