@@ -8,12 +8,14 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connecting, Endpoint, VarInt};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
 
 use crate::args::Args;
 use crate::{target, tls};
@@ -21,6 +23,9 @@ use crate::{target, tls};
 /// UDP sockets that connections take in turn. The receive buffer of a single one would overflow.
 const SOCKETS: usize = 64;
 const BACKLOG: u32 = 4096;
+/// Twice the broker's default `connect-timeout`. If its CONNECTION_CLOSE is lost, a handshake would otherwise go on for the
+/// whole idle timeout after the last packet.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(20);
 
 /// Prints the TCP address, and runs until the process is killed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
@@ -72,7 +77,7 @@ fn listen(address: SocketAddr) -> Result<TcpListener> {
 
 async fn carry(mut client: TcpStream, handshake: Connecting) -> Result<()> {
     client.set_nodelay(true)?;
-    let connection = handshake.await?;
+    let connection = timeout(HANDSHAKE_MAX, handshake).await??;
     let (mut send, mut receive) = connection.open_bi().await?;
     let (mut from_client, mut to_client) = client.split();
     let up = async {
