@@ -17,8 +17,11 @@ use super::reads::report_damage;
 use super::restore::{IdleStore, OpSink, RestoreCounts};
 use super::rows::{self, SessionRow, decode};
 
-/// The sessions whose queues are read together.
-const GROUP_SESSIONS: usize = 256;
+/// The sessions whose queues are read together, because each read is a round trip to Redis.
+const GROUP_SESSIONS: usize = 1024;
+/// A group with more queued bytes than this is loaded in parts, since its rows are in memory beside its messages.
+const GROUP_BYTES: u64 = 16 << 20;
+const PART_SESSIONS: usize = 256;
 
 /// A queue, or the part of it, that a restore leaves in the store.
 pub(crate) type LeftQueue = (QueueName, StoredRange, Option<Successor>);
@@ -180,11 +183,32 @@ impl IdleStore<'_> {
         let records = self.engine.get_all(Table::Queues, &keys)?.into_iter();
         let records = records.map(|row| row.map(|row| decode(&row)).transpose());
         let records: Vec<Option<QueueRecord>> = records.collect::<rows::Read<_>>()?;
+        let ranges = records.iter().flatten().map(QueueRecord::range);
+        let is_large = ranges.map(|range| range.memory_bytes()).sum::<u64>() > GROUP_BYTES;
+        let size = if is_large {
+            PART_SESSIONS
+        } else {
+            GROUP_SESSIONS
+        };
+        let mut parts = sessions.chunks(size).zip(records.chunks(size));
+        parts.try_for_each(|(sessions, records)| {
+            self.stream_part(sessions, records, queues, counts, each)
+        })
+    }
+
+    fn stream_part(
+        &self,
+        sessions: &[(Arc<str>, Vec<u8>)],
+        records: &[Option<QueueRecord>],
+        queues: &mut QueueRestore<'_>,
+        counts: &mut RestoreCounts,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
         let select = |record| queues.select(record);
         let selected: Vec<_> = records.iter().flatten().map(select).collect();
         let mut loaded = load(&*self.engine, &selected.concat())?.into_iter();
         let mut selected = selected.into_iter();
-        for ((client_id, row), record) in sessions.iter().zip(&records) {
+        for ((client_id, row), record) in sessions.iter().zip(records) {
             let mut restore = || {
                 let row: SessionRow<'_> = decode(row)?;
                 each(Op::Session {
