@@ -115,12 +115,12 @@ def await_text(path, text):
 
 
 def test_changed_settings_are_named_and_wait_for_a_restart(spawn):
-    broker = spawn(conf="mqtt:\n  limits:\n    queue-messages: 7\n")
-    settings = broker.conf.read_text().replace("queue-messages: 7", "queue-messages: 8\n    topic-levels: 9")
+    broker = spawn(conf="mqtt:\n  limits:\n    connect-rate: 700\n")
+    settings = broker.conf.read_text().replace("connect-rate: 700", "connect-rate: 800\n    connections-per-ip: 900")
     broker.conf.write_text(settings)
     broker.reload()
     line = broker.await_line("settings stay as they were")
-    assert "mqtt.limits.queue-messages, mqtt.limits.topic-levels changed" in line
+    assert "mqtt.limits.connect-rate, mqtt.limits.connections-per-ip changed" in line
     assert "restart" in line
 
 
