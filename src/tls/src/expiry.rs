@@ -11,8 +11,7 @@ use rustls::pki_types::CertificateDer;
 
 /// How often a running broker repeats its warnings.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
-/// From this long before its expiry on, a certificate is warned of.
-pub const WARNING_AHEAD_SECS: u64 = 30 * 86_400;
+const WARNING_AHEAD_SECS: u64 = 30 * 86_400;
 /// The last second that RFC 3339 can show.
 const TIME_MAX_SECS: u64 = 253_402_300_799;
 

@@ -24,6 +24,8 @@ const DAMAGE_SHOWN_MS: u64 = 24 * 3600 * 1000;
 const LOSS_SHOWN: Duration = Duration::from_secs(60);
 const LOSS_POLL: Duration = Duration::from_secs(5);
 const BACKLOG_OLD_SECS: u64 = 300;
+/// Later than the warning in the log, because ACME clients renew only when 30 days are left.
+const CERTIFICATE_WARNING_SECS: u64 = 14 * 86_400;
 
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct NodeProblem {
@@ -180,9 +182,8 @@ impl Part for Process {
                 "has expired; renew it, and send SIGHUP",
             );
             to.warning(
-                now_secs < until_secs
-                    && until_secs < now_secs + corqtt_tls::expiry::WARNING_AHEAD_SECS,
-                "expires within 30 days; renew it, and send SIGHUP",
+                now_secs < until_secs && until_secs < now_secs + CERTIFICATE_WARNING_SECS,
+                "expires within two weeks; renew it, and send SIGHUP",
             );
         }
     }

@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn each_key_is_named_exactly_if_the_manual_says_that_it_needs_a_restart() {
         let file = std::env::temp_dir().join(format!("corqtt-reload-{}.yml", std::process::id()));
-        let (_, before) = with(&[]);
+        std::fs::write(&file, "{}").expect("a file");
+        let (args, before) = with(&[&format!("--conf={}", file.display())]);
         let keys = crate::table::ROWS.iter().filter_map(|row| row.key);
         let is_limit = |key: &&str| {
             ["mqtt.limits.", "mqtt.options.capabilities.", "log.level"]
@@ -194,15 +195,13 @@ mod tests {
                 .any(|of| key.starts_with(of))
         };
         for key in keys.filter(is_limit) {
-            let outcomes = ["1", "4", "true", "false", "reject"]
+            let outcomes = ["1", "4", "true", "false", "reject", "3GiB", "77s"]
                 .into_iter()
                 .filter_map(|value| {
                     let text = key.rsplit('.').fold(value.to_owned(), |inner, name| {
                         format!("{{{name}: {inner}}}")
                     });
                     std::fs::write(&file, text).expect("a file");
-                    let args = crate::args::parse([format!("--conf={}", file.display()).into()])
-                        .expect("flags");
                     Some(changed(&before, &Settings::load(&args, []).ok()?, true))
                 });
             let outcomes: Vec<_> = outcomes.collect();
