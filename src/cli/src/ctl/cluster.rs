@@ -259,7 +259,11 @@ pub(super) fn adopt(ctl: &Context, node: &str) -> anyhow::Result<()> {
         "{} adopts the sessions of {node}",
         plain(&answer["adopter"])
     );
-    ctl.settled(|| Ok(((), (!is_adopted()?).then(|| text.clone()))))?;
+    // `adopted` would also wait for the messages that the node owes to the other dead node
+    ctl.settled(|| {
+        let has_moved = find(&ctl.get(STORES_ROUTE)?, "node", node)["sessions_left"] == 0;
+        Ok(((), (!has_moved).then(|| text.clone())))
+    })?;
     ctl.changed(&answer, &text)
 }
 

@@ -28,6 +28,8 @@ struct Store {
     copies: Vec<StoreCopy>,
     /// The node is dead, and can be removed without a loss.
     adopted: bool,
+    /// The sessions of a dead node that no other has yet. Null unless the node is dead.
+    sessions_left: Option<u64>,
     /// The store has as many current copies as `cluster.replicas` and the number of nodes allow.
     complete: bool,
     /// The store would survive the loss of any one more node.
@@ -62,6 +64,7 @@ impl From<StoreStatus> for Store {
             leader: of.leader,
             copies: of.replicas.into_iter().map(Into::into).collect(),
             adopted: of.is_adopted,
+            sessions_left: None,
             complete: of.is_complete,
             survives_loss: of.survives_loss,
         }
@@ -71,15 +74,16 @@ impl From<StoreStatus> for Store {
 /// Each node's store and its copies. Empty with Redis or the memory store.
 #[utoipa::path(get, path = "/api/v1/cluster/stores", tag = "nodes", responses((status = OK, body = Vec<Store>)))]
 async fn stores(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Store>>, Failure> {
-    let Some(replication) = sources.proposer()?.replication() else {
+    let proposer = sources.proposer()?;
+    let Some(replication) = proposer.replication() else {
         return Ok(Json(Vec::new()));
     };
-    Ok(Json(
-        replication
-            .status()
-            .await
-            .into_iter()
-            .map(Into::into)
-            .collect(),
-    ))
+    let stores = replication.status().await.into_iter();
+    let mut stores: Vec<Store> = stores.map(Into::into).collect();
+    for dead in proposer.status().members.iter().filter(|of| of.row.is_dead) {
+        if let Some(store) = stores.iter_mut().find(|of| of.node == dead.row.name) {
+            store.sessions_left = Some(proposer.sessions_held_by(dead.row.node) as u64);
+        }
+    }
+    Ok(Json(stores))
 }
