@@ -168,11 +168,19 @@ def test_a_large_rejected_event_of_a_waiting_client_is_set_aside(start, client, 
 
 
 def test_a_retry_after_is_a_problem_although_another_request_succeeds(start, client, receiver):
-    receiver.answer = lambda request: LATE if request.events[0]["clientid"] == "late" else (429, "Retry-After: 3600")
+    asked = []
+
+    def answer(request):
+        asked.append(request)
+        return LATE if request.events[0]["clientid"] == "late" else (429, "Retry-After: 3600")
+
+    receiver.answer = answer
     broker = start(receiver.webhook(events=PUBLISHES, batch=1))
-    devices = [client(broker, name) for name in ("late", "busy")]
-    for device in devices:
-        device.send(publish(V5, "t"))
+    late, busy = (client(broker, name) for name in ("late", "busy"))
+    # after the 429 no further request would begin
+    late.send(publish(V5, "t"))
+    until(lambda: asked, "the first request is under way")
+    busy.send(publish(V5, "t"))
     await_problem(broker, "status 429")
     await_counter(broker, "sent", 1)
     await_problem(broker, "status 429")
