@@ -32,8 +32,9 @@ def free_port() -> int:
         return server.getsockname()[1]
 
 
-def fetch(port: int, path: str) -> str:
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=START_SECONDS) as answer:
+def fetch(port: int, path: str, method: str = "GET") -> str:
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)
+    with urllib.request.urlopen(request, timeout=START_SECONDS) as answer:
         return answer.read().decode()
 
 
@@ -49,17 +50,20 @@ def await_ready(broker: subprocess.Popen, http: int) -> None:
     sys.exit(f"the broker did not start: {shlex.join(broker.args)}")
 
 
-def measure(command: str, load: str, bench: str, seconds: float, store: str) -> float:
+def measure(command: str, load: str, bench: str, seconds: float, store: str, *, is_in_tenant: bool) -> float:
     """Instructions of all threads of the broker per message that it sent."""
     tcp, http = free_port(), free_port()
     flags = ["--shards=1", "--runtime=epoll", f"--storage-way={store}", "--level=error", "--ws=off"]
-    flags += [f"--tcp=127.0.0.1:{tcp}", f"--http=127.0.0.1:{http}"]
     with tempfile.TemporaryDirectory() as directory:
-        flags.append(f"--storage-path={directory}/store")
+        conf = Path(directory, "corqtt.yml")
+        conf.write_text(f"mqtt: {{listeners: [{{address: '127.0.0.1:{tcp}'{', tenant: acme' * is_in_tenant}}}]}}")
+        flags += [f"--conf={conf}", f"--http=127.0.0.1:{http}", f"--storage-path={directory}/store"]
         counts = Path(directory, "callgrind.out")
         with subprocess.Popen([*counting(counts), *shlex.split(command), *flags]) as broker:
             try:
                 await_ready(broker, http)
+                if is_in_tenant:
+                    fetch(http, "/api/v1/tenants/acme", "PUT")
                 run = [f"--target=broker=127.0.0.1:{tcp}", "--warmup=0", f"--duration={seconds}", "--stall=60"]
                 words = [bench, *shlex.split(load), *run]
                 instructions = instructions_during(
@@ -77,6 +81,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("brokers", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", help=f"a command of corqtt-bench, repeatable; default: {LOADS}")
+    parser.add_argument("--in-tenant", metavar="NAME", help="the clients of this broker are in a tenant")
     parser.add_argument("--seconds", type=float, default=3, help="of each load")
     parser.add_argument("--storage-way", choices=("memory", "fjall", "redb"), default="memory")
     arguments = parser.parse_args()
@@ -86,7 +91,8 @@ def main() -> None:
         first = None
         for broker in arguments.brokers:
             name, _, command = broker.partition("=")
-            instructions = measure(command, load, bench, arguments.seconds, arguments.storage_way)
+            is_in_tenant = name == arguments.in_tenant
+            instructions = measure(command, load, bench, arguments.seconds, arguments.storage_way, is_in_tenant=is_in_tenant)
             first = first or instructions
             print(f"  {name:12} {instructions:8.1f} instructions per message  {instructions / first:.3f}", flush=True)
 

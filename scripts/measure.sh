@@ -25,7 +25,8 @@ hostile          | hostile.full     | release files          | hostile input and
 kafka            | kafka.figures    | release kafka memory   | the Kafka bridge beside a bare producer
 login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
 restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages
-soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)"
+soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
+tenants          | tenants.figures  | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 
 provide() {

@@ -42,8 +42,10 @@ impl ProtocolLevel {
     pub const REPLICAS: Self = Self(5);
     /// The tables have a ledger of the connections that presence events have reported.
     pub const LEDGER: Self = Self(6);
+    /// Client ids and topics may be a tenant's, and users may belong to further auth sources.
+    pub const TENANTS: Self = Self(7);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::LEDGER;
+    pub const SUPPORTED: Self = Self::TENANTS;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

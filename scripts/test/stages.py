@@ -223,6 +223,12 @@ def events(full: bool) -> Iterator[Job]:
 
 
 @stage
+def tenants(full: bool) -> Iterator[Job]:
+    """isolation, quotas and the life of tenants, on one node and on three"""
+    yield pytest("tenants", Variant(2, "epoll"), without=full_only(full), workers=3)
+
+
+@stage
 def compatibility(full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
     yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, without=full_only(full), workers=3)
@@ -236,6 +242,8 @@ def simulation(full: bool) -> Iterator[Job]:
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
     yield simulate("simulation-copies-twice", 20 if full else 2, "--copies", "--twice")
+    for flags in ((), ("--keeping",), ("--copies",)):
+        yield simulate(f"simulation-tenants{''.join(flags)[1:]}", 60 if full else 3, "--tenants", *flags)
     yield replay(446, "--keeping")
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-absence", 200 if full else 12, "--absence")

@@ -27,6 +27,8 @@ mod retained;
 mod route;
 mod shard;
 mod slot;
+#[doc(hidden)]
+pub mod tenants;
 
 pub use access::ban_table::{Ban, BanTarget};
 pub use config::{
@@ -36,7 +38,9 @@ pub use config::{
 pub use limits::admission::Admission;
 pub use limits::limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
-pub use mqtt::bridge_port::{BRIDGE_ID_PREFIX, BridgeRequest, BridgeSession, VIA_PROPERTY};
+pub use mqtt::bridge_port::{
+    ALL_TENANTS_PROPERTY, BRIDGE_ID_PREFIX, BridgeRequest, BridgeSession, VIA_PROPERTY,
+};
 pub use mqtt::sessions::NameHasher;
 pub use net::listener::{
     BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each,

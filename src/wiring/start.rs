@@ -137,9 +137,10 @@ impl Broker {
         if node.cluster.is_none() && node.store_thread.is_some() {
             open_to_clients(&node.inboxes);
         }
-        let mqtt_bridges = node.start_mqtt_bridges(admission, &events)?;
+        let mqtt_bridges = node.start_mqtt_bridges(admission.clone(), &events)?;
         let admin = node.start_admin(
             &events,
+            admission,
             http,
             startup_server,
             mqtt_bridges.clone(),
@@ -279,6 +280,9 @@ impl<'a> Node<'a> {
         let before_login = self.settings.packet_bytes_max_before_login();
         let mut admission = Admission::new(config).with_packet_bytes_max_before_login(before_login);
         for (number, listener) in (0..).zip(&config.listeners) {
+            if let Some(tenant) = self.settings.sources.tenants.get(&listener.id) {
+                admission = admission.with_listener_tenant(number, tenant);
+            }
             if let Some(ranges) = self.settings.forwarded_from.get(&listener.id) {
                 admission = admission.with_reverse_proxies(number, networks(ranges));
             }
@@ -409,6 +413,7 @@ impl<'a> Node<'a> {
     fn start_admin(
         &self,
         events: &Events,
+        admission: Arc<Admission>,
         http: Option<Http>,
         startup_server: Option<StartupServer>,
         mqtt_bridges: Arc<MqttBridges>,
@@ -452,7 +457,8 @@ impl<'a> Node<'a> {
                 listeners,
                 events.status(),
             )
-            .with_drain_timeout(settings.limits.drain_timeout),
+            .with_drain_timeout(settings.limits.drain_timeout)
+            .with_tenants(admission),
             mqtt_bridges,
             has_dashboard: settings.dashboard.is_some(),
             http,

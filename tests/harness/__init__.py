@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the suites share: a broker process, paho-mqtt driven by one loop, and raw sockets."""
 
+import collections
 import os
 import time
 import uuid
@@ -13,6 +14,7 @@ LARGE_DEADLINE = DEADLINE * 5
 V31, V311, V5 = 3, 4, 5
 VERSIONS = (V31, V311, V5)
 VERSION_NAMES = {V31: "3.1", V311: "3.1.1", V5: "5.0"}
+NAMES_GIVEN = collections.Counter()
 
 
 class Deadline:
@@ -36,4 +38,9 @@ class Deadline:
 
 def unique(prefix=""):
     """A name that no other test uses, short enough for a client id of MQTT 3.1 (23 characters)."""
+    if os.environ.get("CORQTT_TEST_SAME_NAMES"):
+        # several runs of a suite then use the same names
+        test = os.environ.get("PYTEST_CURRENT_TEST", "")
+        NAMES_GIVEN[test] += 1
+        return prefix + uuid.uuid5(uuid.NAMESPACE_OID, f"{test} {NAMES_GIVEN[test]}").hex[:16]
     return prefix + uuid.uuid4().hex[:16]

@@ -9,6 +9,7 @@ import pytest
 
 from cluster import storm
 from cluster.keeping import Plan, run
+from harness import Deadline
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
@@ -38,6 +39,25 @@ def test_rebalancing_waits_for_the_last_node_of_the_release(previous, tmp_path):
             ctl.run("nodes", "--wait")
             done = ctl.run("rebalance", "--wait", status=0 if place else 1)
             assert place or "node2 cannot take part: its release does not know" in done.stderr
+    finally:
+        cluster.kill()
+
+
+def test_tenants_wait_for_the_last_node_of_the_release(previous, tmp_path):
+    cluster = Cluster(3, directory=tmp_path, store="fjall", at_once=True, program=previous)
+    try:
+        cluster.await_votes()
+        for place in cluster.places:
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=None)
+            ctl = Ctl(tmp_path, url(cluster.nodes[place]))
+            ctl.run("nodes", "--wait")
+            if place < 2:
+                assert "upgrade all nodes first" in ctl.run("tenants", "add", "acme", status=1).stderr
+        deadline = Deadline("the protocol level rises")
+        while cluster.nodes[2].metric("corqtt_cluster_protocol_level") < 7:
+            deadline.pause()
+        ctl.run("tenants", "add", "acme")
     finally:
         cluster.kill()
 

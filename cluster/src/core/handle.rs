@@ -143,6 +143,13 @@ impl Proposer {
         self.shared.raft.look(|tables| tables.is_banned(client_id))
     }
 
+    /// The entries in the list of bans that begin with `prefix`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bans_beginning(&self, prefix: &str) -> Vec<compact_str::CompactString> {
+        self.look(|tables| tables.bans_beginning(prefix))
+    }
+
     /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.
     pub async fn applied_here(&self, index: u64) -> bool {
         let mut applied = self.shared.applied.clone();

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_codec::namespace::RECORD_PREFIX;
 use futures_util::future::try_join_all;
 
 use super::local_node::{self, LocalNode};
@@ -91,7 +92,10 @@ impl Recovery {
     /// How many client ids are banned.
     #[must_use]
     pub fn bans(&self) -> usize {
-        self.tables.bans().count()
+        self.tables
+            .bans()
+            .filter(|entry| !entry.starts_with(RECORD_PREFIX))
+            .count()
     }
 
     /// The directory that receives the backup of the old files.

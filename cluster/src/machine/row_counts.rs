@@ -42,4 +42,12 @@ impl Machine {
     pub(crate) fn bans(&self) -> impl Iterator<Item = &CompactString> {
         self.state.bans.iter()
     }
+
+    pub(crate) fn bans_beginning(&self, prefix: &str) -> Vec<CompactString> {
+        let later = self.state.bans.range(CompactString::from(prefix)..);
+        later
+            .take_while(|entry| entry.starts_with(prefix))
+            .cloned()
+            .collect()
+    }
 }

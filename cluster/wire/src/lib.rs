@@ -218,7 +218,7 @@ pub fn decode_will(bytes: &[u8], delay_secs: u32) -> Result<(Will, Option<Arc<st
     let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will)?;
     let qos = QoS::from_bits(fields.flags & QOS).ok_or(InvalidWire::Will)?;
     let is_good = fields.flags & !(QOS | RETAIN | DEFERRED) == 0
-        && TopicName::parse(fields.topic).is_ok()
+        && TopicName::parse_qualified(fields.topic).is_ok()
         && PublishProperties::may_be_forwarded(fields.properties);
     if !is_good {
         return Err(InvalidWire::Will);

@@ -353,7 +353,7 @@ fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Ent
     }
     let topic = match before {
         Some(before) if !has(TOPIC) => before.topic,
-        _ => TopicName::parse(take_text(rest)?).ok()?.as_str(),
+        _ => TopicName::parse_qualified(take_text(rest)?).ok()?.as_str(),
     };
     let mut properties = &[][..];
     if has(PROPERTIES) {
@@ -364,7 +364,8 @@ fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Ent
         groups = take_text(rest)?;
     }
     let payload = take_long(rest)?;
-    let is_group = |group: &str| TopicFilter::parse(group).is_ok_and(TopicFilter::is_shared);
+    let is_group =
+        |group: &str| TopicFilter::parse_qualified(group).is_ok_and(TopicFilter::is_shared);
     let is_good = (properties.is_empty() || PublishProperties::may_be_forwarded(properties))
         && (groups.is_empty() || groups.strip_suffix('\0')?.split('\0').all(is_group))
         && properties.len() + payload.len() <= MESSAGE_BYTES_MAX;

@@ -114,7 +114,10 @@ impl<'a> FilterFields<'a> {
 
     fn filter(&self) -> Option<Filter> {
         Some(Filter {
-            filter: TopicFilter::parse(self.filter).ok()?.full().into(),
+            filter: TopicFilter::parse_qualified(self.filter)
+                .ok()?
+                .full()
+                .into(),
             subscription: Subscription {
                 qos: QoS::from_bits(self.qos)?,
                 no_local: self.no_local,
@@ -245,7 +248,7 @@ impl<'a> MessageFields<'a> {
     fn message(&self, now_ms: u64) -> Option<Message> {
         let properties = Some(self.properties).filter(|of| PublishProperties::may_be_forwarded(of));
         Some(Message {
-            topic: TopicName::parse(self.topic).ok()?.as_str().into(),
+            topic: TopicName::parse_qualified(self.topic).ok()?.as_str().into(),
             qos: QoS::from_bits(self.qos)?,
             retain: self.retain,
             properties: properties?.into(),

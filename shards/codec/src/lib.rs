@@ -18,6 +18,8 @@ mod encode;
 mod error;
 mod frame;
 mod message;
+#[doc(hidden)]
+pub mod namespace;
 mod packet;
 mod packet_id;
 mod properties;

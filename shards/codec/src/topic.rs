@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::Split;
 
+use crate::namespace::without_marker;
 use crate::{DecodeError, ErrorKind};
 
 /// What a shared subscription's filter starts with (section 4.8.2 of 5.0).
@@ -44,11 +45,21 @@ impl<'a> TopicName<'a> {
         Ok(Self(name))
     }
 
+    /// As [`Self::parse`], for a name from a store or a peer, which may be a tenant's.
+    #[doc(hidden)]
+    #[inline]
+    pub fn parse_qualified(name: &'a str) -> Result<Self, InvalidTopic> {
+        Self::parse(without_marker(name).unwrap_or(name))?;
+        (name.len() <= TOPIC_BYTES_MAX)
+            .then_some(Self(name))
+            .ok_or(InvalidTopic)
+    }
+
     /// Wraps a name that is known to be valid, such as one that was parsed earlier. Only debug builds check it.
     #[inline]
     #[must_use]
     pub fn trusted(name: &'a str) -> Self {
-        debug_assert!(Self::parse(name).is_ok());
+        debug_assert!(Self::parse_qualified(name).is_ok());
         Self(name)
     }
 
@@ -146,6 +157,21 @@ impl<'a> TopicFilter<'a> {
     /// [`InvalidTopic`] if it is empty, too long, holds NUL, has a wildcard that does not stand alone in its level or a `#`
     /// that is not last, or is shared and lacks a filter or a group name without wildcards.
     pub fn parse(full: &'a str) -> Result<Self, InvalidTopic> {
+        Self::parse_with(full, check_filter)
+    }
+
+    /// As [`Self::parse`], for a filter from a store or a peer, which may be a tenant's.
+    #[doc(hidden)]
+    pub fn parse_qualified(full: &'a str) -> Result<Self, InvalidTopic> {
+        Self::parse_with(full, |filter| {
+            check_filter(without_marker(filter).unwrap_or(filter))
+        })
+    }
+
+    fn parse_with(
+        full: &'a str,
+        check_filter: impl Fn(&str) -> Result<(), InvalidTopic>,
+    ) -> Result<Self, InvalidTopic> {
         // [MQTT-4.7.3-1] [MQTT5-4.7.3-1] [MQTT-4.7.3-3] [MQTT5-4.7.3-3]
         if full.is_empty() || full.len() > TOPIC_BYTES_MAX {
             return Err(InvalidTopic);
@@ -173,7 +199,7 @@ impl<'a> TopicFilter<'a> {
     /// Wraps a filter that is known to be valid, such as one that was parsed earlier. Only debug builds check it.
     #[must_use]
     pub fn trusted(full: &'a str) -> Self {
-        debug_assert!(Self::parse(full).is_ok());
+        debug_assert!(Self::parse_qualified(full).is_ok());
         let filter = full
             .strip_prefix(SHARE_PREFIX)
             .and_then(|shared| shared.split_once('/'));
@@ -216,7 +242,8 @@ impl<'a> TopicFilter<'a> {
     #[inline]
     #[must_use]
     pub fn has_wildcard(self) -> bool {
-        has_special(self.filter().as_bytes())
+        let filter = self.filter();
+        has_special(without_marker(filter).unwrap_or(filter).as_bytes())
     }
 
     /// The levels of [`Self::filter`].

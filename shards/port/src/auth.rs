@@ -30,7 +30,7 @@ pub struct Identity {
     pub remote: Arc<str>,
     /// Index of the connection's listener in the configuration; `None` without a connection, as for a will.
     pub listener: Option<u16>,
-    /// The certificate that the client showed and the listener verified (DER); only with [`Action::Connect`].
+    /// The certificate that the client showed and the listener verified (DER); only during a login.
     pub certificate: Option<Box<[u8]>>,
     /// How the client was admitted; `None` before its CONNECT is accepted, or if it connected while authentication was off.
     pub login: Option<Login>,
@@ -184,6 +184,33 @@ pub struct Grant {
     pub expires_in: Option<Duration>,
     /// Authentication Data for CONNACK or AUTH.
     pub data: Box<[u8]>,
+}
+
+/// Begins a [`Grant::username`] that names a tenant. NUL and the user name follow the tenant, if there is one.
+const TENANT_PREFIX: &str = "\0t";
+
+impl Grant {
+    /// Admits the client into a tenant. Set [`Self::username`] first: it carries the tenant, since this type is exhaustive.
+    #[doc(hidden)]
+    pub fn set_tenant(&mut self, tenant: &str) {
+        self.username = Some(match self.username.take() {
+            Some(name) => format!("{TENANT_PREFIX}{tenant}\0{name}").into(),
+            None => format!("{TENANT_PREFIX}{tenant}").into(),
+        });
+    }
+
+    /// Undoes [`Self::set_tenant`], and returns the tenant.
+    #[doc(hidden)]
+    pub fn take_tenant(&mut self) -> Option<Box<str>> {
+        let mut parts = self
+            .username
+            .as_deref()?
+            .strip_prefix(TENANT_PREFIX)?
+            .splitn(2, '\0');
+        let tenant = parts.next().map(Into::into);
+        self.username = parts.next().map(Into::into);
+        tenant
+    }
 }
 
 /// A client's ACL rules, and how long the rules are valid.

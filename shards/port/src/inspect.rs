@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, QoS};
+use corqtt_codec::{Message, QoS, namespace};
 
 /// A request. The variants that concern one client id or one topic may go to all shards; only the shard that owns the id or
 /// topic acts.
@@ -100,25 +100,55 @@ pub enum Refusal {
     NotSupported,
 }
 
-/// A case-insensitive substring search. The empty search matches everything.
+/// A case-insensitive substring search. The empty search matches everything outside the tenants.
 #[derive(Clone, Debug, Default)]
-pub struct Search(Arc<str>);
+pub struct Search {
+    text: Arc<str>,
+    namespace: Option<Arc<str>>,
+}
 
 impl Search {
     #[must_use]
     pub fn new(text: &str) -> Self {
-        Self(
-            text.chars()
-                .flat_map(char::to_lowercase)
-                .collect::<String>()
-                .into(),
-        )
+        let text: String = text.chars().flat_map(char::to_lowercase).collect();
+        Self {
+            text: text.into(),
+            namespace: None,
+        }
+    }
+
+    /// The same search among a tenant's clients and topics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(self, namespace: Option<Arc<str>>) -> Self {
+        Self { namespace, ..self }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
+    /// Whether a client is in the search's tenant, and its id or user name matches.
+    #[doc(hidden)]
+    pub fn finds_client(&self, id: &str, username: &str, scratch: &mut String) -> bool {
+        let (of, id) = namespace::split_id(id);
+        of == self.namespace() && (self.finds(id, scratch) || self.finds(username, scratch))
+    }
+
+    /// Whether a topic or filter is in the search's tenant, and matches.
+    #[doc(hidden)]
+    pub fn finds_subject(&self, subject: &str, scratch: &mut String) -> bool {
+        namespace::of_subject(subject) == self.namespace()
+            && (self.is_empty()
+                || self.finds(&namespace::written(self.namespace(), subject), scratch))
     }
 
     /// Whether the substring is empty, and so matches everything.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.text.is_empty()
     }
 
     /// Whether `text` contains the substring. `scratch` saves an allocation for each call.
@@ -133,7 +163,7 @@ impl Search {
         } else {
             scratch.extend(text.chars().flat_map(char::to_lowercase));
         }
-        scratch.contains(&*self.0)
+        scratch.contains(&*self.text)
     }
 }
 

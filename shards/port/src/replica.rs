@@ -53,6 +53,12 @@ impl ReplicaState {
         }
     }
 
+    /// Whether this node has made the stamp since it started.
+    #[must_use]
+    pub const fn is_own(&self, stamp: Stamp) -> bool {
+        stamp.origin == self.origin
+    }
+
     /// The state of a node in a cluster. `origin` must differ from that of every other node.
     #[must_use]
     pub fn shared(newest: u64, origin: u64) -> Self {

@@ -7,7 +7,7 @@ mod queue;
 
 use std::sync::Arc;
 
-use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PublishHeader, QoS};
+use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, TopicName};
 
 pub(crate) use self::inflight::Flight;
 use self::inflight::Step;
@@ -18,7 +18,7 @@ use crate::drops::{DropReason, Drops};
 use crate::held::{Held, HeldIds};
 use crate::journal::Delivery;
 use crate::outgoing::{Frame, Outgoing, Receipt};
-use crate::{Limits, Now, Output, Session};
+use crate::{Limits, Now, Output, Session, View};
 
 /// A message below this size always fits the largest MQTT packet, even with the header's properties and subscription
 /// identifiers.
@@ -277,7 +277,92 @@ impl Session {
         limits: &Limits,
         drops: &mut Drops,
     ) -> Delivered {
-        let message = outgoing.message;
+        if outgoing.message.topic.as_str().starts_with('$') {
+            return self.send_in_view(
+                outgoing,
+                grant,
+                qos,
+                packet_id,
+                dup,
+                expiry_secs,
+                out,
+                limits,
+                drops,
+            );
+        }
+        self.send_as(
+            outgoing.message.topic,
+            outgoing,
+            grant,
+            qos,
+            packet_id,
+            dup,
+            expiry_secs,
+            out,
+            limits,
+            drops,
+        )
+    }
+
+    /// Sends a message under the name that its topic has for this client.
+    #[expect(clippy::too_many_arguments, reason = "those of `send`")]
+    #[inline(never)]
+    fn send_in_view(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        grant: &Grant<'_>,
+        qos: QoS,
+        packet_id: Option<PacketId>,
+        dup: bool,
+        expiry_secs: Option<u32>,
+        out: &mut Output,
+        limits: &Limits,
+        drops: &mut Drops,
+    ) -> Delivered {
+        let mut buffer = String::new();
+        let Some(topic) = self.view.show(outgoing.message.topic.as_str(), &mut buffer) else {
+            drops.count(DropReason::NotAuthorized);
+            return Delivered::Dropped(DropReason::NotAuthorized);
+        };
+        // the shared encoding is for the tenant's own clients
+        let is_single = outgoing.single;
+        outgoing.single |= self.view == View::AllTenants;
+        let topic = TopicName::trusted(topic);
+        let sent = self.send_as(
+            topic,
+            outgoing,
+            grant,
+            qos,
+            packet_id,
+            dup,
+            expiry_secs,
+            out,
+            limits,
+            drops,
+        );
+        outgoing.single = is_single;
+        sent
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "those of `send`, and the topic")]
+    #[inline(always)]
+    fn send_as(
+        &mut self,
+        topic: TopicName<'_>,
+        outgoing: &mut Outgoing<'_>,
+        grant: &Grant<'_>,
+        qos: QoS,
+        packet_id: Option<PacketId>,
+        dup: bool,
+        expiry_secs: Option<u32>,
+        out: &mut Output,
+        limits: &Limits,
+        drops: &mut Drops,
+    ) -> Delivered {
+        let message = corqtt_codec::MessageRef {
+            topic,
+            ..outgoing.message
+        };
         let is_v5 = self.version.is_v5();
         let plain = !dup
             && self.topic_alias_maximum == 0

@@ -101,6 +101,8 @@ struct Stored {
     expires_at_ms: Option<u64>,
     qos: QoS,
     retain: bool,
+    /// [`MessageRef::size`].
+    size: usize,
     /// What the message has added to [`held_bytes`], without the `ENTRY_BYTES` of each reference.
     bytes: usize,
 }
@@ -122,6 +124,7 @@ impl Held {
             return Self::shared(Arc::new(message.to_message()));
         }
         Self::fill(message.size(), |stored| {
+            stored.size = message.size();
             stored.topic.clear();
             stored.topic.push_str(message.topic.as_str());
             stored.rest.clear();
@@ -145,6 +148,7 @@ impl Held {
             0
         };
         Self::fill(message.size() - counted_apart, |stored| {
+            stored.size = message.size();
             stored.shared = Some(message);
         })
     }
@@ -157,6 +161,11 @@ impl Held {
         stored.bytes = MESSAGE_BYTES + size.max(stored.rest.capacity());
         MESSAGES.set(MESSAGES.get() + stored.bytes + ENTRY_BYTES);
         Self(held)
+    }
+
+    #[inline]
+    pub(crate) fn size(&self) -> usize {
+        self.0.size
     }
 
     /// A borrowed view of the message.

@@ -39,6 +39,7 @@ mod spare;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod view;
 mod will;
 
 pub use compat::Carried;
@@ -53,6 +54,8 @@ pub use output::{Output, SHARED_PAYLOAD_BYTES_MIN};
 pub use session::{Closed, Deadline, Opening, Session};
 pub use spare::{recycle, share};
 pub use transfer::TransferredMessage;
+#[doc(hidden)]
+pub use view::View;
 pub use will::Will;
 
 /// The two clocks, read once per turn by the shard.

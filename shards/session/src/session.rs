@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use compact_str::CompactString;
-use corqtt_codec::{PacketId, Version};
+use corqtt_codec::{PacketId, Version, namespace};
 
 use crate::alias::{InboundAliases, OutboundAliases};
 use crate::deliver::{Flight, Queue, Queued};
@@ -16,7 +16,7 @@ use crate::inbound::{AckRing, Received};
 use crate::journal::{Changes, Effect, Journal};
 use crate::outgoing::Receipt;
 use crate::packet_ids::PacketIds;
-use crate::{Held, Leftover, Now, Will};
+use crate::{Held, Leftover, Now, View, Will};
 
 /// What a CONNECT asks for, after the broker's own limits were applied.
 #[derive(Debug)]
@@ -44,6 +44,7 @@ pub struct Session {
     /// Counts the memory of the client id and the user name.
     names_bytes: Counted,
     pub(crate) username: Option<Box<str>>,
+    pub(crate) view: View,
     pub(crate) version: Version,
     pub(crate) connected: bool,
     pub(crate) problem_information: bool,
@@ -66,6 +67,8 @@ pub struct Session {
     /// Whether the `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
     pub(crate) outbound: Lazy<PacketIds<Flight>>,
+    /// The size of the messages that `outbound` holds.
+    pub(crate) inflight_bytes: usize,
     /// How many of the `resend` slots got their packet id on this connection and were never sent. When this equals `resend`,
     /// nothing from an earlier connection is left to resend.
     pub(crate) fresh: usize,
@@ -100,7 +103,7 @@ pub struct Session {
     pub(crate) will_at: Option<Moment>,
 }
 
-const _: () = assert!(size_of::<Session>() <= 200);
+const _: () = assert!(size_of::<Session>() <= 208);
 
 /// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug)]
@@ -182,6 +185,7 @@ impl Session {
             // the client id counts twice, because the shard holds another copy for messages to the store and other threads
             names_bytes: Counted::new(2 * client_id.len() + username.map_or(0, str::len)),
             username: username.map(Into::into),
+            view: View::of(client_id),
             version: Version::V311,
             connected: false,
             problem_information: true,
@@ -196,6 +200,7 @@ impl Session {
             resend: 0,
             releases_due: false,
             outbound: Lazy::new(),
+            inflight_bytes: 0,
             fresh: 0,
             queue: Lazy::new(),
             queue_bytes: 0,
@@ -235,13 +240,21 @@ impl Session {
     #[inline]
     #[must_use]
     pub fn username(&self) -> Option<&str> {
+        namespace::split_user(self.qualified_user()).1
+    }
+
+    /// The user name together with its auth source.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn qualified_user(&self) -> Option<&str> {
         self.username.as_deref()
     }
 
     /// Sets the user name when a new connection takes the session.
     pub fn set_username(&mut self, username: Option<&str>) {
-        if self.username() != username {
-            let others = self.names_bytes.bytes() - self.username().map_or(0, str::len);
+        if self.qualified_user() != username {
+            let others = self.names_bytes.bytes() - self.qualified_user().map_or(0, str::len);
             self.names_bytes = Counted::new(others + username.map_or(0, str::len));
             self.username = username.map(Into::into);
         }
@@ -301,6 +314,13 @@ impl Session {
     #[must_use]
     pub const fn queue_bytes(&self) -> usize {
         self.queue_bytes
+    }
+
+    /// Bytes in the queue, and of the messages in flight that the session keeps a copy of.
+    #[inline]
+    #[must_use]
+    pub const fn message_bytes(&self) -> usize {
+        self.queue_bytes + self.inflight_bytes
     }
 
     /// Messages in flight to the client: all that hold a packet id, even if not sent yet.
@@ -601,8 +621,7 @@ impl Session {
         self.next_seq = self.next_seq.max(seq + 1);
         match packet_id {
             Some(id) => {
-                self.outbound
-                    .push(id, Flight::restored(seq, message, delivery));
+                self.push_flight(id, Flight::restored(seq, message, delivery));
                 self.next_packet_id = crate::packet_ids::next_id(id);
             }
             None => {
@@ -616,6 +635,7 @@ impl Session {
     /// Restores that an in-flight message has had its PUBREC, so only its packet id is left.
     pub fn restore_released(&mut self, id: PacketId) {
         if let Some(flight) = self.outbound.get_mut(id) {
+            self.inflight_bytes -= flight.size();
             flight.release();
         }
     }
@@ -710,6 +730,7 @@ impl Session {
     /// Takes the queued and in-flight messages out of a session that ends. Those with an [`crate::Unsent::group`] may go to another
     /// member of that shared group. For a paged session, call [`Session::take_range`] first.
     pub fn into_unsent(&mut self) -> Leftover {
+        self.inflight_bytes = 0;
         self.queue_bytes = 0;
         self.resend = 0;
         self.fresh = 0;

@@ -88,9 +88,10 @@ impl Session {
     /// store. For a paged session, call [`Session::take_range`] first.
     pub fn keep_shared_above(&mut self, seq: u64) {
         let stays = |flight: &Flight| flight.is_shared() && flight.seq > seq;
+        self.inflight_bytes = 0;
         for (id, flight) in self.outbound.take() {
             if let Some(flight) = flight.filter(stays) {
-                self.outbound.push(id, flight);
+                self.push_flight(id, flight);
             }
         }
         self.queue

@@ -112,7 +112,7 @@ impl Shard {
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
         let question = Question {
             connection: self.connections.key(slot),
-            identity: self.identity(slot, client_id, connect.username),
+            identity: self.with_certificate(slot, self.identity(slot, client_id, connect.username)),
             wish: Action::Continue {
                 data: auth.data.map(Into::into),
             },
@@ -149,12 +149,13 @@ impl Shard {
         if auth.reason != in_turn {
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, "AUTH out of turn");
         }
-        let question = self.question(
+        let mut question = self.question(
             slot,
             Action::Continue {
                 data: auth.data.map(Into::into),
             },
         );
+        question.identity = self.with_certificate(slot, question.identity);
         match self.access.ask(question) {
             Some(verdict) => self.auth_verdict(slot, verdict),
             None => {

@@ -29,7 +29,7 @@ impl Shard {
     /// Bans or unbans a client id that belongs to this shard. The operator gets `Done` when the change is durable, or in a
     /// cluster agreed.
     pub(crate) fn ban(&mut self, client_id: &str, banned: bool, id: u64, reply: Sender<Reply>) {
-        let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
+        let owner = self.shard_of(client_id);
         let is_there = self.access.bans().contains(client_id);
         let is_one = (1..=usize::from(u16::MAX)).contains(&client_id.len());
         let answer = if !is_one || owner != u64::from(self.me.0) || (!banned && !is_there) {
@@ -62,6 +62,7 @@ impl Shard {
     fn change_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         self.access.bans_mut().set(client_id, banned);
         self.limits.admission().bans.set(client_id, banned);
+        self.limits.admission().tenants().set(client_id, banned);
         if banned {
             self.disconnect(client_id, "its client id was banned");
         }

@@ -9,12 +9,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use corqtt_codec::namespace;
 use corqtt_port::kernel::wall_ms;
 
 use crate::config::Network;
 
 /// U+0000, the version of the format, and the separator of its fields.
 const PREFIX: &str = "\x001\0";
+/// The same for a ban inside a tenant, whose first field is the namespace.
+const TENANT_PREFIX: &str = "\x002\0";
 
 /// Who is banned.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +67,9 @@ pub struct Ban {
     /// Unix time; 0 for a bare client id.
     pub created_at_ms: u64,
     pub expires_at_ms: Option<u64>,
+    /// The namespace of the tenant whose clients are banned.
+    #[doc(hidden)]
+    pub namespace: Option<String>,
 }
 
 impl Ban {
@@ -79,6 +85,7 @@ impl Ban {
             reason,
             created_at_ms,
             expires_at_ms,
+            namespace: None,
         }
     }
 
@@ -89,8 +96,12 @@ impl Ban {
         if self.created_at_ms == 0 && matches!(self.target, BanTarget::ClientId(_)) {
             return value;
         }
+        let prefix = self
+            .namespace
+            .as_ref()
+            .map_or_else(|| PREFIX.to_owned(), |of| format!("{TENANT_PREFIX}{of}\0"));
         format!(
-            "{PREFIX}{kind}\0{value}\0{}\0{}\0{}",
+            "{prefix}{kind}\0{value}\0{}\0{}\0{}",
             self.created_at_ms,
             self.expires_at_ms.unwrap_or(0),
             self.reason
@@ -111,7 +122,19 @@ impl Ban {
     }
 
     fn parse(entry: &str) -> Option<Self> {
-        let mut fields = entry.strip_prefix(PREFIX)?.splitn(5, '\0');
+        if let Some(rest) = entry.strip_prefix(TENANT_PREFIX) {
+            let (namespace, fields) = rest.split_once('\0')?;
+            let namespace = Some(namespace.to_owned());
+            return Some(Self {
+                namespace,
+                ..Self::of_fields(fields)?
+            });
+        }
+        Self::of_fields(entry.strip_prefix(PREFIX)?)
+    }
+
+    fn of_fields(fields: &str) -> Option<Self> {
+        let mut fields = fields.splitn(5, '\0');
         let target = match (fields.next()?, fields.next()?) {
             ("client_id", id) => BanTarget::ClientId(id.to_owned()),
             ("username", name) => BanTarget::Username(name.to_owned()),
@@ -137,26 +160,30 @@ impl Ban {
     }
 }
 
+/// A namespace or nothing, and who is banned there.
+type Key = (Option<String>, BanTarget);
+
 /// The bans of a node, apart from bare client ids.
 #[derive(Debug, Default)]
 pub(crate) struct BanTable {
     /// While no ban was ever added, a CONNECT takes no lock.
     added: AtomicU64,
     /// A target has two bans while one replaces the other.
-    bans: RwLock<BTreeMap<BanTarget, Vec<Arc<Ban>>>>,
+    bans: RwLock<BTreeMap<Key, Vec<Arc<Ban>>>>,
 }
 
 impl BanTable {
     pub(crate) fn set(&self, entry: &str, is_banned: bool) {
         let Some(ban) = Ban::parse(entry) else { return };
         let mut bans = self.bans.write().unwrap_or_else(PoisonError::into_inner);
-        let of_target = bans.entry(ban.target.clone()).or_default();
+        let key = (ban.namespace.clone(), ban.target.clone());
+        let of_target = bans.entry(key.clone()).or_default();
         of_target.retain(|other| **other != ban);
         if is_banned {
             of_target.push(ban.into());
             self.added.fetch_add(1, Ordering::Release);
         } else if of_target.is_empty() {
-            bans.remove(&ban.target);
+            bans.remove(&key);
         }
     }
 
@@ -175,7 +202,7 @@ impl BanTable {
         self.added.load(Ordering::Acquire)
     }
 
-    /// Why a client is kept out, if it is.
+    /// Why a client is kept out, if it is. Of the bans outside its tenant, only those of addresses apply to it.
     pub(crate) fn refusal(
         &self,
         id: Option<&str>,
@@ -185,9 +212,27 @@ impl BanTable {
         if self.added() == 0 {
             return None;
         }
+        let (own, id) = id.map(namespace::split_id).unzip();
+        let of_address = || self.refusal_in(None, None, None, address);
+        match own.flatten() {
+            Some(own) => self
+                .refusal_in(Some(own), id, username, address)
+                .or_else(of_address),
+            None => self.refusal_in(None, id, username, address),
+        }
+    }
+
+    fn refusal_in(
+        &self,
+        own: Option<&str>,
+        id: Option<&str>,
+        username: Option<&str>,
+        address: Option<IpAddr>,
+    ) -> Option<&'static str> {
         let bans = self.bans.read().unwrap_or_else(PoisonError::into_inner);
+        let key = |target| (own.map(str::to_owned), target);
         let is_banned = |target| {
-            bans.get(&target)
+            bans.get(&key(target))
                 .is_some_and(|of| of.iter().any(|ban| ban.is_in_force()))
         };
         if id.is_some_and(|id| is_banned(BanTarget::ClientId(id.to_owned()))) {
@@ -198,9 +243,10 @@ impl BanTable {
         }
         // one look-up for each prefix length that is in use
         let (address, mut from) = (address?, 0);
-        while let Some((&BanTarget::Network(prefix_bits, _), _)) = bans
-            .range(BanTarget::Network(from, Ipv4Addr::UNSPECIFIED.into())..)
+        while let Some((&(ref of, BanTarget::Network(prefix_bits, _)), _)) = bans
+            .range(key(BanTarget::Network(from, Ipv4Addr::UNSPECIFIED.into()))..)
             .next()
+            && of.as_deref() == own
         {
             if is_banned(BanTarget::network(Network {
                 address,

@@ -2,7 +2,7 @@
 //! A CONNECT whose client id belongs to another user: refused, unless that user was deleted and the client has a Clean
 //! Start.
 
-use corqtt_codec::{Connect, ReasonCode};
+use corqtt_codec::{Connect, ReasonCode, namespace};
 use corqtt_port::auth::{Identity, Verdict};
 
 use crate::mqtt::accept::OTHER_USER;
@@ -65,7 +65,7 @@ impl Shard {
         let deleted = match verdict {
             Verdict::Grant(grant) => grant.username,
             Verdict::Refuse { reason, cause } => {
-                let username = admitted.owner(&connect).username;
+                let username = admitted.owner(&connect).name();
                 return self.deny(slot, &connect, username, reason, cause);
             }
             _ => None,
@@ -74,7 +74,7 @@ impl Shard {
             return self.refuse(slot, &connect, ReasonCode::NOT_AUTHORIZED, OTHER_USER);
         };
         let client_id = admitted.client_id(&connect);
-        log::info!(client = client_id, owner = &*deleted; "Clean Start ends the session of a deleted user");
+        log::info!(client = client_id, owner = namespace::split_user(Some(&deleted)).1; "Clean Start ends the session of a deleted user");
         if let Some(session) = self.sessions.find(client_id)
             && self.login_key(session) == Some(&deleted)
         {

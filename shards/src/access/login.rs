@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logins: the question to the auth provider at CONNECT, the handling of its verdict, and who owns a session.
 
-use corqtt_codec::{Connect, ReasonCode};
+use corqtt_codec::{Connect, ReasonCode, namespace};
 use corqtt_port::auth::{self, Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict};
 use corqtt_topics::acl::{Action, Matching, Names};
 
@@ -32,6 +32,16 @@ impl Shard {
         }
     }
 
+    /// Adds the certificate that the connection's client has shown.
+    pub(super) fn with_certificate(&self, slot: ConnectionSlot, identity: Identity) -> Identity {
+        let layers = self.connections[slot].layers.as_ref();
+        let certificate = layers.and_then(|layers| layers.transport.peer_certificate());
+        Identity {
+            certificate: certificate.map(Into::into),
+            ..identity
+        }
+    }
+
     /// A question to the auth provider about a live connection.
     pub(crate) fn question(&self, slot: ConnectionSlot, action: auth::Action) -> Question {
         let session = self.connections[slot].session;
@@ -40,7 +50,7 @@ impl Shard {
             connection: self.connections.key(slot),
             identity: Identity {
                 login: self.access.login(session),
-                ..self.identity(slot, state.client_id(), state.username())
+                ..self.identity(slot, state.client_id(), state.qualified_user())
             },
             wish: action,
         }
@@ -58,14 +68,9 @@ impl Shard {
         {
             return None;
         }
-        let layers = self.connections[slot].layers.as_ref();
-        let certificate = layers.and_then(|layers| layers.transport.peer_certificate());
         Some(Question {
             connection: self.connections.key(slot),
-            identity: Identity {
-                certificate: certificate.map(Into::into),
-                ..self.identity(slot, client_id, connect.username)
-            },
+            identity: self.with_certificate(slot, self.identity(slot, client_id, connect.username)),
             wish: auth::Action::Connect {
                 version: connect.version,
                 password: connect.password.map(Into::into),
@@ -119,19 +124,21 @@ impl Shard {
             earlier_wills: Vec::new(),
             number: 0,
             replacing: Replacing::NotAsked,
+            tenant: None,
         };
         match self.forbidden_will(connect, &admitted) {
-            None => self.open_session(slot, connect, packet, admitted),
+            None => self.enter_tenant(slot, connect, packet, admitted),
             Some(cause) => {
-                let username = admitted.owner(connect).username;
+                let username = admitted.owner(connect).name();
                 self.deny(slot, connect, username, ReasonCode::NOT_AUTHORIZED, cause);
             }
         }
     }
 
     /// Converts a grant's durations to this shard's clock. Also returns its Authentication Data.
-    pub(crate) fn granted(&self, slot: ConnectionSlot, grant: Grant) -> (Granted, Box<[u8]>) {
+    pub(crate) fn granted(&self, slot: ConnectionSlot, mut grant: Grant) -> (Granted, Box<[u8]>) {
         let granted = Granted {
+            tenant: grant.take_tenant(),
             login: Login {
                 key: grant.key,
                 proof: grant.proof,
@@ -152,6 +159,7 @@ impl Shard {
                 proof: Proof::Password,
                 remote: self.connections[slot].peer.address(),
             },
+            tenant: None,
             username: None,
             terms: None,
             expires_at_ms: u64::MAX,
@@ -176,7 +184,7 @@ impl Shard {
         (!is_allowed).then(|| format!("its will for {topic} is forbidden, rule: {ruling}").into())
     }
 
-    pub(super) fn deny(
+    pub(crate) fn deny(
         &mut self,
         slot: ConnectionSlot,
         connect: &Connect<'_>,
@@ -194,7 +202,7 @@ impl Shard {
     /// The user name and login that a session belongs to.
     pub(crate) fn owner(&self, session: SessionSlot) -> Owner<'_> {
         Owner {
-            username: self.sessions[session].session.username(),
+            username: self.sessions[session].session.qualified_user(),
             login: self.access.login(session),
         }
     }
@@ -221,13 +229,19 @@ impl Shard {
         }
     }
 
-    /// Applies a re-authentication. Returns false, and changes nothing, if the client has authenticated as another user or
-    /// with another kind of login key.
+    /// Applies a re-authentication. Returns false, and changes nothing, if the client has authenticated as another user, in
+    /// another tenant, or with another kind of login key.
     pub(crate) fn log_in_again(&mut self, session: SessionSlot, granted: Granted) -> bool {
         let owner = self.owner(session);
         let username = granted.username.as_deref().or(owner.username);
         let key = owner.login.map(|login| login.key);
-        let is_same = username == owner.username && key.is_none_or(|key| key == granted.login.key);
+        let entry = &self.sessions[session];
+        let tenant = namespace::split_id(entry.session.client_id())
+            .0
+            .map(namespace::tenant);
+        let is_same = self.agreed_tenant(entry.connection, granted.tenant.as_deref()) == Ok(tenant)
+            && username == owner.username
+            && key.is_none_or(|key| key == granted.login.key);
         if is_same && self.access.is_on() {
             self.log_in(session, granted);
         }

@@ -23,6 +23,10 @@ impl Shard {
     /// Gives a connected session new rules and their deadlines.
     pub(super) fn apply_terms(&mut self, session: SessionSlot, terms: Terms) {
         let had_lapsed = matches!(self.access.rules(session), Rules::Lapsed(_));
+        let sees_all = terms.acl.as_ref().is_some_and(|acl| acl.grants_tenants());
+        self.sessions[session]
+            .session
+            .set_sees_all_tenants(sees_all);
         if self.access.set_terms(session, terms) {
             self.judge_subscriptions_anew(session);
         }

@@ -418,6 +418,7 @@ pub(crate) struct Granted {
     pub(crate) login: Login,
     /// Replaces the user name of CONNECT.
     pub(crate) username: Option<Arc<str>>,
+    pub(crate) tenant: Option<Box<str>>,
     /// `None`: the auth provider has given no rules, and may want to be asked about each packet instead.
     pub(crate) terms: Option<Terms>,
     /// When the credentials expire (monotonic ms).

@@ -27,7 +27,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
     filters
         .iter()
-        .filter_map(|of| Some((TopicFilter::parse(&of.filter).ok()?, of)))
+        .filter_map(|of| Some((TopicFilter::parse_qualified(&of.filter).ok()?, of)))
 }
 
 impl Shard {
@@ -314,6 +314,7 @@ impl Shard {
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
         self.metrics.count_adopted();
+        self.meter(session);
         let inflight = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(0, inflight);
         Reply::Done

@@ -57,7 +57,7 @@ impl Shard {
             for filter in record
                 .filters
                 .iter()
-                .flat_map(|filter| TopicFilter::parse(filter))
+                .flat_map(|filter| TopicFilter::parse_qualified(filter))
             {
                 self.router.subscribe(slot, filter, sub);
             }

@@ -23,6 +23,7 @@ use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
 use crate::retained::holders::Holders;
+use crate::tenants::Tenants;
 
 /// The number of locks over the table of addresses.
 const STRIPES: usize = 16;
@@ -44,6 +45,7 @@ pub struct Admission {
     /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) bans: BanTable,
+    tenants: Tenants,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
     pub(crate) holders: Holders,
@@ -166,6 +168,21 @@ impl Admission {
         self
     }
 
+    /// The clients of `listener` belong to the tenant of this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_listener_tenant(mut self, listener: u16, name: &str) -> Self {
+        self.tenants.add_listener(listener, name);
+        self
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn tenants(&self) -> &Tenants {
+        &self.tenants
+    }
+
     pub(crate) fn reverse_proxies(&self, listener: u16) -> Option<Arc<dyn ReverseProxies>> {
         let (_, proxies) = self
             .reverse_proxies
@@ -204,6 +221,7 @@ impl Admission {
             packet_bytes_max_before_login: u32::MAX,
             reverse_proxies: Vec::new(),
             bans: BanTable::default(),
+            tenants: Tenants::new(config.nodes > 0),
             lines: Lines::default(),
             broker_id: OnceLock::new(),
             shares: Shares::new(config.shards),

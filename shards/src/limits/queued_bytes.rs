@@ -7,6 +7,7 @@
 //! * The other policies cannot shorten a queue, so they begin early. Over the last sixteenth of the limit, the length from
 //!   which a queue counts as full falls from that of the longest to nothing. The longest thus stop with room left for the
 //!   others.
+//! * While a tenant is above its quota, `drop-oldest` trims only such tenants' queues.
 
 use corqtt_port::paging::QueueUsage;
 use corqtt_session::QueueFull;
@@ -15,6 +16,8 @@ use crate::shard::Shard;
 
 /// A queue is trimmed if it lacks at most 1/`PEER_PART` of the longest, and loses at most that part in one pass.
 const PEER_PART: u64 = 8;
+/// Added to the length of each queue of a tenant that is above its quota, which makes those the longest.
+const OVER_QUOTA_BYTES: u64 = 1 << 62;
 /// The session slots that one turn examines.
 const STEP_SESSIONS: usize = 2048;
 
@@ -73,15 +76,26 @@ impl Shard {
                 }
                 return;
             };
-            let state = &mut self.sessions[session].session;
+            let is_first = self.limits.session().queue_full == QueueFull::DropOldest
+                && self.is_over_quota(session);
+            let (scan, state) = (
+                self.limits.queue_scan_mut(),
+                &mut self.sessions[session].session,
+            );
             if !state.is_paged() {
                 continue;
             }
             let bytes = state.queue_bytes() as u64;
-            scan.observe(bytes);
+            let rank = bytes
+                + if is_first && bytes > 0 {
+                    OVER_QUOTA_BYTES
+                } else {
+                    0
+                };
+            scan.observe(rank);
             // a queue that moves cannot be trimmed, and the short ones must not pay for it meanwhile
             if bytes > 0
-                && bytes >= longest - longest / PEER_PART
+                && rank >= longest - longest / PEER_PART
                 && !self.hand_overs.is_moving(session)
             {
                 let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));

@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use corqtt_codec::ReasonCode;
+use corqtt_codec::{ReasonCode, namespace};
 use corqtt_port::auth::Identity;
 
 use crate::access::table::Judged;
@@ -61,6 +61,7 @@ impl Shard {
             let rule = self
                 .ruling(session, Judged::Publish, topic)
                 .map(|rule| rule.to_string());
+            let topic = &*self.as_written(session, topic);
             log::info!(client = client, user = user, remote:% = remote, topic = topic, reason:% = reason, rule = rule.as_deref(), times = times; "publish refused");
         }
     }
@@ -86,6 +87,7 @@ impl Shard {
             let rule = self
                 .ruling(session, Judged::Subscribe, filter)
                 .map(|rule| rule.to_string());
+            let filter = &*self.as_written(session, filter);
             log::info!(client = client, user = user, remote:% = remote, filter = filter, reason:% = reason, rule = rule.as_deref(), times = times; "subscription refused");
         }
     }
@@ -102,7 +104,11 @@ impl Shard {
     pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
         self.limits.admission().lines.wills.count();
         if let Some(times) = self.limits.admission().lines.wills.due(self.now.mono_ms) {
-            let (client, user) = (&*owner.client_id, owner.username.as_deref());
+            let (client, (_, user)) = (
+                &*owner.client_id,
+                namespace::split_user(owner.username.as_deref()),
+            );
+            let topic = &*namespace::written(namespace::split_id(client).0, topic);
             log::info!(client = client, user = user, remote = &*owner.remote, topic = topic, rule:% = rule, times = times; "will refused");
         }
     }

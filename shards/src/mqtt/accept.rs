@@ -8,12 +8,12 @@ use corqtt_codec::{
 };
 use corqtt_port::ConnectionKey;
 use corqtt_port::store::{self, Op};
-use corqtt_session::{Opening, Session, Will};
+use corqtt_session::{Opening, Session, View, Will};
 
 use crate::access::privileges::Privileges;
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
-use crate::mqtt::bridge_port::VIA_PROPERTY;
+use crate::mqtt::bridge_port::{ALL_TENANTS_PROPERTY, VIA_PROPERTY};
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
@@ -24,6 +24,7 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::quotas::Room;
 
 /// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The bound is needed because
 /// `connect_number` wraps, and connections live for years.
@@ -95,21 +96,31 @@ impl Shard {
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
         let may_wait =
             self.now.mono_ms < begun_ms + UNREAD_INPUT_WAIT_MS && packet.len() <= CARRY_BYTES;
-        if may_wait && let Some(words) = self.unread_input(connect.client_id) {
-            let key = self.connections.key(slot);
-            let connection = &mut self.connections[slot];
-            connection.pending = Some(Box::new(Pending::Behind {
-                packet: packet.into(),
-                admitted,
-            }));
-            connection.asking = true;
-            connection.stage = Stage::Connecting;
+        if may_wait && let Some(words) = self.unread_input(admitted.client_id(connect)) {
+            let key = self.hold_connect(slot, packet, admitted);
             return match words {
                 UnreadInput::Soon => self.jobs.push(Job::Packet(key)),
                 UnreadInput::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };
         }
         self.take_client_id(slot, connect, packet, admitted);
+    }
+
+    /// Keeps a CONNECT until a [`Job::Packet`] tries it again.
+    fn hold_connect(
+        &mut self,
+        slot: ConnectionSlot,
+        packet: &[u8],
+        admitted: Admitted,
+    ) -> ConnectionKey {
+        let connection = &mut self.connections[slot];
+        connection.pending = Some(Box::new(Pending::Behind {
+            packet: packet.into(),
+            admitted,
+        }));
+        connection.asking = true;
+        connection.stage = Stage::Connecting;
+        self.connections.key(slot)
     }
 
     /// Admits the client, or in a cluster claims its client id, unless it is refused. A Clean Start on another user's
@@ -119,17 +130,50 @@ impl Shard {
         slot: ConnectionSlot,
         connect: &Connect<'_>,
         packet: &[u8],
-        admitted: Admitted,
+        mut admitted: Admitted,
     ) {
         match self.refusal(slot, connect, &admitted) {
             Some(refused) if refused.why == OTHER_USER => {
-                self.meet_other_user(slot, connect, packet, admitted);
+                return self.meet_other_user(slot, connect, packet, admitted);
             }
-            Some(refused) => self.refuse(slot, connect, refused.reason, refused.why),
-            None if self.cluster.is_on() => self.claim(slot, connect, packet, admitted),
-            None => {
-                self.admit_client(slot, connect, admitted);
+            Some(refused) => return self.refuse_admitted(slot, connect, &admitted, &refused),
+            None => {}
+        }
+        match admitted
+            .tenant
+            .as_mut()
+            .map_or(Room::Taken, |of| self.reserve(of))
+        {
+            Room::Full => {
+                let (reason, why) = (
+                    ReasonCode::QUOTA_EXCEEDED,
+                    "its tenant is at its quota of connections or sessions",
+                );
+                self.refuse_admitted(slot, connect, &admitted, &Refused { reason, why });
             }
+            Room::Asked => {
+                let key = self.hold_connect(slot, packet, admitted);
+                self.tenancy.wait(key);
+            }
+            Room::Taken if self.cluster.is_on() => self.claim(slot, connect, packet, admitted),
+            Room::Taken => _ = self.admit_client(slot, connect, admitted),
+        }
+    }
+
+    /// Refuses a client under its qualified id, so that operators find the refusal in its tenant.
+    fn refuse_admitted(
+        &mut self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        admitted: &Admitted,
+        refused: &Refused,
+    ) {
+        self.refuse(slot, connect, refused.reason, refused.why);
+        if let Some(reservation) = &admitted.tenant
+            && let Some(Pending::Refused(client_id, _)) =
+                self.connections[slot].pending.as_deref_mut()
+        {
+            *client_id = reservation.client_id().into();
         }
     }
 
@@ -149,12 +193,19 @@ impl Shard {
             let why = "the store is far behind, and would have to keep its session";
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
+        if admitted
+            .tenant
+            .as_ref()
+            .is_some_and(|of| !of.is_tenant_active())
+        {
+            return refused(ReasonCode::NOT_AUTHORIZED, "its tenant is suspended");
+        }
         let client_id = admitted.client_id(connect);
         if self.access.bans().contains(client_id) {
             return refused(ReasonCode::BANNED, "its client id is banned");
         }
         let (username, address) = (
-            admitted.owner(connect).username,
+            admitted.owner(connect).name(),
             self.connections[slot].peer.ip(),
         );
         if let Some(why) = self
@@ -201,7 +252,7 @@ impl Shard {
         admitted: Admitted,
     ) -> bool {
         if let Some(refused) = self.refusal(slot, connect, &admitted) {
-            self.refuse(slot, connect, refused.reason, refused.why);
+            self.refuse_admitted(slot, connect, &admitted, &refused);
             return false;
         }
         let (client_id, number) = (admitted.client_id(connect), admitted.number);
@@ -267,6 +318,15 @@ impl Shard {
         of_session.connection = slot;
         of_session.number = number;
         of_session.session.set_username(username);
+        let asks_for_tenants = || {
+            connect
+                .user_properties
+                .iter()
+                .any(|(name, _)| name == ALL_TENANTS_PROPERTY)
+        };
+        let sees_all = !of_session.privileges.needs_login() && asks_for_tenants();
+        of_session.session.set_sees_all_tenants(sees_all);
+        self.join_tenant(session, admitted.tenant);
         let connection = &mut self.connections[slot];
         connection.session = session;
         connection.stage = Stage::Connecting;
@@ -280,6 +340,10 @@ impl Shard {
             admitted.authentication,
         );
         terms.earlier_wills = admitted.earlier_wills;
+        if self.sessions[session].session.view() != View::Plain {
+            let will = terms.opening.will.take();
+            terms.opening.will = will.and_then(|will| self.qualify_will(session, will));
+        }
         let persistent = terms.opening.session_expiry_secs > 0;
         let of_session = &mut self.sessions[session];
         // this node stays the holder of a resumed session, even if the session now ends with this connection
@@ -298,7 +362,8 @@ impl Shard {
         if is_stored || will_waits {
             self.persistence.wait(waiter);
         }
-        if is_stored || will_waits || self.wills.await_arrival(connect.client_id, waiter) {
+        let client_id = self.sessions[session].session.client_id();
+        if is_stored || will_waits || self.wills.await_arrival(client_id, waiter) {
             let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));

@@ -4,7 +4,7 @@
 //! A bridge runs on another thread, and is an MQTT 5.0 client on a socket pair. It has no login, no rules and no rate
 //! limits, and its client id is closed to all other clients.
 
-use corqtt_codec::{Connect, MessageRef, QoS, TopicName};
+use corqtt_codec::{Connect, MessageRef, QoS, TopicName, namespace};
 use corqtt_session::{Grant, Outgoing, Will};
 use corqtt_topics::Stamp;
 
@@ -48,7 +48,9 @@ impl Shard {
                 drop(
                     reply_to.send(BridgeSession {
                         subscriptions: subscriptions
-                            .map(|(filter, sub)| (filter.to_owned(), sub.qos))
+                            .map(|(filter, sub)| {
+                                (namespace::written(None, filter).into_owned(), sub.qos)
+                            })
                             .collect(),
                         unreleased: state.received().collect(),
                         next_packet_id: state.next_packet_id(),

@@ -12,6 +12,10 @@ pub const BRIDGE_ID_PREFIX: &str = "$bridge:";
 /// The user property that names a broker or cluster. A CONNECT with it asks for that name in CONNACK.
 pub const VIA_PROPERTY: &str = "corqtt-via";
 
+/// The user property in CONNECT with which a bridge of this broker asks for the topics of tenants, below `$tenants/`.
+#[doc(hidden)]
+pub const ALL_TENANTS_PROPERTY: &str = "corqtt-tenants";
+
 /// From a bridge to the shard of its local session.
 #[derive(Debug)]
 #[non_exhaustive]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{
     ConnAck, ConnAckProperties, Connect, Frame, Packet, ReasonCode, Version, decode, encode,
+    namespace,
 };
 use corqtt_port::auth::Verdict;
 use corqtt_port::kernel;
@@ -59,6 +60,11 @@ pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_cod
 }
 
 impl Shard {
+    /// The shard that owns a client id, or a retained topic.
+    #[inline]
+    pub(crate) fn shard_of(&self, name: &str) -> u64 {
+        self.sessions.shard_hash(name) % u64::from(self.config.shards)
+    }
     /// Handles a connection's first packet. `rest` is all unhandled input, beginning with that packet of `size` bytes.
     pub(crate) fn handle_connect(
         &mut self,
@@ -128,7 +134,7 @@ impl Shard {
             }
         };
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
-        let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
+        let owner = self.shard_of(client_id);
         if owner != u64::from(self.me.0) {
             log::debug!(client = client_id, from = self.me.0, to = owner; "client goes to its shard");
             return self.hand_over_socket(slot, owner, rest);
@@ -141,7 +147,7 @@ impl Shard {
                 assigned,
                 ..Admitted::default()
             };
-            return self.open_session(slot, &connect, &rest[..size], admitted);
+            return self.enter_tenant(slot, &connect, &rest[..size], admitted);
         };
         match self.access.ask(question) {
             Some(verdict) => self.connect_verdict(slot, &connect, &rest[..size], assigned, verdict),
@@ -246,6 +252,12 @@ impl Shard {
                 "its authentication method is not known",
             );
         }
+        if namespace::split_id(connect.client_id).0.is_some() {
+            return refused(
+                ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+                "its client id has the form that the broker keeps for tenants",
+            );
+        }
         if connect.client_id.is_empty() {
             // [MQTT-3.1.3-7] 3.1 has no empty client ids
             let allowed = match connect.version {
@@ -285,7 +297,7 @@ impl Shard {
         loop {
             // [MQTT5-3.2.2-16]
             let id = format!("auto-{secret:016X}{:08X}", self.router.random() as u32);
-            let owner = self.sessions.hash(&id) % u64::from(self.config.shards);
+            let owner = self.shard_of(&id);
             if owner == u64::from(self.me.0) && self.sessions.find(&id).is_none() {
                 return id.into();
             }

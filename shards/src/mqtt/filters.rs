@@ -38,6 +38,8 @@ pub(crate) struct Subscribing {
     pub(super) codes: Codes,
     /// The filters that are to get retained messages.
     pub(super) retained: Wanting,
+    /// The round for its tenant's quota that the packet has waited for; 0: none.
+    pub(super) round: u64,
 }
 
 /// The filters of a SUBSCRIBE that are to get retained messages.
@@ -68,6 +70,7 @@ impl Subscribing {
             done: 0,
             codes: Codes::new(),
             retained: SmallVec::new(),
+            round: 0,
         }
     }
 

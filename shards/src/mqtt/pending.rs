@@ -10,6 +10,7 @@ use corqtt_session::Opening;
 
 use crate::access::table::Granted;
 use crate::mqtt::filters::Subscribing;
+use crate::tenants::quotas::Reservation;
 
 /// The packet that a connection is stopped at, and what that packet waits for.
 #[derive(Debug)]
@@ -19,7 +20,7 @@ pub(crate) enum Pending {
         packet: Box<[u8]>,
         assigned: Option<Box<str>>,
     },
-    /// CONNECT waits until the remaining input of its client's old connection is read.
+    /// CONNECT waits until the remaining input of its client's old connection is read, or for room in its tenant's quotas.
     Behind {
         packet: Box<[u8]>,
         admitted: Admitted,
@@ -92,6 +93,8 @@ pub(crate) struct Admitted {
     /// Ids of the client's earlier wills, which must not be published after its CONNACK.
     pub(crate) earlier_wills: Vec<u64>,
     pub(crate) replacing: Replacing,
+    /// `None` outside a tenant.
+    pub(crate) tenant: Option<Box<Reservation>>,
 }
 
 /// How far a Clean Start has come with ending the session of another user.
@@ -105,8 +108,12 @@ pub(crate) enum Replacing {
 }
 
 impl Admitted {
+    /// Qualified, once the client has entered a tenant.
     pub(crate) fn client_id<'a>(&'a self, connect: &Connect<'a>) -> &'a str {
-        self.assigned.as_deref().unwrap_or(connect.client_id)
+        match &self.tenant {
+            Some(reservation) => reservation.client_id(),
+            None => self.assigned.as_deref().unwrap_or(connect.client_id),
+        }
     }
 
     /// The key that identifies the client's user when the client id is claimed.

@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use corqtt_codec::{
     MessageRef, PacketId, Payload, Publish, PublishRun, QoS, ReasonCode, TopicName, decode_publish,
+    namespace,
 };
 use corqtt_port::auth::{Action, Verdict};
 use corqtt_port::store::{IntentRecord, Op};
-use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, PublishTopic, SHARED_PAYLOAD_BYTES_MIN};
+use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, SHARED_PAYLOAD_BYTES_MIN, View};
 use corqtt_topics::{Publisher, Stamp};
 
 use crate::access::table::Rules;
@@ -98,34 +99,73 @@ impl Shard {
                 return self.violation(slot, violation.reason, violation.text);
             }
         };
-        self.count_published(session, topic.name().as_str(), publish.payload.len(), 1);
+        if self.sessions[session].session.view() != View::Plain {
+            return self.publish_in_view(slot, publish, topic.name(), received, run);
+        }
+        self.authorize_publish(slot, session, publish, topic.name(), received, run);
+    }
+
+    /// Continues the PUBLISH of a tenant's client or of a back end, under its qualified topic.
+    #[inline(never)]
+    fn publish_in_view(
+        &mut self,
+        slot: ConnectionSlot,
+        publish: &Publish<'_>,
+        written: TopicName<'_>,
+        received: Received<'_>,
+        run: Option<&mut PublishRun<'_>>,
+    ) {
+        let (session, mut buffer) = (self.connections[slot].session, self.tenancy.take_buffer());
+        match self.qualify_topic(session, written, &mut buffer) {
+            Some(topic) => {
+                self.meter_published(session, 1, publish.payload.len() as u64);
+                let run = run.filter(|_| !self.has_tenant_rate(session));
+                self.authorize_publish(slot, session, publish, topic, received, run);
+            }
+            None => self.refuse_publish(slot, publish, written, ReasonCode::TOPIC_NAME_INVALID),
+        }
+        self.tenancy.put_buffer(buffer);
+    }
+
+    #[inline(always)]
+    fn authorize_publish(
+        &mut self,
+        slot: ConnectionSlot,
+        session: SessionSlot,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        received: Received<'_>,
+        run: Option<&mut PublishRun<'_>>,
+    ) {
+        self.count_published(session, topic.as_str(), publish.payload.len(), 1);
         if self.access.is_on() {
-            if !self.rules_allow_publish(session, topic.name().as_str()) {
-                return self.deny_publish(slot, publish, topic.name());
+            if !self.rules_allow_publish(session, topic.as_str()) {
+                return self.deny_publish(slot, publish, topic);
             }
             if self.access.asks_publish() {
-                return self.ask_publish(slot, publish, &topic, received);
+                return self.ask_publish(slot, publish, topic, received);
             }
         }
-        self.accept_publish(slot, publish, topic.name(), received, run);
+        self.accept_publish(slot, publish, topic, received, run);
     }
 
     fn ask_publish(
         &mut self,
         slot: ConnectionSlot,
         publish: &Publish<'_>,
-        topic: &PublishTopic<'_>,
+        topic: TopicName<'_>,
         received: Received<'_>,
     ) {
-        let question = self.question(slot, Action::Publish(topic.name().as_str().into()));
+        let written = self.as_written(self.connections[slot].session, topic.as_str());
+        let question = self.question(slot, Action::Publish(written.into()));
         match self.access.ask(question) {
-            Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
+            Some(verdict) => self.publish_verdict(slot, publish, topic, received, &verdict),
             None => {
                 let connection = &mut self.connections[slot];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Publish {
                     packet: self.limits.memory().keep(received.bytes, received.whole),
-                    topic: topic.name().as_str().into(),
+                    topic: topic.as_str().into(),
                 }));
             }
         }
@@ -194,11 +234,15 @@ impl Shard {
         let name = topic.as_str();
         // with a topic alias, a short packet can have a long topic
         self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
-        if corqtt_topics::is_system(name) {
+        if matches!(name.as_bytes(), [b'$', b'S' | b'#', ..])
+            && let (_, written) = namespace::split_topic(name)
+            && corqtt_topics::is_system(written)
+        {
             let entry = &self.sessions[self.connections[slot].session];
+            let (_, client_id) = namespace::split_id(entry.session.client_id());
             if !entry
                 .privileges
-                .may_write_state(entry.session.client_id(), name, publish.payload)
+                .may_write_state(client_id, written, publish.payload)
             {
                 return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
             }
@@ -208,6 +252,7 @@ impl Shard {
         let levels_max = self.config.limits.topic_levels_max;
         // a topic has at most one level more than it has bytes
         if levels_max > 0 && name.len() >= levels_max && topic.level_count() > levels_max
+            && namespace::split_topic(name).1.split('/').count() > levels_max
             // a bridge checks that itself, by the limit at the time of its connection
             && self.connections[slot].privileges.is_limited()
         {

@@ -32,6 +32,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         debug_assert_eq!(slot.connection, connection);
         slot.connection = ConnectionSlot::NONE;
+        self.meter(session);
         if let Some(waiter) = unlooked {
             self.resolve(&mut vec![(waiter, false)]);
         }

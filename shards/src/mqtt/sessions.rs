@@ -5,6 +5,7 @@ use std::hash::BuildHasher;
 use std::ops;
 use std::sync::Arc;
 
+use corqtt_codec::namespace;
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
@@ -13,6 +14,7 @@ use crate::observe::activity::Activity;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::member::Member;
 
 /// A session and where its connection is.
 #[derive(Debug)]
@@ -43,6 +45,8 @@ pub(crate) struct SessionEntry {
     name: Option<Arc<str>>,
     pub(crate) used: bool,
     pub(crate) privileges: Privileges,
+    /// `None` outside a tenant.
+    pub(crate) member: Option<Box<Member>>,
     pub(crate) activity: Activity,
 }
 
@@ -77,6 +81,13 @@ impl NameHasher {
     #[must_use]
     pub fn hash(&self, name: &str) -> u64 {
         self.0.hash_one(name)
+    }
+
+    /// The hash that decides which shard owns a name. It leaves out a client's tenant, which is known only after the login.
+    #[inline]
+    #[must_use]
+    pub fn shard_hash(&self, name: &str) -> u64 {
+        self.hash(namespace::split_id(name).1)
     }
 }
 
@@ -115,6 +126,11 @@ impl Sessions {
     #[inline]
     pub(crate) fn hash(&self, client_id: &str) -> u64 {
         self.hasher.hash(client_id)
+    }
+
+    #[inline]
+    pub(crate) fn shard_hash(&self, name: &str) -> u64 {
+        self.hasher.shard_hash(name)
     }
 
     /// The session of a client.
@@ -173,6 +189,7 @@ impl Sessions {
                     name: None,
                     used: true,
                     privileges,
+                    member: None,
                     activity: Activity::default(),
                 });
             }
@@ -200,6 +217,7 @@ impl Sessions {
         let old = &mut self.slots[slot.index()];
         old.session = Session::over();
         old.used = false;
+        old.member = None;
         old.connection = ConnectionSlot::NONE;
         self.bridges.retain(|bridge| *bridge != slot);
         self.retired += 1;

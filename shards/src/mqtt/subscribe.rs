@@ -24,6 +24,7 @@ use crate::observe::problems::ProblemKind;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::quotas::Room;
 
 /// Checking the syntax of this many filters costs one unit of the turn's work budget.
 const CHECKED_PER_WORK: usize = 4;
@@ -46,7 +47,7 @@ enum Progress {
         key: Option<AckKey>,
         awaits_first_pages: bool,
     },
-    /// The next part waits for auth.
+    /// The next part waits for auth, or for room in its tenant's quota.
     Asked,
     /// The next part is handled in the next turn.
     NextTurn,
@@ -175,12 +176,18 @@ impl Shard {
                     None => return Progress::Asked,
                 },
             };
+            let mut room = Room::Taken;
             if under_way.unsubscribe {
                 self.unsubscribe_part(slot, under_way, filters);
             } else {
-                self.subscribe_part(slot, under_way, filters, verdict);
+                room = self.subscribe_part(slot, under_way, filters, verdict);
             }
+            self.meter(self.connections[slot].session);
             self.spread_interest();
+            if room == Room::Asked {
+                self.tenancy.wait(self.connections.key(slot));
+                return Progress::Asked;
+            }
             if under_way.done < filters.len() {
                 return Progress::NextTurn;
             }
@@ -206,7 +213,8 @@ impl Shard {
         under_way.retained.len() <= LOOK_FIRST_MAX
             && !connection.paging
             && wanting(&under_way.retained, filters, connection.version)
-                .any(|(filter, _)| self.is_retained_elsewhere(TopicFilter::trusted(filter)))
+                .filter_map(|(filter, _)| self.qualify_filter(connection.session, filter))
+                .any(|filter| self.is_retained_elsewhere(TopicFilter::trusted(&filter)))
     }
 
     /// Asks the auth provider about the next part.
@@ -221,30 +229,29 @@ impl Shard {
         self.access.ask(question)
     }
 
-    /// Subscribes to the next part of the filters, whose syntax is checked already.
+    /// Subscribes to the next part of the filters, whose syntax is checked already. Returns [`Room::Asked`] if it stops at a
+    /// filter that has to wait for its tenant's quota.
     fn subscribe_part(
         &mut self,
         slot: ConnectionSlot,
         under_way: &mut Subscribing,
         filters: &[u8],
         verdict: &Verdict,
-    ) {
+    ) -> Room {
         let connection = &self.connections[slot];
         let (session, version, bridge) = (
             connection.session,
             connection.version,
             connection.privileges.subscribes_as_bridge(),
         );
-        let mut asked = 0;
+        let (mut asked, mut room) = (0, Room::Taken);
         let mut granted = Vec::new();
         let rest = SubscribeFilters::trusted(&filters[under_way.done..], version);
         // [MQTT-3.8.4-4] [MQTT5-3.8.4-5] one after the other; [MQTT-3.8.4-5] [MQTT-3.9.3-1] [MQTT5-3.8.4-6]
         // [MQTT5-3.9.3-1] a code per filter, in order
         for (filter, options) in part(rest.iter(), |(filter, _)| filter) {
             self.budget.spend(filter_work(filter));
-            let at = under_way.done;
-            under_way.done += FILTER_LENGTH_BYTES + filter.len() + OPTIONS_BYTES;
-            let parsed = TopicFilter::trusted(filter);
+            let qualified = self.qualify_filter(session, filter);
             let denied = match verdict {
                 Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => Some(*reason),
                 Verdict::Filters(reasons) => {
@@ -256,13 +263,28 @@ impl Shard {
                 }
                 _ => None,
             };
-            let checked = match denied {
-                Some(reason) => Err(reason),
-                None if !self.rules_allow_subscription(session, parsed) => {
+            let mut checked = match (denied, qualified.as_deref().map(TopicFilter::trusted)) {
+                (Some(reason), _) => Err(reason),
+                (None, None) => Err(ReasonCode::TOPIC_FILTER_INVALID),
+                (None, Some(parsed)) if !self.rules_allow_subscription(session, parsed) => {
                     Err(ReasonCode::NOT_AUTHORIZED)
                 }
-                None => self.check_filter(slot, parsed),
+                (None, Some(parsed)) => {
+                    self.check_filter(slot, TopicFilter::trusted(filter), parsed)
+                }
             };
+            if let Ok(parsed) = checked {
+                let left = under_way.checked.filters - under_way.codes.len();
+                room =
+                    self.reserve_subscription(session, parsed.full(), left, &mut under_way.round);
+                match room {
+                    Room::Taken => {}
+                    Room::Asked => break,
+                    Room::Full => checked = Err(ReasonCode::QUOTA_EXCEEDED),
+                }
+            }
+            let at = under_way.done;
+            under_way.done += FILTER_LENGTH_BYTES + filter.len() + OPTIONS_BYTES;
             let filter = match checked {
                 Ok(filter) => filter,
                 Err(reason) => {
@@ -322,13 +344,14 @@ impl Shard {
                 });
             }
             if !self.observers.is_empty() {
-                granted.push(filter.full().into());
+                granted.push(self.as_written(session, filter.full()).into());
                 self.report_subscription(session, filter, true);
             }
             // [MQTT-3.8.4-5] [MQTT5-3.8.4-7]
             under_way.codes.push(options.qos.bits());
         }
         self.report_subscribed(session, under_way.packet_id, granted);
+        room
     }
 
     /// Unsubscribes from the next part of the filters, whose syntax is checked already.
@@ -347,14 +370,19 @@ impl Shard {
             under_way.done += FILTER_LENGTH_BYTES + filter.len();
             if !self.observers.is_empty() {
                 named.push(filter.into());
-                self.report_subscription(session, TopicFilter::trusted(filter), false);
             }
-            let filter = TopicFilter::trusted(filter);
-            // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT5-3.10.4-1] [MQTT5-3.10.4-2]; what the session has begun to send is
-            // not touched [MQTT-3.10.4-3] [MQTT5-3.10.4-3]
-            let existed = self.end_subscription(session, filter);
-            if !filter.is_shared() {
-                self.stop_retained(slot, filter.filter());
+            let mut existed = false;
+            for form in self.forms_of_filter(session, filter) {
+                let filter = TopicFilter::trusted(&form);
+                if !self.observers.is_empty() {
+                    self.report_subscription(session, filter, false);
+                }
+                // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT5-3.10.4-1] [MQTT5-3.10.4-2]; what the session has begun to send is
+                // not touched [MQTT-3.10.4-3] [MQTT5-3.10.4-3]
+                existed |= self.end_subscription(session, filter);
+                if !filter.is_shared() {
+                    self.stop_retained(slot, filter.filter());
+                }
             }
             // [MQTT5-3.11.3-2]
             let code = if existed {
@@ -411,6 +439,7 @@ impl Shard {
     fn check_filter<'a>(
         &mut self,
         slot: ConnectionSlot,
+        written: TopicFilter<'_>,
         filter: TopicFilter<'a>,
     ) -> Result<TopicFilter<'a>, ReasonCode> {
         if !self.connections[slot].privileges.is_limited() {
@@ -421,13 +450,13 @@ impl Shard {
             return Err(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
         }
         // [MQTT-3.8.3-2]
-        if filter.has_wildcard() && !capabilities.wildcards {
+        if written.has_wildcard() && !capabilities.wildcards {
             return Err(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED);
         }
         let levels_max = self.config.limits.topic_levels_max;
         if levels_max > 0
-            && filter.filter().len() >= levels_max
-            && filter.level_count() > levels_max
+            && written.filter().len() >= levels_max
+            && written.level_count() > levels_max
         {
             self.limited_client(Limited::TopicLevels, slot);
             return Err(ReasonCode::TOPIC_FILTER_INVALID);

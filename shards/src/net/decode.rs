@@ -171,7 +171,8 @@ impl Shard {
                     return Decoded::Stopped(used);
                 }
             }
-            if is_publish && self.limits.rates().are_limited() && !self.may_publish(slot) {
+            let is_paced = self.limits.rates().are_limited() || self.tenancy.is_used();
+            if is_publish && is_paced && !self.may_publish(slot, size) {
                 return Decoded::Stopped(used);
             }
             self.metrics.count_packets(1);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts messages, drops and refusals for the client that they concern.
 
-use corqtt_codec::ReasonCode;
+use corqtt_codec::{ReasonCode, namespace};
 use corqtt_session::{DropReason, Drops};
 
 use crate::access::judge::{names_of, ruling};
@@ -113,6 +113,7 @@ impl Shard {
         if !slot.used {
             return;
         }
+        let written = namespace::written(namespace::split_id(slot.session.client_id()).0, topic);
         let problem = slot
             .activity
             .past
@@ -121,10 +122,10 @@ impl Shard {
             .entry(kind, reason);
         problem.count += count;
         // a flood on one topic is described once per millisecond
-        if problem.at_ms != self.now.wall_ms || problem.topic != topic {
+        if problem.at_ms != self.now.wall_ms || problem.topic != *written {
             problem.at_ms = self.now.wall_ms;
             problem.topic.clear();
-            problem.topic.push_str(shortened(topic));
+            problem.topic.push_str(shortened(&written));
             problem.rule.clear();
             let judged = match kind {
                 ProblemKind::Dropped => Judged::Deliver,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Describes, lists and ranks a shard's clients, one bounded step at a time.
 
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{Message, TopicFilter, TopicName, namespace};
 use corqtt_port::inspect::{ClientDetails, Scan, Scanned, Search};
 
 use crate::access::judge::{names_of, ruling};
@@ -101,9 +101,9 @@ impl Shard {
                             names,
                         );
                         scanned.rows.push(Subscriber {
-                            client_id: names.client_id.into(),
+                            client_id: namespace::split_id(names.client_id).1.into(),
                             username: names.username.into(),
-                            filter: filter.into(),
+                            filter: shard.as_written(session, filter).into(),
                             qos: options.qos,
                             is_online: state.is_connected(),
                             queued: state.queue_len(),
@@ -138,10 +138,7 @@ impl Shard {
             let slot = &self.sessions[session];
             let names = names_of(&slot.session);
             cost.add(2, names.client_id.len() + names.username.len());
-            if slot.used
-                && (search.finds(names.client_id, &mut scratch)
-                    || search.finds(names.username, &mut scratch))
-            {
+            if slot.used && search.finds_client(names.client_id, names.username, &mut scratch) {
                 visit(self, session, &mut scanned, cost);
             }
         }
@@ -204,11 +201,11 @@ impl Shard {
             bytes <= FILTER_BYTES_MAX
         });
         let subscriptions: Vec<_> = subscriptions
-            .map(|(filter, options)| (filter.into(), options.qos))
+            .map(|(filter, options)| (self.as_written(session, filter).into(), options.qos))
             .collect();
         cost.add(CLIENT_COST + subscriptions.len() * COPY_COST, bytes);
         let details = ClientDetails {
-            id: state.client_id().into(),
+            id: namespace::split_id(state.client_id()).1.into(),
             username: state.username().unwrap_or_default().into(),
             shard: self.me.0,
             online: state.is_connected(),
@@ -217,7 +214,10 @@ impl Shard {
             subscription_count: self.router.topics().subscription_count(session.key()),
             protocol_version: state.version() as u8,
             is_clean: activity.start == Start::Clean,
-            will: state.will().map(|will| will.message.clone()),
+            will: state.will().map(|will| Message {
+                topic: self.as_written(session, &will.message.topic).into(),
+                ..will.message.clone()
+            }),
             inflight: state.inflight_len(),
             queued: state.queue_len(),
             dropped: activity.dropped(),

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corqtt_codec::namespace;
 use corqtt_port::inspect::{Disconnect, Search};
 
 use crate::net::listener::Peer;
@@ -27,7 +28,7 @@ struct Record {
 impl Record {
     fn describe(&self) -> Arc<Disconnect> {
         Arc::new(Disconnect {
-            id: self.id.clone(),
+            id: namespace::split_id(&self.id).1.into(),
             username: self.username.clone(),
             remote: self.peer.to_string(),
             reason: self.why.to_string(),
@@ -79,10 +80,7 @@ impl Disconnects {
     pub(crate) fn find(&self, search: &Search, count_max: usize) -> Vec<Arc<Disconnect>> {
         let mut scratch = String::new();
         self.newest(
-            |record| {
-                search.finds(&record.id, &mut scratch)
-                    || search.finds(&record.username, &mut scratch)
-            },
+            |record| search.finds_client(&record.id, &record.username, &mut scratch),
             count_max,
         )
     }

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, MessageRef, PacketId, Publish, QoS, ReasonCode, TopicFilter};
+use corqtt_codec::{
+    Message, MessageRef, PacketId, Publish, QoS, ReasonCode, TopicFilter, namespace,
+};
 use corqtt_port::bridge::{self, Action, Audience, Dispatch, FromBridge, Kind};
 use corqtt_port::events::Event;
 use corqtt_port::inspect::Refusal;
@@ -297,7 +299,11 @@ impl Shard {
             && self.sessions[session].privileges.reports_subscriptions()
             && let Some(subscription) = self.router.topics().subscription(session.key(), filter)
         {
-            let (filter, qos) = (filter.full(), subscription.qos.bits());
+            let (own, _) = namespace::split_id(self.sessions[session].session.client_id());
+            let (filter, qos) = (
+                &*namespace::written(own, filter.full()),
+                subscription.qos.bits(),
+            );
             let kind = match is_made {
                 true => Kind::Subscribed { filter, qos },
                 false => Kind::Unsubscribed { filter, qos },
@@ -361,7 +367,11 @@ impl Shard {
         };
         let client = Client::from(&self.sessions[session].session);
         let all = self.router.topics().subscriptions(session.key());
-        let mut all: Vec<&str> = all.map(|(filter, _)| filter).collect();
+        let (own, _) = namespace::split_id(client.id);
+        let written: Vec<_> = all
+            .map(|(filter, _)| namespace::written(own, filter))
+            .collect();
+        let mut all: Vec<&str> = written.iter().map(|filter| &**filter).collect();
         self.budget.spend(all.len() as i64);
         all.retain(|filter| feed.bridges_filter(filter));
         let mut rest = all.as_slice();

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use corqtt_codec::namespace;
 use corqtt_port::bridge::{Audience, Batch, Dispatch, Event, Kind, Port};
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::store;
@@ -123,7 +124,7 @@ impl Feed {
         audience.bridge = self
             .bridge
             .as_ref()
-            .is_some_and(|port| port.topics.take(topic));
+            .is_some_and(|port| port.topics.take(namespace::split_topic(topic).1));
         audience.events = self.dispatch().is_some_and(|of| of.takes_topic(topic));
         audience
     }

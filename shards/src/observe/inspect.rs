@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
+use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter, namespace};
 use corqtt_port::bridge::Audience;
 use corqtt_port::inspect::{Refusal, Request, Response, Scanned, TreeCursor};
 use corqtt_topics::{Publisher, Subscription};
@@ -294,7 +294,8 @@ impl Shard {
         }
         let capabilities = &self.config.capabilities;
         let levels_max = self.config.limits.topic_levels_max;
-        let is_too_deep = levels_max > 0 && message.topic.split('/').count() > levels_max;
+        let is_too_deep = levels_max > 0
+            && namespace::split_topic(&message.topic).1.split('/').count() > levels_max;
         if is_too_deep
             || message.qos > capabilities.maximum_qos
             || message.retain && !capabilities.retain

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One bounded step of each listing of filters and retained messages.
 
+use corqtt_codec::namespace;
 use corqtt_port::inspect::{
     LEVEL_SEPARATOR, Response, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
 };
@@ -56,7 +57,7 @@ pub(crate) fn filters(
     };
     let mut scratch = String::new();
     let mut add = |filter: &str, cost: &mut Cost| {
-        if scan.search.finds(filter, &mut scratch) && is_wanted(&mut scanned, scan) {
+        if scan.search.finds_subject(filter, &mut scratch) && is_wanted(&mut scanned, scan) {
             cost.add(COPY_COST, 0);
             scanned.rows.push(filter.into());
         }
@@ -100,15 +101,21 @@ pub(crate) fn retained(
     cost: &mut Cost,
 ) -> Response {
     let (mut messages, mut next, mut scratch) = (Vec::new(), None, String::new());
-    for (topic, live) in retained.list(from, now_ms) {
+    let mut rows = retained.list(from, now_ms);
+    while let Some((topic, live)) = rows.next() {
         if cost.is_spent() {
             next = Some(topic.into());
             break;
         }
         cost.add(2, topic.len());
-        if let Some((message, stamp)) = live
+        if namespace::of_subject(topic) != search.namespace() {
+            let Some(from) = next_in(search.namespace(), topic) else {
+                break;
+            };
+            rows = retained.list(&from, now_ms);
+        } else if let Some((message, stamp)) = live
             && !is_node_local(topic)
-            && search.finds(topic, &mut scratch)
+            && search.finds_subject(topic, &mut scratch)
         {
             cost.add(COPY_COST, 0);
             messages.push((message.clone(), stamp.time / 1_000_000_000));
@@ -117,7 +124,19 @@ pub(crate) fn retained(
     Response::Retained {
         messages,
         next,
-        total: retained.of_clients() as u64,
+        total: (retained.of_clients() - retained.in_tenants()) as u64,
+    }
+}
+
+/// Where the topics of a namespace, or those outside all, go on behind a topic that is not among them.
+fn next_in(own: Option<&str>, topic: &str) -> Option<String> {
+    match own {
+        Some(own) => namespace::MARKERS
+            .map(|marker| format!("{marker}{own}/"))
+            .into_iter()
+            .find(|first| **first > *topic),
+        // `0` is the character after `/`
+        None => topic.get(..2).map(|marker| format!("{marker}0")),
     }
 }
 
@@ -155,11 +174,12 @@ impl<'a> TreeStep<'a> {
                     .filter
                     .strip_prefix("$share/")
                     .and_then(|rest| rest.split_once('/'));
-                self.add(
-                    shared.map_or(row.filter, |(_, filter)| filter),
-                    row.subscribers,
-                    false,
-                );
+                let filter = shared.map_or(row.filter, |(_, filter)| filter);
+                let path = match namespace::of_subject(filter) {
+                    Some(_) => filter.into(),
+                    None => namespace::written(None, filter),
+                };
+                self.add(&path, row.subscribers, false);
             }
         }
         self.slice
@@ -174,7 +194,9 @@ impl<'a> TreeStep<'a> {
                 break;
             }
             self.cost.add(2, topic.len());
-            if live.is_some()
+            if self.window.root.is_none() && namespace::without_marker(topic).is_some() {
+                rows = retained.list(&next_in(None, topic).unwrap_or_default(), now_ms);
+            } else if live.is_some()
                 && !is_node_local(topic)
                 && let Some(ancestor) = self.add(topic, 0, true)
             {
@@ -189,6 +211,7 @@ impl<'a> TreeStep<'a> {
     /// Adds a path if it is in the window. If the depth cuts the path, returns the ancestor that stands for it.
     fn add<'p>(&mut self, path: &'p str, subscribers: u64, is_retained: bool) -> Option<&'p str> {
         let below = match self.window.root.as_deref() {
+            None if namespace::without_marker(path).is_some() => return None,
             None => Some(path),
             Some(root) if root == path => None,
             Some(root) => Some(path.strip_prefix(root)?.strip_prefix('/')?),

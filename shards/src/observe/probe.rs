@@ -52,6 +52,8 @@ pub enum Probe {
     ReadTap(u64, ReplyTo<Option<(Vec<Tapped>, u64)>>),
     /// Remembers for a while who publishes to a valid filter, and names those of these [`Tapped::publisher`]s that it knows.
     Publishers(Arc<str>, Arc<[u64]>, ReplyTo<Vec<(u64, Box<str>)>>),
+    /// A round for the quotas of some tenants is over.
+    Quotas,
     /// From a bridge to another broker.
     Bridge(BridgeRequest),
     /// Replaces what the events thread wants from the shard. Sent before the shard starts, and at SIGHUP.

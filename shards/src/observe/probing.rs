@@ -79,6 +79,7 @@ impl Shard {
             }
             Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
             Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
+            Probe::Quotas => self.resume_after_round(),
             Probe::Bridge(request) => self.handle_bridge_request(request),
             Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),
             Probe::Publish(messages, to) => self.publish_events(&messages, Caller::Probe(to)),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corqtt_codec::TopicFilter;
+use corqtt_codec::{TopicFilter, namespace};
 use corqtt_port::kernel::wall_ms;
 
 use crate::config::Network;
@@ -17,6 +17,9 @@ use crate::config::Network;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TraceOptions {
+    /// The namespace of the tenant whose clients are traced.
+    #[doc(hidden)]
+    pub namespace: Option<String>,
     pub client_id: Option<String>,
     pub username: Option<String>,
     pub network: Option<Network>,
@@ -141,8 +144,9 @@ impl Trace {
     }
 
     pub(crate) fn selects_client(&self, id: &str, username: &str, address: Option<IpAddr>) -> bool {
-        let options = &self.options;
+        let (options, (own, id)) = (&self.options, namespace::split_id(id));
         self.ends_at_ms.load(Ordering::Relaxed) > 0
+            && own == options.namespace.as_deref()
             && options.client_id.as_ref().is_none_or(|wanted| wanted == id)
             && options
                 .username

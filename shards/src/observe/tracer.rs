@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Packet, PacketId, TopicFilter, TopicName};
+use corqtt_codec::{Packet, PacketId, TopicFilter, TopicName, namespace};
 use corqtt_port::ConnectionKey;
 use corqtt_session::Session;
 use smallvec::{SmallVec, smallvec};
@@ -75,7 +75,8 @@ impl Tracer {
                 .iter()
                 .any(|(filter, _)| TopicFilter::trusted(filter).matches(topic))
         {
-            self.publishers.insert(hash, shortened(client_id).into());
+            self.publishers
+                .insert(hash, shortened(namespace::split_id(client_id).1).into());
         }
     }
 
@@ -102,6 +103,7 @@ impl Tracer {
         topic: &str,
         detail: impl Fn() -> String,
     ) -> i64 {
+        let topic = &*namespace::written(namespace::split_id(client.id).0, topic);
         let mut events = 0;
         for trace in self
             .traces_of(client)
@@ -212,7 +214,7 @@ fn event(
     detail: String,
 ) -> TraceEvent {
     TraceEvent {
-        client_id: shortened(client.id).into(),
+        client_id: shortened(namespace::split_id(client.id).1).into(),
         username: shortened(client.username).into(),
         remote: client
             .peer

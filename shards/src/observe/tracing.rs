@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use corqtt_codec::{Packet, TopicName, Version, decode_unchecked, frame_of};
+use corqtt_codec::{Packet, TopicName, Version, decode_unchecked, frame_of, namespace};
 use corqtt_port::auth::Identity;
 use corqtt_session::Will;
 
@@ -153,7 +153,9 @@ impl Shard {
         if self.operators.tracer().is_on() {
             let client = Subject {
                 id: &owner.client_id,
-                username: owner.username.as_deref().unwrap_or_default(),
+                username: namespace::split_user(owner.username.as_deref())
+                    .1
+                    .unwrap_or_default(),
                 peer: owner.remote.parse().ok().map(Peer::Ip),
                 session: None,
             };

@@ -105,6 +105,7 @@ impl Shard {
                 QueueName::Session(client_id) => {
                     if let Some(session) = self.sessions.find(&client_id) {
                         self.sessions[session].session.restore_range(range, true);
+                        self.meter_queue(session);
                     }
                 }
                 QueueName::Ended(id) => self.add_ended_queue(id, range, successor),

@@ -64,6 +64,9 @@ impl Shard {
         if !retained.is_empty() {
             for (message, _) in &retained {
                 self.limits.holders().add(self.me, &message.topic);
+                if !message.payload.is_empty() {
+                    self.meter_retained(&message.topic, 0, message.size());
+                }
             }
             self.retained.restore(retained);
             self.share_retained();
@@ -98,7 +101,7 @@ impl Shard {
                 ..
             } => {
                 if let (Some(session), Ok(filter)) =
-                    (restoring.session, TopicFilter::parse(&filter))
+                    (restoring.session, TopicFilter::parse_qualified(&filter))
                 {
                     let sub = Subscription {
                         qos: options.qos,
@@ -146,6 +149,7 @@ impl Shard {
         let hash = self.sessions[session].hash;
         self.limits.rates_mut().begin(session, hash);
         self.router.declare(session, true, false);
+        self.join_tenant(session, None);
         session
     }
 
@@ -221,5 +225,6 @@ impl Shard {
         if let Some(deadline) = slot.session.poll_deadline() {
             self.session_deadline(session, deadline.at_ms());
         }
+        self.meter(session);
     }
 }

@@ -79,9 +79,11 @@ impl Shard {
                 self.budget.spend(filter_work(filter));
                 let number = number + done as u64;
                 done += 1;
-                let Ok(filter) = TopicFilter::parse(filter) else {
+                let Some(filter) = self.qualify_filter(self.connections[slot].session, filter)
+                else {
                     continue;
                 };
+                let filter = TopicFilter::trusted(&filter);
                 if may_come || !self.has_none(filter) {
                     self.queue_paging(slot, filter, wanted, number, after);
                 } else if wanted.is_noted {
@@ -183,9 +185,11 @@ impl Shard {
                 let number = rest.number + rest.done as u64;
                 rest.done += 1;
                 self.budget.spend(filter_work(filter));
-                let Ok(filter) = TopicFilter::parse(filter) else {
+                let Some(filter) = self.qualify_filter(self.connections[slot].session, filter)
+                else {
                     continue;
                 };
+                let filter = TopicFilter::trusted(&filter);
                 if self.has_none(filter) {
                     if wanted.is_noted {
                         self.retained_is_sent(slot, filter);

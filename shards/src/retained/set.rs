@@ -18,7 +18,7 @@ use crate::slot::SessionSlot;
 const RETAIN_WORK: i64 = 16;
 
 /// The same message without a payload, which clears its topic.
-fn cleared(message: Arc<Message>) -> Arc<Message> {
+pub(crate) fn cleared(message: Arc<Message>) -> Arc<Message> {
     Arc::new(Message {
         payload: bytes::Bytes::new(),
         expires_at_ms: None,
@@ -29,7 +29,7 @@ fn cleared(message: Arc<Message>) -> Arc<Message> {
 impl Shard {
     /// The shard that keeps a topic's retained message.
     pub(crate) fn retained_shard(&self, topic: &str) -> usize {
-        (self.sessions.hash(topic) % u64::from(self.config.shards)) as usize
+        self.shard_of(topic) as usize
     }
 
     /// Retains a message on this node, and returns the timestamp for the peers' copies. Returns `None` if this shard keeps
@@ -126,6 +126,10 @@ impl Shard {
             self.limited(limit, &message.topic);
             return false;
         }
+        let tenant = self.tenant_of_topic(&message.topic);
+        if tenant.is_some_and(|tenant| !self.tenant_retains(&tenant, &message, stamp)) {
+            return false;
+        }
         // `$SYS` messages are not stored, because they are published again after a restart
         let is_stored = self.persistence.has_store() && !is_node_local;
         if is_stored && !message.payload.is_empty() && !self.persistence.has_room_for_retained() {
@@ -144,8 +148,11 @@ impl Shard {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
+        let before = self.retained.bytes();
+        let is_latest = self.retained.set(message.clone(), stamp);
+        self.meter_retained(&message.topic, before, self.retained.bytes());
         // the store does not compare timestamps, so it gets only what the table here has accepted as the latest
-        if self.retained.set(message.clone(), stamp) && is_stored {
+        if is_latest && is_stored {
             self.persistence.push_retained(message, stamp);
         }
         self.share_retained();

@@ -94,6 +94,13 @@ impl Shard {
                 Reading::Postponed => is_postponed = true,
             }
         }
+        if qos > QoS::AtMostOnce
+            && !self.tenant_takes(session, outgoing.message().size(), outgoing.is_accepted())
+        {
+            routed.refused = true;
+            let topic = outgoing.message().topic.as_str();
+            return self.count_client_drops(session, DropReason::QueueFullRejected, 1, topic);
+        }
         let is_stored = self.persistence.has_store()
             && qos > QoS::AtMostOnce
             && self.sessions[session].session.is_durable();
@@ -209,7 +216,7 @@ impl Shard {
                 && self.persistence.defer(session)
             {
                 (routed.is_deferred, routed.needs_commit) = (true, true);
-                return;
+                return self.meter_queue(session);
             }
         } else if reached && qos == QoS::AtLeastOnce && routed.move_receipt != Receipt::default() {
             self.persistence.receipts_mut().expect(routed.move_receipt);

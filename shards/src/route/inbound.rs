@@ -438,7 +438,7 @@ impl Shard {
     ) {
         let message = *outgoing.message();
         let shards = routed.only().map_or(StreamSet::ALL, |only| {
-            StreamSet::from_bits(1 << (self.sessions.hash(only) % u64::from(self.config.shards)))
+            StreamSet::from_bits(1 << self.shard_of(only))
         });
         for ShardId(shard) in matches.streams() & shards {
             let waits = self.is_awaited(matches, ShardId(shard));

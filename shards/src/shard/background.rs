@@ -34,6 +34,8 @@ impl Shard {
                 Job::Redispatch { left, from } => self.redispatch(left, from),
                 Job::Wills(from) => self.publish_wills(from),
                 Job::Bans(from) => self.disconnect_banned(from),
+                Job::TenantSessions(from) => self.clean_up_sessions(from),
+                Job::TenantRetained(from) => self.clean_up_retained(from),
                 Job::Repair(repair) => self.continue_repair(repair),
             }
             if self.budget.left() <= end || boottime_ns() >= ends_ns {

@@ -47,6 +47,10 @@ pub(crate) enum Job {
     Wills(usize),
     /// Disconnects the banned clients from this session slot on.
     Bans(usize),
+    /// Disconnects or ends the sessions of suspended and deleted tenants, from this session slot on.
+    TenantSessions(usize),
+    /// Removes the retained messages of deleted tenants, from this topic on.
+    TenantRetained(Box<str>),
     /// Sends a peer the retained messages that it may lack.
     Repair(Repair),
 }

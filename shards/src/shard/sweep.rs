@@ -30,12 +30,14 @@ impl Shard {
             self.share_retained();
         }
         for (message, stamp) in expired {
+            self.meter_retained(&message.topic, message.size(), 0);
             self.forget_stored(message, stamp);
         }
         self.drop_expired();
         self.persistence.pager_mut().resume_postponed();
         self.operators.tick(self.now.mono_ms);
         self.enforce_new_bans();
+        self.watch_tenants();
         self.outbound.shrink();
         self.check_memory();
         self.log_limits();
@@ -64,6 +66,7 @@ impl Shard {
             // a stored range is read for its expired messages, and for a client whose page was postponed
             self.sessions[session].session.end_postponement();
             self.ask_for_page(session);
+            self.meter(session);
             left -= dropped;
             if left == 0 {
                 break;

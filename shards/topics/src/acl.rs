@@ -4,14 +4,57 @@
 //! * An [`Acl`] holds no client's name. `%u` and `%c` are compared when a topic is judged, so clients with the same rules share
 //!   one value, and a name can never act as a wildcard. The exception is [`Rules::for_names`], which builds rules for one
 //!   client.
-//! * Judging neither allocates nor locks.
+//! * Rules apply to topics and names as the client writes them, also if they are given in their qualified form. Only a rule
+//!   that begins with `$tenants/` lets a client without a tenant use a tenant's topics.
+//! * Judging takes no lock, and allocates only for such a client.
 
 mod rule;
 mod rules;
+/// The client's namespace, and its names as it writes them.
+#[inline]
+fn unqualified(names: Names<'_>) -> (Option<&str>, Names<'_>) {
+    let (own, client_id) = namespace::split_id(names.client_id);
+    let username = namespace::split_user(Some(names.username))
+        .1
+        .unwrap_or_default();
+    (
+        own,
+        Names {
+            client_id,
+            username,
+        },
+    )
+}
+
+#[inline]
+fn as_written<'a>(
+    subject: &str,
+    names: Names<'_>,
+    judge: impl Fn(&str, Names<'_>) -> Decision<'a>,
+) -> Decision<'a> {
+    let (own, names) = unqualified(names);
+    if namespace::without_marker(subject).is_none() {
+        return judge(subject, names);
+    }
+    let mut decision = judge(&namespace::written(own, subject), names);
+    let is_permitted = match own {
+        Some(_) => namespace::split_topic(subject).0 == own,
+        None => decision
+            .rule
+            .is_some_and(|rule| rule.filter().starts_with(ALL_TENANTS)),
+    };
+    if decision.allowed && !is_permitted {
+        (decision.allowed, decision.rule) = (false, None);
+    }
+    decision
+}
+
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
+
+use corqtt_codec::namespace::{self, ALL_TENANTS};
 
 pub use rule::{Names, Permission, Rule};
 pub use rules::{Matching, Rules};
@@ -71,9 +114,21 @@ impl Acl {
         self.layers().map(|rules| rules.rules().len()).sum()
     }
 
+    /// Whether a rule gives access to the topics of some tenant.
+    #[must_use]
+    pub fn grants_tenants(&self) -> bool {
+        self.layers().any(Rules::grants_tenants)
+    }
+
     /// Judges a topic name.
     #[must_use]
     pub fn judge(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
+        as_written(topic, names, |topic, names| {
+            self.judge_written(action, topic, names)
+        })
+    }
+
+    fn judge_written(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
         let mut layers = self.layers().enumerate();
         let found = layers.find_map(|(at, rules)| Some((at, rules.decide(action, topic, names)?)));
         Decision {
@@ -87,7 +142,13 @@ impl Acl {
     /// rule of the source that lets the client read a part of the filter can grant it too.
     #[must_use]
     pub fn judge_subscription(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
-        let decision = self.judge(Action::Read, filter, names);
+        as_written(filter, names, |filter, names| {
+            self.judge_written_filter(filter, names)
+        })
+    }
+
+    fn judge_written_filter(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
+        let decision = self.judge_written(Action::Read, filter, names);
         if decision.allowed || decision.by_list {
             return decision;
         }
@@ -102,6 +163,11 @@ impl Acl {
     /// True only if the client may read every topic that `filter` matches, so that its deliveries need not be judged.
     #[must_use]
     pub fn reads_all_of(&self, filter: &str, names: Names<'_>) -> bool {
+        let (own, names) = unqualified(names);
+        let filter = match namespace::split_topic(filter) {
+            (of, written) if of == own && namespace::without_marker(written).is_none() => written,
+            _ => return false,
+        };
         for rules in self.layers() {
             let covering = rules.decide(Action::Read, filter, names);
             if rules.hides_a_part(filter, covering, names) {

@@ -25,6 +25,7 @@ mod listing;
 mod look_up;
 mod many_groups;
 
+use corqtt_codec::namespace;
 pub use listing::Listed;
 use look_up::LookUp;
 pub use look_up::{Asker, Step};
@@ -89,7 +90,8 @@ fn text_bytes(filter: &str) -> usize {
 /// Scans the whole filter without an early exit, which is faster for long filters.
 fn has_wildcard(filter: &str) -> bool {
     let is_wildcard = |byte| byte == b'+' || byte == b'#';
-    filter
+    namespace::without_marker(filter)
+        .unwrap_or(filter)
         .bytes()
         .fold(false, |found, byte| found | is_wildcard(byte))
 }
@@ -506,7 +508,7 @@ impl Partition {
     pub fn apply_interest(&mut self, from: ShardId, interest: &Interest) {
         assert!(from != self.own, "a shard is told what the others want");
         assert!(from.0 < self.shards, "a shard is one of the shards");
-        let Ok(filter) = TopicFilter::parse(&interest.filter) else {
+        let Ok(filter) = TopicFilter::parse_qualified(&interest.filter) else {
             return;
         };
         match interest.want {

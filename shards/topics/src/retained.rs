@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use compact_str::CompactString;
-use corqtt_codec::{Message, QoS, TopicFilter, TopicName};
+use corqtt_codec::{Message, QoS, TopicFilter, TopicName, namespace};
 
 use crate::heap_bytes;
 use removed::Removed;
@@ -47,6 +47,8 @@ pub struct Retained {
     /// The number of `$SYS` messages. `system_bytes` is their size.
     system: usize,
     system_bytes: usize,
+    /// The number of tenants' messages.
+    in_tenants: usize,
     /// Bytes of payloads of [`LARGE_PAYLOAD_BYTES_MIN`] and more.
     large_bytes: usize,
     /// The heap memory of the topics that are the map's keys.
@@ -279,6 +281,7 @@ impl Retained {
         self.large_bytes += large_bytes(message);
         self.key_bytes += heap_bytes(&message.topic);
         self.expiring += usize::from(message.expires_at_ms.is_some());
+        self.in_tenants += usize::from(namespace::without_marker(&message.topic).is_some());
         if is_node_local(&message.topic) {
             self.system += 1;
             self.system_bytes += size;
@@ -293,6 +296,7 @@ impl Retained {
         self.large_bytes -= large_bytes(message);
         self.key_bytes -= heap_bytes(&message.topic);
         self.expiring -= usize::from(message.expires_at_ms.is_some());
+        self.in_tenants -= usize::from(namespace::without_marker(&message.topic).is_some());
         if is_node_local(&message.topic) {
             self.system -= 1;
             self.system_bytes -= size;
@@ -493,6 +497,12 @@ impl Retained {
         self.messages.len() - self.system
     }
 
+    /// How many of [`Self::of_clients`] belong to tenants.
+    #[must_use]
+    pub const fn in_tenants(&self) -> usize {
+        self.in_tenants
+    }
+
     /// Whether no message is retained.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -552,7 +562,8 @@ enum Look {
 
 /// The filter's levels before the first wildcard, without the trailing slash. Every matching topic starts with this prefix.
 fn literal_prefix(filter: &str) -> &str {
-    let wildcard = filter.find(['+', '#']).unwrap_or(filter.len());
+    let rest = namespace::without_marker(filter).unwrap_or(filter);
+    let wildcard = filter.len() - rest.len() + rest.find(['+', '#']).unwrap_or(rest.len());
     filter[..wildcard]
         .strip_suffix('/')
         .unwrap_or(&filter[..wildcard])

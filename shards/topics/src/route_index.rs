@@ -105,9 +105,10 @@ impl RouteIndex {
     /// of its end.
     #[must_use]
     pub fn apply(&self, from: ShardId, interest: &Interest) -> bool {
-        let (Want::Plain { any, persistent }, Ok(filter)) =
-            (interest.want, TopicFilter::parse(&interest.filter))
-        else {
+        let (Want::Plain { any, persistent }, Ok(filter)) = (
+            interest.want,
+            TopicFilter::parse_qualified(&interest.filter),
+        ) else {
             return false;
         };
         let key = self.key(filter.filter().as_bytes());

@@ -37,8 +37,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::guard::Guard;
 use crate::http::ApiState;
-use crate::http::api::{peers, traces};
-use crate::http::{Access, Login, LoginTask, Maxima, Sources, problems};
+use crate::http::api::{peers, quota_rounds, traces};
+use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
 use crate::metrics::Node;
 use crate::shard_queries::{ANSWER_MAX, Phase, ShardQueries, WrapReplies};
 use crate::sys_topics::{Mosquitto, System};
@@ -391,7 +391,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         tokio::spawn(admin.follow(cluster));
     }
     let login = parts.http.as_ref().map(|http| http.guard.login().clone());
-    let sources = Arc::new(Sources {
+    let sources = Sources::new(NodeSources {
         queries: queries.clone(),
         history: http::History::start(queries.clone(), parts.store.clone()),
         log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
@@ -416,6 +416,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {
         tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));
+        quota_rounds::start(&sources, cluster);
     }
     if let Some(Http {
         listeners,

@@ -36,6 +36,11 @@ impl ShardProbes {
         }
     }
 
+    /// For a probe without an answer.
+    pub(crate) fn tell_each(&self, probe: impl Fn() -> Probe) {
+        self.0.iter().for_each(|mailbox| mailbox.push(probe()));
+    }
+
     /// The answers of all shards, by shard number.
     pub(crate) async fn ask_each<T>(
         &self,

@@ -14,7 +14,7 @@ use corqtt_settings::{AuthSource, Settings};
 use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
 
-use super::edit::{Edit, EditError};
+use super::edit::{Edit, EditError, Listed};
 use super::loader::Loader;
 use super::passwd::edit as file;
 use super::password::NewHash;
@@ -64,8 +64,7 @@ impl Admin {
         }
     }
 
-    /// Each user's name, and whether the user is allowed.
-    pub async fn users(&self) -> Result<Vec<(String, bool)>, EditError> {
+    pub async fn users(&self) -> Result<Vec<Listed>, EditError> {
         match self.users_file() {
             Some(path) => self.read(path, file::users).await,
             None => self.ask(Request::Users).await,

@@ -80,7 +80,7 @@ impl Cached for Account {
     }
 
     fn is_negative(&self) -> bool {
-        !matches!(self, Self::Allowed(_))
+        !self.is_allowed()
     }
 }
 

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The user name in a client certificate that the listener has verified.
+//! The user name and the tenant in a client certificate that the listener has verified.
 
 use std::sync::Arc;
 
-use corqtt_settings::CertificateUser;
+use corqtt_codec::namespace;
+use corqtt_settings::{CertificateTenant, CertificateUser};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
+use x509_parser::x509::AttributeTypeAndValue;
 
 use super::refusal::Refusal;
 
@@ -20,9 +22,7 @@ pub(super) fn user(der: &[u8], from: CertificateUser) -> Result<Option<Arc<str>>
         CertificateUser::CommonName => (common_name, "common name"),
         CertificateUser::AlternativeName => (dns_name, "DNS name"),
     };
-    let (_, certificate) = x509_parser::parse_x509_certificate(der)
-        .map_err(|error| Refusal::login(format!("the certificate cannot be parsed: {error}")))?;
-    let cause = match find(&certificate) {
+    let cause = match find(&parse(der)?) {
         Ok(name) if is_user_name(&name) => return Ok(Some(name.into())),
         Ok(name) if name.is_empty() => "the name is empty",
         Ok(_) => "the name has a NUL character, or more than 65,535 bytes",
@@ -33,6 +33,43 @@ pub(super) fn user(der: &[u8], from: CertificateUser) -> Result<Option<Arc<str>>
     )))
 }
 
+/// The tenant that `auth.certificate-tenant` selects; `None` if that setting is off, or the subject has no such part.
+///
+/// # Errors
+/// The part is no valid name, or is there twice.
+pub(super) fn tenant(der: &[u8], from: CertificateTenant) -> Result<Option<Box<str>>, Refusal> {
+    if from == CertificateTenant::Off {
+        return Ok(None);
+    }
+    let certificate = parse(der)?;
+    let parts: Vec<_> = match from {
+        CertificateTenant::OrganizationalUnit => certificate
+            .subject()
+            .iter_organizational_unit()
+            .map(text_of)
+            .collect(),
+        _ => certificate
+            .subject()
+            .iter_organization()
+            .map(text_of)
+            .collect(),
+    };
+    match &parts[..] {
+        [] => Ok(None),
+        [Ok(name)] if namespace::is_name(name) => Ok(Some(name.as_str().into())),
+        _ => Err(Refusal::revoked(format!(
+            "the {} of the certificate's subject must be there once, and be a tenant's name",
+            from.name().to_uppercase()
+        ))),
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der)
+        .map_err(|error| Refusal::login(format!("the certificate cannot be parsed: {error}")))?;
+    Ok(certificate)
+}
+
 /// Whether CONNECT could have carried `name`, and it is not empty.
 pub(super) fn is_user_name(name: &str) -> bool {
     (1..=usize::from(u16::MAX)).contains(&name.len()) && !name.contains('\0')
@@ -41,11 +78,16 @@ pub(super) fn is_user_name(name: &str) -> bool {
 /// A name, or why there is none.
 type Name = Result<String, &'static str>;
 
-/// The first common name, as in mosquitto, in any of the encodings of a DirectoryString (RFC 5280, section 4.1.2.4).
+/// The first common name, as in mosquitto.
 fn common_name(certificate: &X509Certificate<'_>) -> Name {
     let name = certificate.subject().iter_common_name().next();
     let name =
         name.ok_or("its subject has no CN; issue it with one, or set certificate-user to san")?;
+    text_of(name)
+}
+
+/// A part of a subject, in any of the encodings of a DirectoryString (RFC 5280, section 4.1.2.4).
+fn text_of(name: &AttributeTypeAndValue<'_>) -> Name {
     let bytes = name.as_slice();
     let utf8 = || str::from_utf8(bytes).ok().map(str::to_owned);
     let decoded = match name.attr_value().tag() {

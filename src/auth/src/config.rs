@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_settings::side_file::{self, Block, Comments, Field};
-use corqtt_settings::{AuthSettings, AuthSource, AuthWay, CertificateUser, Settings};
+use corqtt_settings::{
+    AuthSettings, AuthSource, AuthWay, CertificateTenant, CertificateUser, ExtendedSettings,
+};
 use corqtt_topics::acl::{Matching, Rules};
 
 use super::file_rules::{Warnings, read_rules};
@@ -21,7 +23,10 @@ const TIMEOUT_MAX_SECS: u64 = 600;
 
 /// Everything that authentication is configured with.
 pub struct Config {
-    pub(super) source: SourceFile,
+    /// Each with its name.
+    pub(super) sources: Vec<(String, SourceFile)>,
+    pub(super) primary: usize,
+    pub(super) certificate_tenant: CertificateTenant,
     pub(super) list: List,
     pub(super) certificate_user: CertificateUser,
 }
@@ -31,7 +36,7 @@ impl Config {
     ///
     /// # Errors
     /// All problems of the files.
-    pub fn read(settings: &Settings) -> anyhow::Result<Option<Self>> {
+    pub fn read(settings: &ExtendedSettings) -> anyhow::Result<Option<Self>> {
         let auth = &settings.auth;
         let mut ways = settings
             .listeners
@@ -42,25 +47,36 @@ impl Config {
         }
         let list = auth.blacklist_file.as_deref().map(List::read).transpose();
         let list = list.map_err(|error| one_line(&error));
-        let (source, list) = match (SourceFile::read(auth), list) {
-            (Ok(source), Ok(list)) => (source, list.unwrap_or_default()),
-            (source, list) => {
-                let errors = [source.err(), list.err()];
-                let errors: Vec<_> = errors.into_iter().flatten().collect();
-                anyhow::bail!("{}", errors.join("; "));
+        let (mut sources, mut errors) = (Vec::new(), Vec::new());
+        for (name, of_source) in &settings.sources.sources {
+            match SourceFile::read(of_source) {
+                Ok(file) if !file.checks_logins() && settings.sources.sources.len() > 1 => errors.push(format!(
+                    "{}: auth-mode is 0 or absent, so this source would admit the clients of all others; set it to 1 or 2",
+                    SourceFile::path(of_source).display()
+                )),
+                Ok(file) => sources.push((name.clone(), file)),
+                Err(error) => errors.push(error),
             }
-        };
+        }
+        let list = list
+            .map_err(|error| errors.push(error))
+            .unwrap_or_default()
+            .unwrap_or_default();
+        anyhow::ensure!(errors.is_empty(), "{}", errors.join("; "));
+        let primary = settings.sources.primary;
         // the settings read `auth-mode` to choose the default addresses; a pipe is empty the second time
         let is_exposed = settings.listeners.iter().any(|listener| {
             let address = listener.socket.tcp_address();
             !listener.is_named && address.is_some_and(|address| !address.is_loopback())
         });
         anyhow::ensure!(
-            !is_exposed || source.auth_mode != AuthWay::Anonymous,
+            !is_exposed || sources[primary].1.checks_logins(),
             "the file of --auth-path changed while the broker started; start the broker again"
         );
         Ok(Some(Self {
-            source,
+            sources,
+            primary,
+            certificate_tenant: settings.sources.certificate_tenant,
             list,
             certificate_user: auth.certificate_user,
         }))
@@ -68,13 +84,25 @@ impl Config {
 
     /// What an operator should know about these files.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
-        let warnings = self.source.warnings.iter().chain(self.list.warnings());
+        let warnings = self
+            .sources
+            .iter()
+            .flat_map(|(_, file)| &file.warnings)
+            .chain(self.list.warnings());
         warnings.map(String::as_str)
     }
 
     /// One line for `--check`.
     pub fn summary(&self) -> String {
-        let file = &self.source;
+        let all: Vec<_> = self
+            .sources
+            .iter()
+            .map(|(_, file)| Self::summary_of(file))
+            .collect();
+        all.join("; then ")
+    }
+
+    fn summary_of(file: &SourceFile) -> String {
         let (place, auth, acl) = (file.source.place(), file.auth_mode, file.acl_mode);
         let anonymous = if file.allows_anonymous {
             ", anonymous clients allowed"

@@ -17,7 +17,7 @@ use super::fingerprint::Fingerprint;
 use super::health::Health;
 use super::interner::Interner;
 use super::metrics::Metrics;
-use super::password::Stored;
+
 use super::refusal::Refusal;
 use super::source::{Account, Accounts, Attempt, Failure, Http};
 
@@ -39,6 +39,8 @@ pub(super) enum Purpose {
 type Flights<T> = RefCell<HashMap<Fingerprint, Rc<OnceCell<Result<(T, Instant), Refusal>>>>>;
 
 pub(super) struct Directory {
+    /// The source's place among all sources.
+    index: usize,
     file: Rc<SourceFile>,
     cache: RefCell<Cache>,
     account_flights: Flights<Account>,
@@ -50,9 +52,14 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn new(file: Rc<SourceFile>, metrics: Arc<Metrics>) -> Self {
-        metrics.cache_entries.store(0, Relaxed);
+    pub(super) const fn index(&self) -> usize {
+        self.index
+    }
+
+    pub(super) fn new(index: usize, file: Rc<SourceFile>, metrics: Arc<Metrics>) -> Self {
+        metrics.cache_entries[index].store(0, Relaxed);
         Self {
+            index,
             cache: RefCell::new(Cache::new(file.cache, Instant::now())),
             account_flights: Flights::default(),
             rules_flights: Flights::default(),
@@ -94,17 +101,19 @@ impl Directory {
         &self,
         service: &Http,
         attempt: &Attempt<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Account, Refusal> {
         let login = self.file.cache.logins.then(|| service.fingerprint(attempt));
-        if login.is_some_and(|login| self.cached::<Account>(login, self.file.cache.ttl).is_some()) {
-            return Ok(());
+        if let Some(account) =
+            login.and_then(|login| self.cached::<Account>(login, self.file.cache.ttl))
+        {
+            return Ok(account.value);
         }
         let asked = Instant::now();
-        self.watch(service.check(attempt)).await??;
+        let account = self.watch(service.check(attempt)).await??;
         if let Some(login) = login {
-            self.keep(login, Account::Allowed(Stored::Unusable), asked);
+            self.keep(login, account.clone(), asked);
         }
-        Ok(())
+        Ok(account)
     }
 
     /// The next lookup of `key` asks the source.
@@ -123,7 +132,7 @@ impl Directory {
     pub(super) fn sweep(&self) {
         let mut cache = self.cache.borrow_mut();
         cache.sweep(self.file.cache.ttl * 2, Instant::now());
-        self.metrics.cache_entries.store(cache.len(), Relaxed);
+        self.metrics.cache_entries[self.index].store(cache.len(), Relaxed);
     }
 
     async fn get<T: Cached>(
@@ -201,7 +210,7 @@ impl Directory {
     fn keep(&self, key: Fingerprint, value: impl Cached, asked: Instant) {
         let mut cache = self.cache.borrow_mut();
         cache.put(key, value, asked);
-        self.metrics.cache_entries.store(cache.len(), Relaxed);
+        self.metrics.cache_entries[self.index].store(cache.len(), Relaxed);
     }
 
     /// Bounds the time of a lookup, counts it, and logs when the source begins and ends to fail.
@@ -213,7 +222,8 @@ impl Directory {
         let result = tokio::time::timeout(timeout, lookup).await;
         let result =
             result.unwrap_or_else(|_| Err(Failure::new(format!("no answer within {timeout:?}"))));
-        self.metrics.count_lookup(began.elapsed(), result.is_err());
+        self.metrics
+            .count_lookup(self.index, began.elapsed(), result.is_err());
         let (source, mut health) = (&self.file.source, self.health.borrow_mut());
         match &result {
             Ok(_) if health.handle_answer() => {

@@ -1,18 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The changes that the HTTP API makes to a source, and why one may fail.
 
-/// A change of one key. Passwords are in their stored form.
+/// A user's name, whether the user is allowed, and the tenant.
+pub type Listed = (String, bool, Option<String>);
+
+/// A change of one key. Passwords are in their stored form. An empty `tenant` removes the user's, and `None` keeps it.
 #[derive(Clone)]
 pub enum Edit {
     /// Adds or replaces a user. Its rules stay.
     PutUser {
         password: String,
         allow: bool,
+        tenant: Option<String>,
     },
     /// Changes a user who exists.
     UpdateUser {
         password: Option<String>,
         allow: Option<bool>,
+        tenant: Option<String>,
     },
     /// Removes a user and its rules.
     DeleteUser,
@@ -28,6 +33,23 @@ pub enum Edit {
     DeleteRule {
         filter: String,
     },
+}
+
+impl Edit {
+    /// The tenant that the edit puts a user into.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.new_tenant().flatten()
+    }
+
+    /// `None`: the user's tenant stays.
+    pub(crate) fn new_tenant(&self) -> Option<Option<&str>> {
+        match self {
+            Self::PutUser { tenant, .. } | Self::UpdateUser { tenant, .. } => tenant
+                .as_deref()
+                .map(|name| Some(name).filter(|name| !name.is_empty())),
+            _ => None,
+        }
+    }
 }
 
 /// Why a request of the API was not carried out. It holds no secret.

@@ -2,9 +2,9 @@
 //! Authentication, off the shards: checks logins and fetches the rules that the shards then apply.
 //!
 //! ```text
-//! shard ─ port ─► service (thread "auth") ─► policy ─┬► list
-//!   ▲                │                                ├► directory (cache) ─► source
-//!   └─── verdict ────┘                                └► pool (threads "hash")
+//! shard ─ port ─► service (thread "auth") ─► chain ─► policy of a source ─┬► list
+//!   ▲                │                                                     ├► directory (cache) ─► source
+//!   └─── verdict ────┘                                                     └► pool (threads "hash")
 //! ```
 //!
 //! * Every question is answered exactly once.
@@ -13,6 +13,7 @@
 mod admin;
 mod cache;
 mod certificate;
+mod chain;
 mod config;
 mod directory;
 mod edit;
@@ -35,6 +36,7 @@ mod shared_users;
 mod source;
 mod verified;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -42,13 +44,13 @@ use anyhow::Context;
 use corqtt_port::auth::Auth;
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::reload::Outcome;
-use corqtt_settings::{Settings, SettingsError};
+use corqtt_settings::{ExtendedSettings, SettingsError};
 use corqtt_shards::{Listener, ToShard};
 use tokio::sync::watch;
 
 pub use admin::Admin;
 pub use config::Config;
-pub use edit::{Edit, EditError};
+pub use edit::{Edit, EditError, Listed};
 pub use metrics::Metrics;
 pub use policy::Explanation;
 
@@ -61,7 +63,8 @@ use service::{ClusterView, Command, Thread};
 /// The running auth thread. It ends when this is dropped.
 #[derive(Debug)]
 pub struct Authority {
-    loader: Arc<Loader>,
+    /// One for each source.
+    loaders: Vec<Arc<Loader>>,
     admin: Arc<Admin>,
     listeners: Listeners,
     commands: Sender<Command>,
@@ -75,7 +78,7 @@ impl Authority {
     /// When the process has no thread or file descriptor left.
     pub fn start(
         mut config: Config,
-        settings: &Settings,
+        settings: &ExtendedSettings,
         listeners: &[Listener],
         inboxes: &[Sender<ToShard>],
     ) -> anyhow::Result<Self> {
@@ -84,14 +87,33 @@ impl Authority {
         let metrics = Arc::new(Metrics::default());
         let (thread, commands) = Thread::new().context(CANNOT_START)?;
         let (has_users, awaits_users) = watch::channel(false);
-        let loader = Arc::new(Loader::new(
-            settings,
-            &mut config.source,
-            commands.clone(),
-            has_users,
-        ));
+        let loaders = config
+            .sources
+            .iter_mut()
+            .enumerate()
+            .map(|(index, (_, source))| {
+                // logins wait only for the users that a cluster shares
+                let has_users = if index == config.primary {
+                    has_users.clone()
+                } else {
+                    watch::Sender::new(false)
+                };
+                Arc::new(Loader::new(
+                    settings,
+                    index,
+                    source,
+                    commands.clone(),
+                    has_users,
+                ))
+            });
+        let loaders: Vec<_> = loaders.collect();
         let proposer = Arc::new(OnceLock::new());
-        let admin = Admin::new(settings, loader.clone(), commands.clone(), proposer.clone());
+        let admin = Admin::new(
+            settings,
+            loaders[config.primary].clone(),
+            commands.clone(),
+            proposer.clone(),
+        );
         let cluster = ClusterView {
             proposer,
             has_users: awaits_users,
@@ -106,7 +128,7 @@ impl Authority {
             )
             .context(CANNOT_START)?;
         Ok(Self {
-            loader,
+            loaders,
             admin: Arc::new(admin),
             listeners,
             commands,
@@ -135,13 +157,18 @@ impl Authority {
 
     /// The files that [`Self::reload`] reads.
     pub fn files(&self) -> Vec<PathBuf> {
-        self.loader.files()
+        let files: BTreeSet<_> = self
+            .loaders
+            .iter()
+            .flat_map(|loader| loader.files())
+            .collect();
+        files.into_iter().collect()
     }
 
     /// Reads the files again, empties the cache, and has the shards renew all clients. A bad file leaves the old one in force.
     pub fn reload(&self) -> Vec<Outcome> {
-        let path = self.loader.settings().blacklist_file.as_deref();
-        let (list, of_list) = match path.map(read_list_again) {
+        let path = self.loaders[0].settings().blacklist_file.as_deref();
+        let (mut list, of_list) = match path.map(read_list_again) {
             None => (None, None),
             Some(Err(why)) => (None, Some(outcome(LIST, Err(why)))),
             Some(Ok(list)) => {
@@ -149,8 +176,11 @@ impl Authority {
                 (Some(list), Some(outcome(LIST, Ok(warnings))))
             }
         };
-        let of_source = outcome(SOURCE, self.loader.reload(list));
-        [of_source].into_iter().chain(of_list).collect()
+        let of_sources = self
+            .loaders
+            .iter()
+            .map(|loader| outcome(SOURCE, loader.reload(list.take())));
+        of_sources.chain(of_list).collect()
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::{AuthSettings, Settings};
+use corqtt_settings::{AuthSettings, ExtendedSettings};
 use tokio::sync::{Notify, watch};
 
 use super::config::SourceFile;
@@ -17,6 +17,8 @@ use super::service::Command;
 use super::shared_users::{Outstanding, SharedUsers};
 
 pub(super) struct Loader {
+    /// The source's place among all sources.
+    index: usize,
     settings: AuthSettings,
     /// The source's file had a non-zero `auth-mode` at start, so listeners may have left loopback.
     checks_logins: bool,
@@ -44,12 +46,13 @@ struct InForce {
 impl Loader {
     /// `source` is the file that the auth thread starts with.
     pub(super) fn new(
-        settings: &Settings,
+        settings: &ExtendedSettings,
+        index: usize,
         source: &mut SourceFile,
         commands: Sender<Command>,
         has_users: watch::Sender<bool>,
     ) -> Self {
-        let is_clustered = settings.cluster.is_some();
+        let is_clustered = settings.cluster.is_some() && index == settings.sources.primary;
         let in_force = InForce {
             paths: source.paths.clone(),
             text: source.take_users_text().filter(|_| is_clustered),
@@ -61,7 +64,8 @@ impl Loader {
         has_users.send_replace(in_force.text.is_none());
         Self {
             has_users,
-            settings: settings.auth.clone(),
+            index,
+            settings: settings.sources.sources[index].1.clone(),
             checks_logins: source.checks_logins(),
             commands,
             in_force: Mutex::new(in_force),
@@ -180,7 +184,12 @@ impl Loader {
         source.as_mut().map(SourceFile::take_users_text);
         let (done, in_force) = mpsc::channel();
         let source = source.map(Box::new);
-        self.commands.push(Command::Reload { source, list, done });
+        self.commands.push(Command::Reload {
+            index: self.index,
+            source,
+            list,
+            done,
+        });
         // an error means that the thread has ended, and the process with it
         let _ = in_force.recv();
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use corqtt_codec::ReasonCode;
 use corqtt_port::auth::Verdict;
 use corqtt_port::histogram::Histogram;
+use corqtt_settings::sources::SOURCES_MAX;
 
 /// Counters since start, and gauges.
 #[derive(Debug, Default)]
@@ -21,10 +22,11 @@ pub struct Metrics {
     pub(super) pending: AtomicUsize,
     pub(super) cache_hits: AtomicU64,
     pub(super) cache_misses: AtomicU64,
-    pub(super) cache_entries: AtomicUsize,
+    /// By source.
+    pub(super) cache_entries: [AtomicUsize; SOURCES_MAX],
     source_failures: AtomicU64,
-    /// The latest lookup failed.
-    source_is_down: AtomicBool,
+    /// By source: the latest lookup failed.
+    source_is_down: [AtomicBool; SOURCES_MAX],
     source_latency: Mutex<Histogram>,
 }
 
@@ -56,15 +58,17 @@ impl Metrics {
         [
             ("corqtt_auth_pending_logins", "logins that wait for their verdict; a large one counts as several",
                 self.pending.load(Relaxed)),
-            ("corqtt_auth_cache_entries", "keys in the cache", self.cache_entries.load(Relaxed)),
+            ("corqtt_auth_cache_entries", "keys in the cache", self.cache_entries.iter().map(|entries| entries.load(Relaxed)).sum()),
             ("corqtt_auth_source_up", "0 if the latest lookup in the source failed, else 1",
-                usize::from(!self.source_is_down.load(Relaxed))),
+                usize::from(!self.is_source_down())),
         ]
     }
 
-    /// Whether the latest lookup in the source failed.
+    /// Whether the latest lookup in some source failed.
     pub fn is_source_down(&self) -> bool {
-        self.source_is_down.load(Relaxed)
+        self.source_is_down
+            .iter()
+            .any(|is_down| is_down.load(Relaxed))
     }
 
     /// The durations of all lookups, failed ones included.
@@ -88,10 +92,10 @@ impl Metrics {
         counter.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn count_lookup(&self, took: Duration, has_failed: bool) {
+    pub(super) fn count_lookup(&self, source: usize, took: Duration, has_failed: bool) {
         let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.source_latency().record(took_ns);
         self.source_failures.fetch_add(has_failed.into(), Relaxed);
-        self.source_is_down.store(has_failed, Relaxed);
+        self.source_is_down[source].store(has_failed, Relaxed);
     }
 }

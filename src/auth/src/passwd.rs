@@ -20,6 +20,7 @@ use corqtt_topics::acl::Permission;
 use super::fingerprint;
 use super::password::{NewHash, Scheme};
 
+use corqtt_codec::namespace;
 use document::Document;
 
 /// The longest password that CONNECT can carry.
@@ -35,6 +36,7 @@ line of standard input. FILE is created if it is missing. A running broker notic
 
   --acl FILTER=ACCESS
         add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+  --tenant NAME                  put the user into a tenant; an empty name takes the user out
   --generate
         make a random secret and print it once; the broker checks it at once, so use it for devices
   --hash argon2id|bcrypt|scram
@@ -59,6 +61,8 @@ struct Command {
     acl: Vec<(String, Permission)>,
     #[argh(option, from_str_fn(new_hash))]
     hash: Option<NewHash>,
+    #[argh(option, from_str_fn(tenant))]
+    tenant: Option<String>,
     #[argh(switch)]
     generate: bool,
     #[argh(switch)]
@@ -82,6 +86,13 @@ pub fn parse_rule(text: &str) -> Result<(String, i64), String> {
         access.ok_or("expected FILTER=ACCESS with an access of 0 to 3, like 'plant/#=3'")?;
     corqtt_codec::TopicFilter::parse(filter).map_err(|_| "this is not a topic filter")?;
     Ok((filter.to_owned(), access))
+}
+
+fn tenant(text: &str) -> Result<String, String> {
+    let is_valid = text.is_empty() || namespace::is_name(text);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| namespace::NAME_RULE.to_owned())
 }
 
 fn new_hash(text: &str) -> Result<NewHash, String> {
@@ -147,6 +158,7 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyEx
         && (command.keep_password
             || command.generate
             || command.hash.is_some()
+            || command.tenant.is_some()
             || !command.acl.is_empty())
     {
         return Err("--delete cannot be combined with other flags"
@@ -181,6 +193,9 @@ impl Command {
         let user = (!self.delete).then(|| {
             let mut user = old.cloned().unwrap_or_default();
             user.password = stored.or(user.password);
+            if let Some(tenant) = &self.tenant {
+                user.tenant = Some(tenant.clone()).filter(|name| !name.is_empty());
+            }
             self.acl
                 .iter()
                 .for_each(|(filter, permission)| user.set_rule(filter, *permission));

@@ -5,6 +5,7 @@ mod admin;
 mod enhanced;
 mod listeners;
 mod login;
+mod lookup;
 mod owner;
 mod password;
 mod permissions;
@@ -18,6 +19,7 @@ use corqtt_port::auth::{Action, Identity, LoginKey, Question, Verdict};
 use corqtt_settings::{AuthWay, CertificateUser};
 use corqtt_topics::acl::{Acl, Names, Rules};
 
+use super::chain::Chain;
 use super::config::{Config, SourceFile};
 use super::directory::{Directory, Purpose};
 use super::interner::Interner;
@@ -35,7 +37,7 @@ pub(super) use listeners::Listeners;
 
 use enhanced::Exchanges;
 
-/// One version of the files, with its cache. SIGHUP makes a new one.
+/// One version of a source's files, with its cache. SIGHUP makes a new one.
 pub(super) struct Policy {
     file: Rc<SourceFile>,
     list: Rc<List>,
@@ -58,14 +60,15 @@ struct Common {
 }
 
 impl Policy {
-    pub(super) fn new(
+    /// A policy for each source.
+    pub(super) fn chain(
         config: Config,
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
-    ) -> Self {
+    ) -> Chain {
         let common = Common {
-            listeners,
+            listeners: listeners.clone(),
             certificate_user: config.certificate_user,
             pool,
             verified: Verified::default(),
@@ -74,24 +77,41 @@ impl Policy {
             acls: RefCell::default(),
             metrics,
         };
-        Self::with(
-            Rc::new(config.source),
-            Rc::new(config.list),
-            Rc::new(common),
-        )
+        let (list, common) = (Rc::new(config.list), Rc::new(common));
+        let sources = config
+            .sources
+            .into_iter()
+            .enumerate()
+            .map(|(index, (name, file))| {
+                (
+                    name.into(),
+                    Rc::new(Self::with(
+                        index,
+                        Rc::new(file),
+                        list.clone(),
+                        common.clone(),
+                    )),
+                )
+            });
+        Chain {
+            sources: sources.collect(),
+            primary: config.primary,
+            listeners,
+            certificate_tenant: config.certificate_tenant,
+        }
     }
 
     /// The next version, with an empty cache. `None` keeps a file as it is.
-    pub(super) fn reloaded(&self, file: Option<SourceFile>, list: Option<List>) -> Self {
+    pub(super) fn reloaded(&self, file: Option<SourceFile>, list: Option<Rc<List>>) -> Self {
         let file = file.map_or_else(|| self.file.clone(), Rc::new);
-        let list = list.map_or_else(|| self.list.clone(), Rc::new);
-        Self::with(file, list, self.common.clone())
+        let list = list.unwrap_or_else(|| self.list.clone());
+        Self::with(self.directory.index(), file, list, self.common.clone())
     }
 
-    fn with(file: Rc<SourceFile>, list: Rc<List>, common: Rc<Common>) -> Self {
+    fn with(index: usize, file: Rc<SourceFile>, list: Rc<List>, common: Rc<Common>) -> Self {
         common.verified.shrink_to(file.cache.size);
         Self {
-            directory: Directory::new(file.clone(), common.metrics.clone()),
+            directory: Directory::new(index, file.clone(), common.metrics.clone()),
             decoy: RefCell::default(),
             file,
             list,
@@ -99,10 +119,10 @@ impl Policy {
         }
     }
 
-    pub(super) async fn decide(&self, shard: u8, question: &Question) -> Verdict {
+    pub(super) async fn decide(&self, shard: u8, question: &Question) -> Result<Verdict, Refusal> {
         let client = &question.identity;
         let connection = (shard, question.connection);
-        let decided = match &question.wish {
+        match &question.wish {
             Action::Connect {
                 password,
                 method,
@@ -126,8 +146,7 @@ impl Policy {
                 .await
                 .map(|()| Verdict::Allow),
             Action::Subscribe(_) => Err(Refusal::revoked("subscriptions are judged by the shard")),
-        };
-        decided.unwrap_or_else(Verdict::from)
+        }
     }
 
     /// Looks up an account, so that a source that is down is logged and shown in the metrics.

@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
+use super::chain::Chain;
 use super::config::{Config, SourceFile};
 use super::list::List;
 use super::metrics::Metrics;
@@ -47,6 +48,8 @@ pub(super) enum Command {
     },
     /// A reload. `None` keeps what is in force.
     Reload {
+        /// The place of `source` among all sources.
+        index: usize,
         source: Option<Box<SourceFile>>,
         list: Option<List>,
         done: mpsc::Sender<()>,
@@ -108,7 +111,7 @@ impl Thread {
         let pool = Pool::start()?;
         let run = move || {
             let service = Rc::new(Service {
-                policy: RefCell::new(Rc::new(Policy::new(
+                chain: RefCell::new(Rc::new(Policy::chain(
                     config,
                     listeners,
                     pool,
@@ -133,7 +136,7 @@ impl Thread {
 
 struct Service {
     /// Replaced as a whole by a reload; a task keeps the one that it began with.
-    policy: RefCell<Rc<Policy>>,
+    chain: RefCell<Rc<Chain>>,
     /// Per shard, the answers that wait for the next flush.
     answers: RefCell<Vec<Vec<Answer>>>,
     has_answers: Notify,
@@ -151,7 +154,7 @@ impl Service {
         loop {
             tokio::select! {
                 biased;
-                _ = sweeps.tick() => self.policy().sweep(),
+                _ = sweeps.tick() => self.chain().policies().for_each(|policy| policy.sweep()),
                 () = self.has_answers.notified() => {}
                 () = commands.wait() => {}
             }
@@ -173,8 +176,13 @@ impl Service {
                     } => {
                         spawn_local(self.clone().answer_owner(shard, connection, owner));
                     }
-                    Command::Reload { source, list, done } => {
-                        self.reload(source.map(|source| *source), list);
+                    Command::Reload {
+                        index,
+                        source,
+                        list,
+                        done,
+                    } => {
+                        self.reload(index, source.map(|source| *source), list);
                         let _ = done.send(());
                     }
                     Command::Admin(request) => {
@@ -194,19 +202,25 @@ impl Service {
         }
     }
 
+    fn chain(&self) -> Rc<Chain> {
+        self.chain.borrow().clone()
+    }
+
+    /// The policy of the source that the HTTP API changes.
     fn policy(&self) -> Rc<Policy> {
-        self.policy.borrow().clone()
+        self.chain().primary().clone()
     }
 
     /// Has the log name a source that is down before the first client comes.
     fn probe(&self) {
-        let policy = self.policy();
-        spawn_local(async move { policy.probe().await });
+        for policy in self.chain().policies().cloned() {
+            spawn_local(async move { policy.probe().await });
+        }
     }
 
-    fn reload(&self, source: Option<SourceFile>, list: Option<List>) {
-        self.policy
-            .replace(Rc::new(self.policy().reloaded(source, list)));
+    fn reload(&self, index: usize, source: Option<SourceFile>, list: Option<List>) {
+        self.chain
+            .replace(Rc::new(self.chain().reloaded(index, source, list)));
         self.probe();
         self.recheck();
     }
@@ -226,27 +240,27 @@ impl Service {
             _ => None,
         };
         let may_decide = weight == 0 || self.await_users().await;
-        let policy = self.policy();
-        let changes = policy.changes();
+        let (chain, connection) = (self.chain(), question.connection);
+        let changes = chain.primary().changes();
         let mut verdict = if may_decide {
             // boxed, so that a will that waits for its turn is small
-            Box::pin(policy.decide(shard, &question)).await
+            Box::pin(chain.decide(shard, question)).await
         } else {
             Refusal::unavailable("the cluster's users are not in force on this node yet").into()
         };
-        if !Rc::ptr_eq(&policy, &self.policy()) || changes != policy.changes() {
+        if !Rc::ptr_eq(&chain, &self.chain()) || changes != chain.primary().changes() {
             renew_at_once(&mut verdict);
         }
         if weight > 0 {
             self.metrics.pending.fetch_sub(weight, Relaxed);
             self.metrics.count_login(&verdict);
         }
-        self.reply(shard, question.connection, verdict);
+        self.reply(shard, connection, verdict);
     }
 
     async fn answer_owner(self: Rc<Self>, shard: u8, connection: ConnectionKey, owner: Identity) {
-        let (policy, cluster) = (self.policy(), self.cluster.proposer.get());
-        let judged = policy.judge_owner(&owner, cluster).await;
+        let (chain, cluster) = (self.chain(), self.cluster.proposer.get());
+        let judged = chain.judge_owner(&owner, cluster).await;
         self.reply(shard, connection, judged.unwrap_or_else(Verdict::from));
     }
 

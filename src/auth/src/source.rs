@@ -17,11 +17,12 @@ use std::error::Error;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use corqtt_codec::namespace;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 use futures_util::future::LocalBoxFuture;
 
-use super::edit::Edit;
+use super::edit::{Edit, Listed};
 use super::password::{Scheme, Stored};
 
 pub(super) use self::redis::Redis;
@@ -59,8 +60,7 @@ pub(super) trait Source: Send {
 
 /// A server whose users and rules can be listed and changed.
 pub(super) trait Editable {
-    /// Each user's name, and whether the user is allowed.
-    fn users(&self) -> Lookup<'_, Vec<(String, bool)>>;
+    fn users(&self) -> Lookup<'_, Vec<Listed>>;
     /// The filter and access of each rule, as they are stored.
     fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>>;
     /// Gives false if the edit is an update of something that does not exist.
@@ -82,6 +82,9 @@ pub(super) enum Logins<'a> {
 pub(super) trait Accounts {
     fn scheme(&self) -> &Scheme;
     fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account>;
+    /// Whether an account may name a tenant.
+    fn has_tenants(&self) -> bool;
+
     /// A value that takes as long to check as a typical user's.
     fn decoy(&self) -> Stored {
         self.scheme().decoy()
@@ -94,6 +97,8 @@ pub(super) enum Account {
     Unknown,
     Forbidden(Forbidden),
     Allowed(Stored),
+    /// Allowed, in the tenant of this name.
+    InTenant(Arc<(Stored, Box<str>)>),
     /// The source has the user under this other spelling of the key, as MySQL finds `42` for `042`.
     Alias(Arc<str>),
 }
@@ -102,13 +107,16 @@ pub(super) enum Account {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Forbidden {
     NotAllowed,
+    NotAllowedInTenant,
     Malformed,
+    MalformedTenant,
 }
 
 impl Forbidden {
     pub(super) const fn text(self) -> &'static str {
         match self {
-            Self::NotAllowed => "the user is not allowed",
+            Self::NotAllowed | Self::NotAllowedInTenant => "the user is not allowed",
+            Self::MalformedTenant => "the user's tenant is empty, or no valid name",
             Self::Malformed => "the user's record is malformed",
         }
     }
@@ -123,15 +131,44 @@ impl Account {
         }
     }
 
-    /// The password to check against, or why no password admits this user.
-    pub(super) const fn password(&self) -> Result<&Stored, &'static str> {
-        match self {
-            Self::Unknown | Self::Alias(_) => Err("unknown user"),
-            Self::Forbidden(cause) => Err(cause.text()),
-            Self::Allowed(Stored::Unusable) => {
-                Err("the stored password is missing or does not fit password-hash")
+    /// The account with the tenant that its source names, if any.
+    fn in_tenant(self, tenant: Option<&str>) -> Self {
+        match (self, tenant) {
+            (account, None) => account,
+            (_, Some(name)) if !namespace::is_name(name) => {
+                Self::Forbidden(Forbidden::MalformedTenant)
             }
-            Self::Allowed(stored) => Ok(stored),
+            (Self::Allowed(stored), Some(name)) => Self::InTenant(Arc::new((stored, name.into()))),
+            _ => Self::Forbidden(Forbidden::NotAllowedInTenant),
+        }
+    }
+
+    /// `Err` is why the user must not be admitted outside a tenant either, not even by the black and white list.
+    pub(super) fn tenant(&self) -> Result<Option<&str>, &'static str> {
+        match self {
+            Self::InTenant(account) => Ok(Some(&account.1)),
+            Self::Forbidden(
+                cause @ (Forbidden::NotAllowedInTenant | Forbidden::MalformedTenant),
+            ) => Err(cause.text()),
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) const fn is_allowed(&self) -> bool {
+        matches!(self, Self::Allowed(_) | Self::InTenant(_))
+    }
+
+    /// The password to check against, or why no password admits this user.
+    pub(super) fn password(&self) -> Result<&Stored, &'static str> {
+        let stored = match self {
+            Self::Unknown | Self::Alias(_) => return Err("unknown user"),
+            Self::Forbidden(cause) => return Err(cause.text()),
+            Self::Allowed(stored) => stored,
+            Self::InTenant(account) => &account.0,
+        };
+        match stored {
+            Stored::Unusable => Err("the stored password is missing or does not fit password-hash"),
+            stored => Ok(stored),
         }
     }
 }
@@ -169,6 +206,17 @@ pub(super) fn no_rules() -> Arc<Rules> {
     static NONE: LazyLock<Arc<Rules>> =
         LazyLock::new(|| Arc::new(Rules::new([], Matching::Longest)));
     NONE.clone()
+}
+
+/// The tenant in a member of a JSON object. Whatever is neither `null`, a text nor an integer gives an empty name, which is
+/// refused.
+fn tenant_in(member: &serde_json::Value) -> Option<String> {
+    match member {
+        serde_json::Value::Null => None,
+        serde_json::Value::String(name) => Some(name.clone()),
+        serde_json::Value::Number(number) if !number.is_f64() => Some(number.to_string()),
+        _ => Some(String::new()),
+    }
 }
 
 /// Reads `prefix-match`.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use corqtt_codec::{PACKET_BYTES_MAX, PacketId, Version};
+use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PropertiesBuf, Version};
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::bridges::MqttBridgeSettings;
-use corqtt_shards::{BridgeRequest, BridgeSession, ClientReport, Probe};
+use corqtt_shards::{ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, ClientReport, Probe};
 use futures_channel::oneshot;
 use tokio::time::timeout;
 
@@ -56,6 +56,11 @@ impl Local {
         let mut connect =
             handshake::connect(Version::V5, &client_id, settings.state_topic.as_deref());
         connect.receive_maximum = NonZeroU16::MIN;
+        let mut grant = PropertiesBuf::new();
+        if settings.sees_tenants {
+            grant.user_property(ALL_TENANTS_PROPERTY, "")?;
+            connect.user_properties = grant.user_properties();
+        }
         let Accepted {
             limits,
             has_session,

@@ -11,6 +11,7 @@ mod login;
 mod output;
 mod receivers;
 mod status;
+mod tenants;
 mod trace;
 
 use std::ffi::OsString;
@@ -79,6 +80,7 @@ fn run(Ctl { flags, command }: Ctl) -> anyhow::Result<()> {
             clients::retained(ctl, search.as_deref(), limit.limit)
         }
         Command::Users { command } => access::users(ctl, command),
+        Command::Tenants { command } => tenants::run(ctl, command),
         Command::Drain { node, undo } => cluster::drain(ctl, &node, undo),
         Command::Remove {
             node,

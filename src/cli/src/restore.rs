@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use corqtt_admin::http::Login;
 use corqtt_cluster::{DEFAULT_REPLICAS, Timeouts, found_offline};
+use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_settings::args;
 use corqtt_settings::{ExtendedSettings, Settings, StorageWay};
 use corqtt_store::backup::{Manifest, Reader};
@@ -155,11 +156,15 @@ fn ensure_empty(settings: &Settings) -> anyhow::Result<()> {
 }
 
 fn summary(imported: &Imported, users: usize, settings: &Settings) -> String {
+    let bans = imported
+        .bans
+        .iter()
+        .filter(|entry| !entry.starts_with(RECORD_PREFIX));
     let counts = [
         counted(imported.sessions, "session"),
         counted(imported.messages, "queued message"),
         counted(imported.retained, "retained message"),
-        counted(imported.bans.len() as u64, "ban"),
+        counted(bans.count() as u64, "ban"),
         counted(users as u64, "dashboard user"),
     ];
     let key = match settings.login.secret_file {

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use corqtt_codec::PublishProperties;
+use corqtt_codec::{PublishProperties, namespace};
 use corqtt_port::bridge::{Action, Event, Kind, Publish};
 use corqtt_settings::EventName;
 use serde::Serialize;
@@ -44,7 +44,12 @@ pub(super) const fn node_of<'a>(event: &Event<'a>, this_node: &'a str) -> &'a st
 
 /// Appends the event to `out`.
 pub(super) fn write(event: &Event<'_>, this_node: &str, medium: Medium, out: &mut Vec<u8>) {
+    let (tenant, event) = (
+        event.namespace().map(namespace::tenant),
+        &event.clone().into_written(),
+    );
     let json = Json {
+        tenant,
         event: name_of(&event.kind).map(EventName::name),
         timestamp: event.at_ms,
         node: node_of(event, this_node),
@@ -71,6 +76,8 @@ struct Json<'a> {
     event: Option<&'a str>,
     timestamp: u64,
     node: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<&'a str>,
     clientid: &'a str,
     username: &'a str,
     #[serde(flatten)]

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{TopicFilter, TopicName, namespace};
 use corqtt_port::bridge::{Action, Audience, Batch, Event, Kind};
+use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_settings::{BufferFull, EventName, Selection};
 
 use super::json::name_of;
@@ -62,6 +63,7 @@ impl Outlet {
             selection: Selection {
                 events: events.to_vec(),
                 topics: Vec::new(),
+                tenant: Some(EVERY_TENANT.to_owned()),
             },
             refuses_above: None,
         }
@@ -80,11 +82,12 @@ impl Outlet {
     }
 
     pub(super) fn takes_topic(&self, topic: &str) -> bool {
-        let filters = &self.selection.topics;
+        let (filters, (own, topic)) = (&self.selection.topics, namespace::split_topic(topic));
         let matches =
             |filter: &String| TopicFilter::trusted(filter).matches(TopicName::trusted(topic));
         // clients write below `$SYS` only the states of bridges
         self.takes(EventName::Publish)
+            && self.selection.covers(own)
             && !topic.starts_with("$SYS/")
             && (filters.is_empty() || filters.iter().any(matches))
     }
@@ -115,7 +118,11 @@ impl Outlet {
                 self.takes_topic(publish.topic),
                 publish.qos > 0 && self.refuses_above.is_some(),
             ),
-            kind => (name_of(kind).is_some_and(|name| self.takes(name)), false),
+            kind => (
+                name_of(kind).is_some_and(|name| self.takes(name))
+                    && self.selection.covers(event.namespace()),
+                false,
+            ),
         };
         let backlog = &self.writer.metrics().backlog;
         let is_admitted = is_wanted && (is_promised || self.has_room(bytes));

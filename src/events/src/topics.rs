@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use corqtt_codec::{Message, QoS};
+use corqtt_codec::{Message, QoS, namespace};
 use corqtt_port::bridge::{Event, Kind};
 use corqtt_port::inspect::{Refusal, Response};
 use corqtt_port::mailbox::Sender;
@@ -139,11 +139,15 @@ impl Topics<'_> {
             Kind::Connected { .. } => "connected",
             _ => "disconnected",
         };
-        let topic = format!(
+        let (own, client_id) = namespace::split_id(event.client_id);
+        let mut topic = format!(
             "$SYS/brokers/{}/clients/{}/{last}",
             json::node_of(event, &self.node),
-            level(event.client_id)
+            level(client_id)
         );
+        if let Some(own) = own {
+            topic = namespace::qualify(own, &topic);
+        }
         u16::try_from(topic.len()).ok()?;
         let mut payload = Vec::with_capacity(384);
         json::write(event, &self.node, Medium::Topic, &mut payload);

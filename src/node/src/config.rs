@@ -149,7 +149,7 @@ pub fn nothing() -> Restored {
 pub fn owner(config: &Config) -> impl Fn(&str) -> usize + Send + Sync + 'static {
     let hasher = NameHasher::new(config.hash_seed);
     let shards = u64::from(config.shards);
-    move |name: &str| (hasher.hash(name) % shards) as usize
+    move |name: &str| (hasher.shard_hash(name) % shards) as usize
 }
 
 fn capabilities(from: &settings::Capabilities) -> Capabilities {

@@ -21,6 +21,8 @@ use super::value::{Address, Secret};
 #[derive(Clone, Debug, PartialEq)]
 pub struct MqttBridgeSettings {
     pub name: String,
+    /// The bridge's local session sees the tenants' topics, and its rules name them, as `$tenants/NAME/TOPIC`.
+    pub sees_tenants: bool,
     /// At least one; the first is preferred.
     pub endpoints: Vec<Endpoint>,
     pub proxy: Option<Proxy>,

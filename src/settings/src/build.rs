@@ -13,6 +13,7 @@ mod listeners;
 mod logging;
 mod login;
 mod mqtt;
+mod sources;
 mod storage;
 
 use std::num::NonZeroUsize;
@@ -65,9 +66,11 @@ impl Builder<'_> {
         self.warn_of_unused();
         let node_name = self.node_name();
         let storage = self.storage(&node_name);
-        let auth = self.auth();
+        let mut auth = self.auth();
+        let mut sources = self.sources(&mut auth);
         let blocks = self.values.items("mqtt.listeners");
         let (listeners, of_listeners) = self.listeners(blocks, &auth);
+        self.sources_of_listeners(&mut sources, &listeners, &of_listeners);
         let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
         let access_warnings = self.access_warnings(&auth, &listeners);
@@ -161,6 +164,7 @@ impl Builder<'_> {
                 zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,
+                sources,
             }),
         }
     }

@@ -112,6 +112,15 @@ choices! {
 }
 
 choices! {
+    /// Which part of a verified client certificate's subject is the tenant.
+    pub CertificateTenant {
+        Off = "off",
+        Organization = "o",
+        OrganizationalUnit = "ou",
+    }
+}
+
+choices! {
     /// Where events are bridged to.
     pub BridgeWay {
         Off = "none" | "0",

@@ -4,9 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corqtt_codec::namespace;
 use url::Url;
 
 use super::choices::{BufferFull, EventName};
+use super::sources::EVERY_TENANT;
 use super::value::Secret;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,9 +45,16 @@ pub struct Selection {
     pub events: Vec<EventName>,
     /// Valid filters for `message.publish`; none selects every topic.
     pub topics: Vec<String>,
+    /// A tenant's name, or [`EVERY_TENANT`]. `None` selects the clients without one.
+    pub tenant: Option<String>,
 }
 
 impl Selection {
+    /// Whether the events of this namespace, or those outside all, are selected.
+    pub fn covers(&self, namespace: Option<&str>) -> bool {
+        let tenant = self.tenant.as_deref();
+        tenant == Some(EVERY_TENANT) || tenant == namespace.map(namespace::tenant)
+    }
     pub fn has_presence(&self) -> bool {
         self.events
             .iter()

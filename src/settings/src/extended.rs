@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use super::bridges::MqttBridgeSettings;
 use super::events::EventSettings;
+use super::sources::SourceSettings;
 use super::{Cidr, Limit, Settings, SettingsError, host_name, layers};
 use crate::command_line::Args;
 
@@ -37,6 +38,8 @@ pub struct ExtendedSettings {
     pub access_warnings: Vec<String>,
     /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
     pub stored_queues: StoredQueueLimits,
+    #[doc(hidden)]
+    pub sources: SourceSettings,
 }
 
 /// The limits of the queues of stored sessions.
@@ -107,6 +110,7 @@ impl From<Settings> for ExtendedSettings {
     fn from(base: Settings) -> Self {
         Self {
             stored_queues: StoredQueueLimits::of(&base, Limit::Derived),
+            sources: SourceSettings::single(&base.auth),
             events: EventSettings {
                 has_topics: false,
                 directory: base.storage.path.join("events"),

@@ -136,6 +136,7 @@ fn derived(settings: &Settings, key: &str) -> Option<Json> {
             let address = settings.http.as_ref().map(|http| http.address.to_string());
             json!(address.unwrap_or_else(|| "off".to_owned()))
         }
+        "auth.way" => json!(settings.auth.way.name()),
         "log.format" => json!(settings.log.format.name()),
         "storage-way" => json!(settings.storage.way.name()),
         "storage-path" => json!(settings.storage.path.display().to_string()),

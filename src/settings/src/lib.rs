@@ -31,6 +31,8 @@ mod quantity;
 pub mod reload;
 mod reloaded;
 pub mod side_file;
+#[doc(hidden)]
+pub mod sources;
 mod syntax;
 mod table;
 mod unusable;
@@ -62,9 +64,10 @@ pub use value::{Address, Cidr, Host, Level, Secret};
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
 
-pub use choices::{BufferFull, EventName};
+pub use choices::{BufferFull, CertificateTenant, EventName};
 pub use events::{EventSettings, Selection, WebhookSettings, without_secrets};
 pub(crate) use nearest::{nearest, typo_distance_max};
+pub use quantity::bytes as read_size;
 pub use reloaded::take_reloaded;
 pub(crate) use value::read_bool;
 

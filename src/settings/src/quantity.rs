@@ -73,7 +73,7 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
 }
 
 /// A size in bytes. With a unit above bytes (`1.1Ki`), a fraction of a byte is rounded up, as in Kubernetes.
-pub(super) fn bytes(text: &str) -> Option<u64> {
+pub fn bytes(text: &str) -> Option<u64> {
     let unit = unit(text);
     let amount = text[..text.len() - unit.len()].trim_end();
     let each: u128 = match unit.to_ascii_lowercase().as_str() {

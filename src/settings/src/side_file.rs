@@ -136,6 +136,12 @@ impl<'a> Block<'a> {
         self.pairs.iter().any(is_it)
     }
 
+    /// Whether `key` is written, even without a value, and has not been taken.
+    #[doc(hidden)]
+    pub fn has_key(&self, key: &str) -> bool {
+        self.pairs.iter().any(|(name, _)| name == key)
+    }
+
     /// Accepts all keys that were not taken, for a caller that needs only some.
     pub fn ignore_rest(&mut self) {
         self.pairs.clear();

@@ -5,9 +5,9 @@
 //! order of the documentation, and the rows of one YAML block must be adjacent.
 
 use super::choices::{
-    AuthSource, AuthWay, BridgeWay, BufferFull, CertificateUser, DISCOVERY_WAYS, Direction,
-    GroupStrategy, Leave, ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull,
-    Protocol, QueueFull, RAFT_IMPLS, RaftBootstrap, Runtime, StorageWay, TlsVersion,
+    AuthSource, AuthWay, BridgeWay, BufferFull, CertificateTenant, CertificateUser, DISCOVERY_WAYS,
+    Direction, GroupStrategy, Leave, ListenerKind, LogFormat, LogOutput, MinorityPublish,
+    OutboxFull, Protocol, QueueFull, RAFT_IMPLS, RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 use super::quantity;
 use super::value::{Dialect, Kind, Raw, Unit, Value};
@@ -241,6 +241,12 @@ pub(super) const ROWS: &[Row] = &[
     key("auth.certificate-user", Kind::Choice(CertificateUser::CHOICES), Is("off"),
         "a verified client certificate gives the user name and replaces the password: its common name, or its first DNS name"),
 
+    key("auth.certificate-tenant", Kind::Choice(CertificateTenant::CHOICES), Is("off"),
+        "a verified client certificate gives the tenant: the organization or the organizational unit of its subject"),
+    key("auth.sources[].name", Kind::Text, Derived("its datasource"),
+        "name of one of several sources, which are asked in order; sessions belong to it, and those made with auth.datasource to the name default"),
+    key("auth.sources[].datasource", Kind::Choice(AuthSource::CHOICES), Preset::None, "as auth.datasource"),
+    key("auth.sources[].conf-path", Kind::Path, Preset::None, "as auth.conf-path"),
     key("mqtt.tcp", Kind::Listen, Is(":1883"),
         "MQTT over TCP; if not named, 127.0.0.1:1883 without authentication, and :1883 (all interfaces) with it").flag("tcp"),
     key("mqtt.ws", Kind::Listen, Is(":1882"),
@@ -278,9 +284,12 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].max-connections", COUNT, Is("0"), "connections at once on this listener; 0 = only the global limit"),
     key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth-mode of the data source"),
         "what identifies a client on this listener; 0 allows everything here"),
+    key("mqtt.listeners[].sources", Kind::Texts, Derived("all of auth.sources"), "names of the auth sources that this listener asks, in order"),
+    key("mqtt.listeners[].tenant", Kind::Text, Preset::None, "tenant of every client of this listener"),
     key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here"),
 
     key("mqtt.bridges[].name", Kind::Text, Preset::None, "name of a bridge to another broker; bridges are added, changed and removed at SIGHUP"),
+    key("mqtt.bridges[].tenant", Kind::Text, Preset::None, "tenant whose topics the bridge carries; * lets its rules name $tenants/NAME/TOPIC"),
     key("mqtt.bridges[].address", Kind::Texts, Preset::None, "URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks"),
     key("mqtt.bridges[].proxy", Kind::Url, Preset::None, "HTTP proxy that the connection goes through, as http://[USER:PASSWORD@]HOST:PORT"),
     key("mqtt.bridges[].protocol", Kind::Choice(Protocol::CHOICES), Is("3.1.1"), "MQTT version towards the remote"),
@@ -480,6 +489,7 @@ pub(super) const ROWS: &[Row] = &[
     key("events.webhooks[].proxy", Kind::Url, Preset::None, "HTTP proxy that the requests go through, as http://[USER:PASSWORD@]HOST:PORT"),
     key("events.webhooks[].events", Kind::Texts, Is("client.connected, client.disconnected"),
         "the events that are sent; there are also session.subscribed, session.unsubscribed and message.publish"),
+    key("events.webhooks[].tenant", Kind::Text, Derived("the clients without a tenant"), "tenant whose events are sent; * sends those of all clients"),
     key("events.webhooks[].topics", Kind::Filters, Derived("every topic"), "the topics of message.publish"),
     key("events.webhooks[].secret-file", Kind::Path, Preset::None, "file with the secrets that sign each request, one per line: whsec_ and base64"),
     key("events.webhooks[].headers", Kind::SecretMap, Preset::None, "further headers of each request"),

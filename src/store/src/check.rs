@@ -71,7 +71,7 @@ pub(super) fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreada
         Table::Wills => drop(decode::<WillRow<'_>>(value)?.will()?),
         Table::Subscriptions => {
             let (_, filter) = rows::split_key(key)?;
-            TopicFilter::parse(rows::text(filter)?).map_err(|_| Unreadable)?;
+            TopicFilter::parse_qualified(rows::text(filter)?).map_err(|_| Unreadable)?;
             decode::<SubscriptionRow>(value)?.options()?;
         }
         Table::Queue => {

@@ -250,7 +250,7 @@ impl IdleStore<'_> {
             }
             let topic = &intent.message.topic;
             if let Some(stamp) = intent.retained
-                && intent.shards & shard_of(hasher.hash(topic), intent).bit() != 0
+                && intent.shards & shard_of(hasher.shard_hash(topic), intent).bit() != 0
                 && edit.newest_stamp(topic)? < Some(stamp)
             {
                 let message = intent.message.clone();
@@ -453,11 +453,11 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
     read_all(engine, Table::Subscriptions, &[], |key, value| {
         let (client_id, filter) = rows::split_key(key)?;
         let full = rows::text(filter)?;
-        let filter = TopicFilter::parse(full).map_err(|_| Unreadable)?;
+        let filter = TopicFilter::parse_qualified(full).map_err(|_| Unreadable)?;
         let row: SubscriptionRow = decode(value)?;
         let options = row.options()?;
         let id = (row.id != 0).then_some(row.id);
-        let hash = hasher.hash(client_id);
+        let hash = hasher.shard_hash(client_id);
         let shard_of = |intent: &IntentRecord| shard_of(hash, intent);
         let delivery = |intent: &IntentRecord, group| Delivery {
             qos: options.qos.min(intent.message.qos),
@@ -536,7 +536,7 @@ fn apply_forwarding_records(
     let mut kept = Vec::new();
     read_all(engine, Table::ForwardingRecords, &[], |key, value| {
         let mut record = peers::forwarding_record(key, value)?;
-        let (hash, before) = (hasher.hash(&record.client_id), record.late.len());
+        let (hash, before) = (hasher.shard_hash(&record.client_id), record.late.len());
         for (at, Replay { intent, plain, .. }) in all.iter_mut().enumerate() {
             if !(1..record.until).contains(&intent.index) {
                 continue;
@@ -546,7 +546,7 @@ fn apply_forwarding_records(
             let mut filters = record
                 .filters
                 .iter()
-                .flat_map(|filter| TopicFilter::parse(filter));
+                .flat_map(|filter| TopicFilter::parse_qualified(filter));
             if intent.index >= record.since
                 && is_pending_for(intent, &record.client_id, hash)
                 && filters.any(|filter| filter.matches(topic))

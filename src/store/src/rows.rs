@@ -195,7 +195,7 @@ impl<'a> MessageRow<'a> {
     }
 
     pub(crate) fn message(&self) -> Read<Message> {
-        let topic = TopicName::parse(self.topic).map_err(|_| Unreadable)?;
+        let topic = TopicName::parse_qualified(self.topic).map_err(|_| Unreadable)?;
         Ok(Message {
             topic: topic.as_str().into(),
             qos: qos(self.qos)?,

@@ -5,6 +5,7 @@ use corqtt_port::doubles::Dice;
 
 use super::disk::{Crash, Room};
 use super::overload::Crowd;
+use super::tenants::Neighbours;
 use super::world::World;
 use super::{copies, damage, paths};
 
@@ -136,6 +137,7 @@ impl Faults {
         let since_ms = world.now_ms;
         world.turn();
         self.crowd.turn(world);
+        Neighbours::turn(world)?;
         let now_ms = world.now_ms;
         for node in 0..world.nodes.len() {
             let gone_ms = if world.nodes[node].has_crashed() {
@@ -240,6 +242,7 @@ impl Faults {
     pub(super) fn heal(&mut self, world: &mut World) -> anyhow::Result<()> {
         log::info!("all is healed");
         self.planned.retain(|(at_ms, _)| *at_ms <= world.now_ms);
+        world.neighbours = None;
         world.network.mend();
         world.log.end_stalls();
         for number in 0..world.nodes.len() {

@@ -41,6 +41,7 @@ mod presence;
 mod process;
 mod script;
 mod surroundings;
+mod tenants;
 mod threads;
 mod trouble;
 mod world;
@@ -102,6 +103,9 @@ struct Options {
     /// as --keeping, with three copies of each store on disks that fail
     #[argh(switch)]
     copies: bool,
+    /// the clients are in a tenant, and clients of another use the same ids and topics; alone, or with --keeping or --copies
+    #[argh(switch)]
+    tenants: bool,
     /// true or false: clients go from node to node
     #[argh(option)]
     hops: Option<bool>,
@@ -151,7 +155,11 @@ impl Options {
                 "this scenario is written for {NODES} nodes; drop --nodes"
             ))
         } else {
-            Ok(Size { nodes, shards })
+            Ok(Size {
+                nodes,
+                shards,
+                has_tenants: self.tenants,
+            })
         }
     }
 
@@ -168,6 +176,7 @@ impl Options {
         words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
+        words.extend(self.tenants.then(|| "--tenants".to_owned()));
         if let Some(nodes) = self.nodes {
             words.extend(["--nodes".to_owned(), nodes.to_string()]);
         }

@@ -20,6 +20,7 @@ use super::disk::Crash;
 use super::drive::{Drive, STORAGE_PATH};
 use super::process::{Backing, Process, Start};
 use super::surroundings::Shared;
+use super::tenants::TENANTS;
 
 /// Simulated clocks start far in the future, so that the kernel timers that a shard sets never fire.
 const BEGAN_NS: u64 = 1 << 60;
@@ -153,17 +154,23 @@ impl Node {
         self.take_thread(now_ms);
         (self.starts, self.began_ms) = (self.starts + 1, now_ms);
         let mut settings = ExtendedSettings::from(self.shared.settings.clone());
-        let path = self.directory.join("clients");
-        let _ = std::fs::remove_file(&path);
-        settings.base.listeners = vec![ListenerSettings {
-            id: "unix".to_owned(),
-            socket: ListenerSocket::Unix(path),
-            is_named: true,
-            proxy_protocol_from: Vec::new(),
-            connections_max: None,
-            auth: None,
-            allowed_origins: Vec::new(),
-        }];
+        let listener = |name: &&str| {
+            let path = self.directory.join(name);
+            let _ = std::fs::remove_file(&path);
+            ListenerSettings {
+                id: (*name).to_owned(),
+                socket: ListenerSocket::Unix(path),
+                is_named: true,
+                proxy_protocol_from: Vec::new(),
+                connections_max: None,
+                auth: None,
+                allowed_origins: Vec::new(),
+            }
+        };
+        settings.base.listeners = TENANTS[..=usize::from(self.shared.has_tenants)]
+            .iter()
+            .map(listener)
+            .collect();
         settings.base.raft_dir.clone_from(&self.directory);
         let backing = match (&mut self.drive, &mut self.disk) {
             (Some(drive), _) => {
@@ -260,7 +267,15 @@ impl Node {
     }
 
     pub(super) fn connect(&self) -> std::io::Result<UnixStream> {
-        let stream = UnixStream::connect(self.directory.join("clients"))?;
+        self.connect_to(TENANTS[0])
+    }
+
+    pub(super) fn ban(&self, entry: &str) {
+        self.process.iter().for_each(|process| process.ban(entry));
+    }
+
+    pub(super) fn connect_to(&self, listener: &str) -> std::io::Result<UnixStream> {
+        let stream = UnixStream::connect(self.directory.join(listener))?;
         stream.set_nonblocking(true)?;
         Ok(stream)
     }

@@ -10,6 +10,7 @@ use corqtt_cluster::{
     Bootstrap, CoreExtensions, CoreSettings, Credentials, JoinPolicy, Proposer, StopMode,
 };
 use corqtt_node::cluster::{self, ClusterMailboxes};
+use corqtt_port::admin::{Ask, Query};
 use corqtt_port::auth::Anonymous;
 use corqtt_port::claims::LeaseGrant;
 use corqtt_port::doubles::Dice;
@@ -29,6 +30,7 @@ use super::consensus::Reach;
 use super::lock;
 use super::network::address;
 use super::surroundings::{GOSSIP_PORT, LINKS_PORT, Shared, SimulatedSurroundings};
+use super::tenants::TENANTS;
 use super::threads::Threads;
 
 /// The most turns that a shard takes in one step.
@@ -164,7 +166,10 @@ impl Process {
             .map(SimulatedStore::pagers)
             .unwrap_or_default();
         let mut restored = restored.into_iter();
-        let admission = Arc::new(Admission::new(&config));
+        let tenants = (0..).zip(TENANTS).filter(|_| start.shared.has_tenants);
+        let with_tenant =
+            |admission: Admission, (listener, name)| admission.with_listener_tenant(listener, name);
+        let admission = Arc::new(tenants.fold(Admission::new(&config), with_tenant));
         let clients = Arc::default();
         let mut shards = Vec::new();
         for (number, inbox) in (0..).zip(receivers) {
@@ -263,13 +268,21 @@ impl Process {
         self.writer.as_ref().is_some_and(|writer| writer.is_refused)
     }
 
-    /// Whether clients can connect.
+    /// Adds an entry to the list of bans, as the admin API does.
+    pub(super) fn ban(&self, entry: &str) {
+        for inbox in &self.inboxes {
+            let (ask, reply) = (Ask::Ban(entry.into()), mailbox::blocking().0);
+            inbox.push(ToShard::Admin(Query { id: 0, ask, reply }));
+        }
+    }
+
     pub(super) fn scrub(&self) {
         if let (Some(store), Some(threads)) = (&self.store, self.threads) {
             store.scrub(threads, self.proposer.replication().cloned());
         }
     }
 
+    /// Whether clients can connect.
     pub(super) const fn is_open(&self) -> bool {
         matches!(self.opening, Opening::Open)
     }

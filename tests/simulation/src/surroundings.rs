@@ -32,6 +32,7 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     /// The number of peers that each node has.
     pub(super) peers: usize,
+    pub(super) has_tenants: bool,
     /// The nodes' wall clocks differ by less than a tenth of a lease, as the manual requires.
     pub(super) clocks_agree: bool,
 }

@@ -19,6 +19,7 @@ use super::network::Network;
 use super::node::Node;
 use super::presence::Gossip;
 use super::surroundings::Shared;
+use super::tenants::{self, Neighbours};
 
 /// The default number of nodes, which the scripted scenarios are written for.
 pub(super) const NODES: usize = 3;
@@ -95,6 +96,7 @@ pub(super) struct Size {
     pub(super) nodes: usize,
     /// `None`: the seed draws one or two.
     pub(super) shards: Option<u8>,
+    pub(super) has_tenants: bool,
 }
 
 pub(super) struct World {
@@ -107,6 +109,9 @@ pub(super) struct World {
     gossip: Gossip,
     pub(super) open: BTreeMap<usize, Open>,
     pub(super) history: History,
+    /// From the tenants' creation to the healing.
+    pub(super) neighbours: Option<Neighbours>,
+    has_tenants: bool,
     directory: PathBuf,
 }
 
@@ -172,6 +177,7 @@ impl World {
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll(), size)?,
             peers: size.nodes - 1,
+            has_tenants: size.has_tenants,
             clocks_agree: roll().roll().is_multiple_of(2),
         };
         let mut history = History::default();
@@ -189,6 +195,8 @@ impl World {
             gossip,
             open: BTreeMap::new(),
             history,
+            neighbours: None,
+            has_tenants: size.has_tenants,
             directory,
         })
     }
@@ -206,6 +214,9 @@ impl World {
             self.turn_until(FOUNDED_MS, are_open),
             "no cluster was founded within {FOUNDED_MS} ms"
         );
+        if self.has_tenants {
+            tenants::create(self)?;
+        }
         Ok(())
     }
 

@@ -12,6 +12,8 @@
 
 use std::fmt::Write;
 
+use corqtt_codec::namespace;
+
 use super::{Login, LoginKey, Proof};
 
 const VERSION_1_PREFIX: &str = "\u{0}1";
@@ -88,7 +90,18 @@ impl<'a> Owner<'a> {
     /// client may take the session.
     #[must_use]
     pub fn key(&self, client_id: &'a str) -> Option<&'a str> {
-        self.login?.key.of(client_id, self.username)
+        // in a further auth source, a client id that is its own login is no longer enough
+        let source = self.username.and_then(namespace::source_part);
+        self.login?
+            .key
+            .of(source.unwrap_or(client_id), self.username)
+    }
+
+    /// The user name without its auth source.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name(&self) -> Option<&'a str> {
+        namespace::split_user(self.username).1
     }
 }
 

@@ -4,6 +4,7 @@
 //! An [`Action`] has the same bytes as in an [`Entry`]. Any other [`Kind`] follows the byte [`EXTENDED`]. The order and the
 //! types of fields and variants are a stored format.
 
+use corqtt_codec::namespace;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Entry};
@@ -115,6 +116,27 @@ impl<'a> Event<'a> {
             }
             _ => None,
         }
+    }
+
+    /// The namespace of the tenant that the event happened in. A back end's publish is in that of its topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn namespace(&self) -> Option<&'a str> {
+        match self.topic() {
+            Some(topic) => namespace::split_topic(topic).0,
+            None => namespace::split_id(self.client_id).0,
+        }
+    }
+
+    /// The event with its client id and topic as they are written inside its tenant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_written(mut self) -> Self {
+        self.client_id = namespace::split_id(self.client_id).1;
+        if let Kind::Action(Action::Publish(publish)) = &mut self.kind {
+            publish.topic = namespace::split_topic(publish.topic).1;
+        }
+        self
     }
 
     /// The topic of a publish.

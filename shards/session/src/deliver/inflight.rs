@@ -87,6 +87,10 @@ impl Step {
 }
 
 impl Flight {
+    #[inline]
+    pub(crate) fn size(&self) -> usize {
+        self.message.as_ref().map_or(0, Held::size)
+    }
     pub(crate) fn to_transferred(&self, id: PacketId) -> TransferredMessage {
         TransferredMessage {
             seq: self.seq,
@@ -148,6 +152,11 @@ impl Flight {
 }
 
 impl Session {
+    #[inline]
+    pub(crate) fn push_flight(&mut self, id: PacketId, flight: Flight) {
+        self.inflight_bytes += flight.size();
+        self.outbound.push(id, flight);
+    }
     /// Whether one more PUBLISH stays within `inflight_max` and the client's Receive Maximum `[MQTT5-3.3.4-9]
     /// [MQTT5-4.9.0-2]`.
     #[inline]
@@ -214,7 +223,7 @@ impl Session {
             seq: queued.seq,
             receipt: queued.receipt,
         };
-        self.outbound.push(id, flight);
+        self.push_flight(id, flight);
         self.next_packet_id = next_id(id);
         self.resend += 1;
         self.fresh += 1;
@@ -264,7 +273,7 @@ impl Session {
     /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
     #[inline]
     pub(super) fn begin(&mut self, id: PacketId, flight: Flight) {
-        self.outbound.push(id, flight);
+        self.push_flight(id, flight);
         self.unacked += 1;
         self.next_packet_id = next_id(id);
     }
@@ -382,6 +391,7 @@ impl Session {
             let settled = self.handle_pubrec(id, ReasonCode::SUCCESS, out, drops);
             debug_assert!(settled.is_ok(), "a QoS 2 message that is in flight");
         } else {
+            self.inflight_bytes -= message.size();
             self.outbound.remove(id);
             self.note_dequeued(seq);
         }
@@ -443,6 +453,7 @@ impl Session {
     #[inline]
     fn finish_at(&mut self, position: usize) -> Option<Receipt> {
         let flight = self.outbound.if_used()?.remove_at(position)?;
+        self.inflight_bytes -= flight.size();
         if flight.step.counts() {
             self.unacked -= 1;
         }
@@ -469,6 +480,7 @@ impl Session {
                     self.finish(id);
                     return Ok(());
                 }
+                self.inflight_bytes -= flight.size();
                 flight.message = None;
                 flight.extra = Extra::default();
                 let seq = flight.seq;

@@ -10,6 +10,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         maximum: per_ip,
     });
     Admission {
+        tenants: Tenants::default(),
         bans: BanTable::default(),
         connections: ConnectionLimit::new(connections),
         listeners: listeners.iter().map(limit).collect(),

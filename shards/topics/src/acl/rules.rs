@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A set of rules, compiled to find the one that decides.
 
+use corqtt_codec::namespace::ALL_TENANTS;
+
 use super::Action;
 use super::rule::{Names, Permission, Relation, Rule, fits_a_level};
 
@@ -81,6 +83,17 @@ impl Rules {
                 true => rule.substituted(names),
             });
         Some(Self::new(rules, self.matching))
+    }
+
+    pub(super) fn grants_tenants(&self) -> bool {
+        let level = ALL_TENANTS.trim_end_matches('/').as_bytes();
+        let first = self.rules.partition_point(|rule| rule.prefix() < level);
+        self.rules[first..]
+            .iter()
+            .take_while(|rule| rule.prefix().starts_with(level))
+            .any(|rule| {
+                rule.permission() != Permission::Deny && rule.filter().starts_with(ALL_TENANTS)
+            })
     }
 
     /// The rule that decides, among those that cover a topic or a filter.

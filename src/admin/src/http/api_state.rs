@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use corqtt_events as events;
 use corqtt_port::mailbox::Sender;
-use corqtt_shards::Probe;
+use corqtt_shards::tenants::Tenants;
+use corqtt_shards::{Admission, Probe};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
@@ -36,6 +37,9 @@ pub struct ApiState {
     pub(super) resending: Mutex<()>,
     pub(super) rebalancer: Rebalancer,
     pub(super) drain_timeout: Duration,
+    admission: Option<Arc<Admission>>,
+    /// One of these is held while a tenant is changed.
+    pub(super) changing_tenant: [Mutex<()>; 32],
 }
 
 impl ApiState {
@@ -57,6 +61,8 @@ impl ApiState {
             rebalancer: Rebalancer::default(),
             events,
             drain_timeout: Duration::ZERO,
+            admission: None,
+            changing_tenant: Default::default(),
         }
     }
 
@@ -64,6 +70,16 @@ impl ApiState {
     pub const fn with_drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self
+    }
+
+    #[must_use]
+    pub fn with_tenants(mut self, admission: Arc<Admission>) -> Self {
+        self.admission = Some(admission);
+        self
+    }
+
+    pub(super) fn tenants(&self) -> Option<&Tenants> {
+        self.admission.as_deref().map(Admission::tenants)
     }
 }
 

@@ -15,6 +15,7 @@ use utoipa_axum::routes;
 
 use super::error::Failure;
 use super::extract::{JsonBody, Params, PathParts};
+use super::scope::{Scoped, check_name, enter};
 use super::sources::Sources;
 
 type Shared = State<Arc<Sources>>;
@@ -43,6 +44,8 @@ struct AuthSourceInfo {
 struct MqttUser {
     username: String,
     allow: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
 }
 
 #[derive(Default, Deserialize, ToSchema)]
@@ -55,6 +58,8 @@ struct MqttUserChange {
     allow: Option<bool>,
     /// `false` hashes a password that has the form of a hash, too.
     hashed: Option<bool>,
+    /// If absent, the user's tenant stays. An empty one removes it.
+    tenant: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -132,6 +137,16 @@ fn check_text(field: &str, text: &str) -> Result<(), Failure> {
 
 async fn edit(sources: &Sources, key: &str, edit: Edit) -> Result<(), Failure> {
     check_text("username", key)?;
+    if let Edit::PutUser {
+        tenant: Some(name), ..
+    }
+    | Edit::UpdateUser {
+        tenant: Some(name), ..
+    } = &edit
+        && !name.is_empty()
+    {
+        check_name(name)?;
+    }
     Ok(admin(sources)?
         .clone()
         .edit(key.to_owned(), edit, sources.cluster.clone())
@@ -173,23 +188,33 @@ async fn source(State(sources): Shared) -> Json<AuthSourceInfo> {
     })
 }
 
-/// All users, without passwords.
-#[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", responses((status = OK, body = Vec<MqttUser>)))]
-async fn users(State(sources): Shared) -> Answer<Vec<MqttUser>> {
+/// All users, or those of one tenant, without passwords.
+#[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", params(Scoped), responses((status = OK, body = Vec<MqttUser>)))]
+async fn users(Scoped(sources): Scoped) -> Answer<Vec<MqttUser>> {
     let mut users = admin(&sources)?.users().await?;
+    users.retain(|(.., of)| {
+        sources
+            .scope
+            .tenant()
+            .is_none_or(|name| of.as_deref() == Some(name))
+    });
     users.sort_unstable();
     Ok(Json(
         users
             .into_iter()
-            .map(|(username, allow)| MqttUser { username, allow })
+            .map(|(username, allow, tenant)| MqttUser {
+                username,
+                allow,
+                tenant,
+            })
             .collect(),
     ))
 }
 
 /// Adds or replaces a user.
-#[utoipa::path(post, path = "/api/v1/auth/users", tag = "auth", request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
+#[utoipa::path(post, path = "/api/v1/auth/users", tag = "auth", params(Scoped), request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
 async fn put_user(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     JsonBody(user): JsonBody<MqttUserChange>,
 ) -> Answer<MqttUserName> {
     if user.username.is_empty() {
@@ -199,7 +224,22 @@ async fn put_user(
         stored_form(&sources, &user).await?,
         user.allow.unwrap_or(false),
     );
-    edit(&sources, &user.username, Edit::PutUser { password, allow }).await?;
+    let tenant = match sources.scope.tenant() {
+        Some(name) => {
+            enter(sources.clone(), user.tenant.as_deref()).map(|_| Some(name.to_owned()))?
+        }
+        None => user.tenant,
+    };
+    edit(
+        &sources,
+        &user.username,
+        Edit::PutUser {
+            password,
+            allow,
+            tenant,
+        },
+    )
+    .await?;
     log::info!(username = user.username.as_str(), allow = allow; "MQTT user stored");
     Ok(Json(MqttUserName {
         username: user.username,
@@ -223,6 +263,7 @@ async fn update_user(
         Edit::UpdateUser {
             password,
             allow: change.allow,
+            tenant: change.tenant,
         },
     )
     .await?;

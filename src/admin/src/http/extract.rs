@@ -29,7 +29,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     }
 }
 
-fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+pub(crate) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     // Windows editors put a byte order mark before the file that `curl -d @FILE` sends.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let mut fields: Map<String, Value> = serde_json::from_slice(body)

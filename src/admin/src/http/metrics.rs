@@ -6,6 +6,7 @@
 
 mod events;
 pub(super) mod mqtt_bridges;
+pub(super) mod tenants;
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -25,6 +25,7 @@ mod permissions;
 pub(crate) mod problems;
 mod rebalancer;
 mod scan_cache;
+mod scope;
 mod serve;
 mod sources;
 mod trace_table;
@@ -53,7 +54,7 @@ pub use login::command::{first_admin_file, main as dashboard_command};
 pub use login::{Login, LoginTask};
 pub use metrics::Maxima;
 pub(crate) use serve::serve;
-pub(crate) use sources::Sources;
+pub(crate) use sources::{NodeSources, Sources};
 
 fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()

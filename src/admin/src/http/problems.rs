@@ -90,7 +90,7 @@ impl Report<'_> {
 
 pub(crate) async fn collect(sources: &Sources) -> Vec<NodeProblem> {
     // without `..`, so that a new source does not compile until it is a part or is known to have no state
-    let Sources {
+    let super::NodeSources {
         queries,
         store,
         cluster,
@@ -109,7 +109,7 @@ pub(crate) async fn collect(sources: &Sources) -> Vec<NodeProblem> {
         settings: _,
         maxima: _,
         login: _,
-    } = sources;
+    } = &**sources;
     let bridges = sources.bridge_reports().await;
     let process = Process {
         log_lines_dropped: log_lines_dropped(),

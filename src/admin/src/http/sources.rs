@@ -2,6 +2,7 @@
 //! The state that all handlers share.
 
 use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -21,10 +22,25 @@ use super::login::Login;
 use super::login::routes::LoginState;
 use super::losses::Losses;
 use super::metrics::Maxima;
+use super::scope::Scope;
 use crate::shard_queries::ShardQueries;
 
-/// Where handlers get their data.
+/// Where handlers get their data, and the tenant that their request names.
 pub(crate) struct Sources {
+    node: Arc<NodeSources>,
+    pub(crate) scope: Scope,
+}
+
+impl Deref for Sources {
+    type Target = NodeSources;
+
+    fn deref(&self) -> &NodeSources {
+        &self.node
+    }
+}
+
+/// What all requests share.
+pub(crate) struct NodeSources {
     pub(crate) queries: Arc<ShardQueries>,
     /// The setting `dashboard-enable`.
     pub(crate) has_dashboard: bool,
@@ -55,6 +71,19 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
+    pub(crate) fn new(node: NodeSources) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::new(node),
+            scope: Scope::default(),
+        })
+    }
+
+    pub(crate) fn within(&self, scope: Scope) -> Arc<Self> {
+        Arc::new(Self {
+            node: self.node.clone(),
+            scope,
+        })
+    }
     pub(crate) async fn bridge_reports(&self) -> Vec<BridgeReport> {
         match &self.mqtt_bridges {
             Some(bridges) => bridges.reports().await,

@@ -18,7 +18,7 @@ use crate::shard_queries::Phase;
 use crate::shard_queries::tests::{Rig, run};
 
 pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
-    Arc::new(Sources {
+    Sources::new(NodeSources {
         queries: rig.queries.clone(),
         has_dashboard: true,
         history: Arc::default(),

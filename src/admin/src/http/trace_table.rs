@@ -18,6 +18,9 @@ const KEPT_MS: u64 = 24 * 3_600_000;
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TraceOrder {
+    /// By default, the clients without a tenant are traced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<String>,
     pub(super) client_id: Option<String>,
     pub(super) username: Option<String>,
     /// An IP address, or a range such as `10.1.0.0/16`.
@@ -34,6 +37,7 @@ pub(crate) struct TraceOrder {
 impl Default for TraceOrder {
     fn default() -> Self {
         Self {
+            tenant: None,
             client_id: None,
             username: None,
             address: None,
@@ -50,6 +54,9 @@ impl Default for TraceOrder {
 pub(crate) struct TraceSpec {
     pub(super) id: String,
     pub(super) order: TraceOrder,
+    /// Of the order's tenant.
+    #[serde(default)]
+    pub(super) namespace: Option<String>,
     pub(super) started_by: String,
     pub(super) started_at_ms: u64,
 }

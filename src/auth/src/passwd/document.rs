@@ -19,6 +19,8 @@ pub(crate) struct User {
     pub(crate) password: Option<String>,
     pub(crate) allow: Option<bool>,
     pub(crate) acl: Vec<(String, i64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tenant: Option<String>,
 }
 
 impl User {
@@ -30,13 +32,14 @@ impl User {
         Self {
             password: entry.take("password").text(),
             allow: entry.take("allow").bool(),
+            tenant: read_tenant(&mut entry),
             acl: entry.take("acl").entries().into_iter().map(rule).collect(),
         }
     }
 
     /// False for a key that only has rules, such as a client id.
     pub(super) const fn is_account(&self) -> bool {
-        self.password.is_some() || self.allow.is_some()
+        self.password.is_some() || self.allow.is_some() || self.tenant.is_some()
     }
 
     /// An empty entry is no user.
@@ -58,6 +61,11 @@ impl User {
                 .map(|stored| format!("{indent}  password: {}", Value::from(stored))),
         );
         lines.extend(self.allow.map(|allow| format!("{indent}  allow: {allow}")));
+        lines.extend(
+            self.tenant
+                .as_deref()
+                .map(|name| format!("{indent}  tenant: {}", Value::from(name))),
+        );
         lines.extend((!self.acl.is_empty()).then(|| format!("{indent}  acl:")));
         let rule = |(filter, access): &(String, i64)| {
             format!("{indent}    {}: {access}", Value::from(filter.as_str()))
@@ -65,6 +73,14 @@ impl User {
         lines.extend(self.acl.iter().map(rule));
         lines
     }
+}
+
+/// A `tenant` without a value is an empty name, which refuses the user. Taken as absent, it would admit the user outside.
+pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
+    let is_written = user.has_key("tenant");
+    user.take("tenant")
+        .text()
+        .or_else(|| is_written.then(String::new))
 }
 
 /// A users file, parsed.

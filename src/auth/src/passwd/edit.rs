@@ -10,7 +10,7 @@ use corqtt_settings::side_file::{self, Comments};
 
 use super::document::{Document, User};
 use super::{directory_of, lock, replace};
-use crate::edit::{Edit, EditError};
+use crate::edit::{Edit, EditError, Listed};
 
 /// What a file has under a key; `None` if it has nothing.
 pub(crate) type Entry = Option<User>;
@@ -26,11 +26,17 @@ fn unsupported(error: &anyhow::Error) -> EditError {
     EditError::Unsupported(format!("{error:#}"))
 }
 
-pub(crate) fn users(path: &Path) -> Result<Vec<(String, bool)>, EditError> {
+pub(crate) fn users(path: &Path) -> Result<Vec<Listed>, EditError> {
     let document = read(path).map_err(|error| unsupported(&error))?;
     let users = document.users().filter(|(_, user)| user.is_account());
     Ok(users
-        .map(|(name, user)| (name.to_owned(), user.allow.unwrap_or(true)))
+        .map(|(name, user)| {
+            (
+                name.to_owned(),
+                user.allow.unwrap_or(true),
+                user.tenant.clone(),
+            )
+        })
         .collect())
 }
 
@@ -76,14 +82,17 @@ pub(crate) fn edit(path: &Path, key: &str, edit: Edit) -> Result<(), EditError> 
 /// The entry of `key` and the text of the file after `edit`.
 fn apply(document: &Document, key: &str, edit: Edit) -> Result<(Entry, String), EditError> {
     let mut user = document.user(key).cloned().unwrap_or_default();
+    if let Some(tenant) = edit.new_tenant() {
+        user.tenant = tenant.map(str::to_owned);
+    }
     match edit {
-        Edit::PutUser { password, allow } => {
-            (user.password, user.allow) = (Some(password), Some(allow))
-        }
+        Edit::PutUser {
+            password, allow, ..
+        } => (user.password, user.allow) = (Some(password), Some(allow)),
         Edit::UpdateUser { .. } if !user.is_account() => return Err(EditError::Unknown),
-        Edit::UpdateUser { password, allow } => {
-            (user.password, user.allow) = (password.or(user.password), allow.or(user.allow))
-        }
+        Edit::UpdateUser {
+            password, allow, ..
+        } => (user.password, user.allow) = (password.or(user.password), allow.or(user.allow)),
         Edit::DeleteUser => user = User::default(),
         Edit::UpdateRule { filter, .. } if user.acl.iter().all(|(other, _)| *other != filter) => {
             return Err(EditError::Unknown);

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::{Policy, names};
 use crate::directory::Purpose;
-use crate::edit::{Edit, EditError};
+use crate::edit::{Edit, EditError, Listed};
 use crate::password::Scheme;
 use crate::refusal::Refusal;
 use crate::source::{Account, Editable, Logins, Lookup};
@@ -20,7 +20,7 @@ pub(crate) type Reply<T> = oneshot::Sender<Result<T, EditError>>;
 pub(crate) enum Request {
     /// Fails if the source cannot be changed.
     Scheme(Reply<Scheme>),
-    Users(Reply<Vec<(String, bool)>>),
+    Users(Reply<Vec<Listed>>),
     Rules(String, Reply<Vec<(String, i64)>>),
     CommonRules(Reply<Vec<(String, i64)>>),
     Place(Reply<String>),
@@ -106,6 +106,14 @@ impl Policy {
     }
 
     async fn edit(&self, key: &str, edit: &Edit) -> Result<(), EditError> {
+        if let Logins::Stored(accounts) = self.file.source.logins()
+            && edit.tenant().is_some()
+            && !accounts.has_tenants()
+        {
+            let why =
+                "this source has no tenants; set tenant-field or auth.tenant-column in its file";
+            return Err(EditError::Unsupported(why.to_owned()));
+        }
         let exists = self.with_server(|server| server.edit(key, edit)).await?;
         exists.then_some(()).ok_or(EditError::Unknown)
     }

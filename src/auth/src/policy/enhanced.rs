@@ -4,6 +4,7 @@
 //! A user who cannot log in gets a challenge like any other, and fails at the proof.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corqtt_codec::ReasonCode;
@@ -12,6 +13,7 @@ use corqtt_port::auth::{Identity, LoginKey, Proof, Verdict};
 use lru::LruCache;
 
 use super::{Policy, name, with_user};
+use crate::chain::in_tenant;
 use crate::directory::Purpose;
 use crate::fingerprint::{self, Fingerprint};
 use crate::password::{Salted, Scheme, Stored};
@@ -152,7 +154,22 @@ impl Policy {
             .await?;
         grant.username.clone_from(&client.username);
         grant.data = signature.into_bytes().into();
-        Ok(Verdict::Grant(grant))
+        Ok(Verdict::Grant(in_tenant(
+            grant,
+            account.value.tenant().map_err(Refusal::revoked)?,
+        )))
+    }
+
+    /// The user of the connection's exchange, or of the message that begins one.
+    pub(super) fn scram_user(
+        &self,
+        connection: Connection,
+        message: Option<&[u8]>,
+    ) -> Option<Arc<str>> {
+        match self.common.exchanges.borrow().0.peek(&connection) {
+            Some((exchange, _)) => Some(exchange.user.clone()),
+            None => Some(ClientFirst::parse(message?).ok()?.user),
+        }
     }
 
     fn scram_accounts(&self) -> Result<&dyn Accounts, Refusal> {

@@ -1,17 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The `auth` setting of each listener.
+//! The `auth`, `sources` and `tenant` of each listener.
 
 use std::sync::Arc;
 
-use corqtt_settings::{AuthWay, Settings};
+use corqtt_settings::{AuthWay, ExtendedSettings};
 use corqtt_shards::Listener;
 
-/// By a listener's place in the shards' configuration. `None`: the `auth-mode` of the source's file applies.
+#[derive(Debug)]
+struct Own {
+    /// `None`: the `auth-mode` of the source's file applies.
+    auth: Option<AuthWay>,
+    sources: Option<Vec<usize>>,
+    tenant: Option<String>,
+}
+
+/// By a listener's place in the shards' configuration.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listeners(Arc<[Option<AuthWay>]>);
+pub(crate) struct Listeners(Arc<[Own]>);
 
 impl Listeners {
-    pub(crate) fn new(settings: &Settings, bound: &[Listener]) -> Self {
+    pub(crate) fn new(settings: &ExtendedSettings, bound: &[Listener]) -> Self {
         let default = Some(settings.auth.way).filter(|way| *way == AuthWay::Anonymous);
         let auth = |bound: &Listener| {
             let named = settings
@@ -20,7 +28,21 @@ impl Listeners {
                 .find(|named| named.id == bound.id)?;
             named.auth.or(default)
         };
-        Self(bound.iter().map(auth).collect())
+        let own = |bound: &Listener| Own {
+            auth: auth(bound),
+            sources: settings.sources.of_listeners.get(&bound.id).cloned(),
+            tenant: settings.sources.tenants.get(&bound.id).cloned(),
+        };
+        Self(bound.iter().map(own).collect())
+    }
+
+    /// The indexes of the sources that the listener asks; `None`: all.
+    pub(crate) fn sources(&self, listener: Option<u16>) -> Option<&[usize]> {
+        self.0.get(usize::from(listener?))?.sources.as_deref()
+    }
+
+    pub(crate) fn tenant(&self, listener: Option<u16>) -> Option<&str> {
+        self.0.get(usize::from(listener?))?.tenant.as_deref()
     }
 
     /// Whether the listener allows everything.
@@ -29,6 +51,6 @@ impl Listeners {
     }
 
     pub(super) fn auth(&self, listener: Option<u16>) -> Option<AuthWay> {
-        *self.0.get(usize::from(listener?))?
+        self.0.get(usize::from(listener?))?.auth
     }
 }

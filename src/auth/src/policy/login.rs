@@ -7,6 +7,7 @@ use corqtt_port::auth::{Grant, Identity, LoginKey, Proof, Verdict};
 
 use super::{Policy, key_of, name, with_user};
 use crate::certificate;
+use crate::chain::in_tenant;
 use crate::directory::Purpose;
 use crate::pool::Flow;
 use crate::refusal::Refusal;
@@ -32,7 +33,8 @@ impl Policy {
             .await?;
         let mut grant = self.grant(client, key, proof, age).await?;
         grant.username.clone_from(&client.username);
-        Ok(Some(Verdict::Grant(grant)))
+        let tenant = self.account_tenant(client, key, Purpose::Login).await?;
+        Ok(Some(Verdict::Grant(in_tenant(grant, tenant.as_deref()))))
     }
 
     pub(super) async fn admit(
@@ -47,7 +49,11 @@ impl Policy {
                 self.admit_unchecked(client, logins, password).await?
             }
             _ if self.is_whitelisted(client, Refusal::login)? => {
-                self.grant(client, key, Proof::List, None).await?
+                let tenant = self.account_tenant(client, key, Purpose::Login).await?;
+                in_tenant(
+                    self.grant(client, key, Proof::List, None).await?,
+                    tenant.as_deref(),
+                )
             }
             _ if self.is_anonymous(client, key, sent).await? => {
                 self.grant(client, LoginKey::None, Proof::Unchecked, None)
@@ -63,8 +69,12 @@ impl Policy {
                     password,
                     client,
                 };
-                self.directory.check_login(service, &attempt).await?;
-                self.grant(client, key, Proof::Password, None).await?
+                let account = self.directory.check_login(service, &attempt).await?;
+                let tenant = account.tenant().map_err(Refusal::revoked)?;
+                in_tenant(
+                    self.grant(client, key, Proof::Password, None).await?,
+                    tenant,
+                )
             }
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
         };
@@ -72,7 +82,7 @@ impl Policy {
     }
 
     /// Whether `allow-anonymous` admits the client.
-    async fn is_anonymous(
+    pub(super) async fn is_anonymous(
         &self,
         client: &Identity,
         key: LoginKey,
@@ -128,14 +138,15 @@ impl Policy {
             .run(flow, self.file.timeout, verify)
             .await??;
         let rules = self.common.rules.borrow_mut().intern(token.rules);
-        Ok(Box::new(Grant {
+        let grant = Grant {
             username: None,
             key,
             proof: Proof::Token,
             lease: self.token_permissions(client, rules),
             expires_in: Some(token.expires_in),
             data: Box::default(),
-        }))
+        };
+        Ok(in_tenant(Box::new(grant), token.tenant.as_deref()))
     }
 
     /// Whether the list admits the client without a password.

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use corqtt_cluster::Proposer;
-use corqtt_port::auth::{Grant, Identity, LoginKey, Permissions, Proof, Verdict};
+use corqtt_codec::namespace;
+use corqtt_port::auth::{Grant, Identity, LoginKey, Owner, Permissions, Proof, Verdict};
 use corqtt_settings::CertificateUser;
 
 use super::Policy;
@@ -13,46 +14,57 @@ use crate::refusal::Refusal;
 use crate::source::{Account, Logins};
 
 impl Policy {
-    /// Answers [`corqtt_port::auth::Auth::ask_owner_deleted`].
-    pub(crate) async fn judge_owner(
-        &self,
-        owner: &Identity,
-        cluster: Option<&Proposer>,
-    ) -> Result<Verdict, Refusal> {
-        let exists = || Refusal::revoked("its client id belongs to another user");
-        // an HTTP service and a token cannot say that a user does not exist
+    /// An HTTP service and a token cannot say that a user does not exist.
+    pub(crate) async fn is_deleted(&self, name: &str) -> Result<bool, Refusal> {
         let Logins::Stored(accounts) = self.file.source.logins() else {
-            return Err(exists());
+            return Ok(false);
         };
-        let key = self.account_of(owner, cluster).ok_or_else(exists)?;
         let account = self
             .directory
-            .account(accounts, &key, Purpose::Owner)
+            .account(accounts, name, Purpose::Owner)
             .await?;
-        if !matches!(account.value, Account::Unknown | Account::Alias(_)) {
-            return Err(exists());
-        }
-        Ok(Verdict::Grant(Box::new(Grant {
+        Ok(matches!(
+            account.value,
+            Account::Unknown | Account::Alias(_)
+        ))
+    }
+
+    pub(crate) fn grant_of_deleted(key: Arc<str>) -> Verdict {
+        Verdict::Grant(Box::new(Grant {
             username: Some(key),
             key: LoginKey::Username,
             proof: Proof::Password,
             lease: Permissions::default(),
             expires_in: None,
             data: Box::default(),
-        })))
+        }))
     }
 
-    /// The owner's login key, if the owner needs an account. A certificate and the list admit users who have none.
-    fn account_of(&self, owner: &Identity, cluster: Option<&Proposer>) -> Option<Arc<str>> {
+    /// The owner's login key, and whether the owner needs an account. A certificate and the list admit users who have none.
+    pub(crate) fn key_of_owner(
+        &self,
+        owner: &Identity,
+        cluster: Option<&Proposer>,
+    ) -> Option<(Arc<str>, bool)> {
         if let Some(login) = owner.login {
-            let key = login.key.of(&owner.client_id, owner.username.as_deref())?;
-            return (login.proof == Proof::Password).then(|| key.into());
+            let known = Owner {
+                username: owner.username.as_deref(),
+                login: owner.login,
+            };
+            return Some((
+                known.key(&owner.client_id)?.into(),
+                login.proof == Proof::Password,
+            ));
         }
         // Of a session on another node only the key is known. If it is still connected, its renewal ends it without its will.
         let (row, _) = cluster?.client(&owner.client_id);
         let key = row.filter(|row| row.connected.is_none())?.user?;
+        let (client_id, name) = (
+            namespace::split_id(&owner.client_id).1,
+            namespace::split_user(Some(&key)).1,
+        );
         let needs_account = self.common.certificate_user == CertificateUser::Off
-            && !self.list.may_admit(&owner.client_id, &key);
-        needs_account.then(|| key.as_str().into())
+            && !self.list.may_admit(client_id, name.unwrap_or_default());
+        Some((key.as_str().into(), needs_account))
     }
 }

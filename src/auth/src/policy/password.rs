@@ -6,12 +6,12 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use corqtt_port::auth::{Grant, Identity, LoginKey, Proof};
 
 use super::{Policy, name};
 use crate::cache::Aged;
+use crate::chain::in_tenant;
 use crate::directory::Purpose;
 use crate::password::{Salted, Stored};
 use crate::pool::Flow;
@@ -29,17 +29,24 @@ impl Policy {
     ) -> Result<Box<Grant>, Refusal> {
         let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
         let is_renamed = matches!(client, Cow::Owned(_));
-        let mut grant = if is_renamed && self.is_whitelisted(&client, Refusal::login)? {
-            self.grant(&client, key, Proof::List, None).await?
+        let (proof, account) = if is_renamed && self.is_whitelisted(&client, Refusal::login)? {
+            (Proof::List, account)
         } else {
-            let checking = self.check_password(accounts, &client, key, account, password);
-            let age = checking.await?;
-            self.grant(&client, key, Proof::Password, Some(age)).await?
+            (
+                Proof::Password,
+                self.check_password(accounts, &client, key, account, password)
+                    .await?,
+            )
         };
+        let age = Some(account.age).filter(|_| proof == Proof::Password);
+        let mut grant = self.grant(&client, key, proof, age).await?;
         if is_renamed {
             grant.username.clone_from(&client.username);
         }
-        Ok(grant)
+        Ok(in_tenant(
+            grant,
+            account.value.tenant().map_err(Refusal::revoked)?,
+        ))
     }
 
     /// The client's account, and the client with its login key as the source spells it.
@@ -66,7 +73,7 @@ impl Policy {
         Ok((Cow::Owned(client), account))
     }
 
-    /// Returns the age of the account that the password matches.
+    /// Returns the account that the password matches.
     async fn check_password(
         &self,
         accounts: &dyn Accounts,
@@ -74,11 +81,11 @@ impl Policy {
         key: LoginKey,
         first: Aged<Account>,
         password: &[u8],
-    ) -> Result<Duration, Refusal> {
+    ) -> Result<Aged<Account>, Refusal> {
         let key = name(key, client);
         let flow = Flow::new(&client.remote, key);
         let Err(cause) = self.verify(accounts, &first.value, password, flow).await? else {
-            return Ok(first.age);
+            return Ok(first);
         };
         // A changed password works after `negative-ttl`. Also, the source is now asked as often about an existing user as
         // about an unknown one, so the time of a refusal does not tell them apart.
@@ -90,7 +97,7 @@ impl Policy {
                 .await?;
             if second.value != first.value {
                 let verified = self.verify(accounts, &second.value, password, flow).await?;
-                return verified.map(|()| second.age).map_err(Refusal::login);
+                return verified.map(|()| second).map_err(Refusal::login);
             }
         }
         Err(Refusal::login(cause))

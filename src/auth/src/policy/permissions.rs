@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corqtt_port::auth::{Identity, LoginKey, Permissions, Proof};
 use corqtt_settings::AuthWay;
-use corqtt_topics::acl::{Acl, Action, Rules};
+use corqtt_topics::acl::{Acl, Action, Matching, Permission, Rule, Rules};
 
 use super::{Policy, key_of, name, names};
 use crate::directory::Purpose;
@@ -32,7 +32,8 @@ impl Policy {
 
     pub(super) async fn judge_will(&self, client: &Identity, topic: &str) -> Result<(), Refusal> {
         // the token is gone, and allowed this topic at CONNECT
-        let of_token = || Arc::new(Rules::allow_all());
+        let all = ["#", "$tenants/#"].map(|filter| Rule::new(filter, Permission::ReadWrite));
+        let of_token = || Arc::new(Rules::new(all, Matching::Longest));
         let Some(acl) = self
             .current_permissions(client, Purpose::Will, of_token)
             .await?
@@ -107,7 +108,7 @@ impl Policy {
             // a certificate needs no account, and proves its own spelling of the name only
             _ if proof == Proof::Certificate => Ok((Cow::Borrowed(client), Some(account.age))),
             Account::Unknown | Account::Alias(_) => Err(refuse("the user was deleted".to_owned())),
-            Account::Allowed(_) => Ok((found, Some(account.age))),
+            Account::Allowed(_) | Account::InTenant(_) => Ok((found, Some(account.age))),
         }
     }
 

@@ -103,6 +103,7 @@ mod tests {
     fn entry(text: &str) -> Entry {
         let mut words = text.split_whitespace().map(str::to_owned);
         Some(User {
+            tenant: None,
             password: Some(words.next()?),
             allow: None,
             acl: words.map(|filter| (filter, 3)).collect(),

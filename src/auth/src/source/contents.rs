@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use corqtt_codec::namespace;
 use corqtt_settings::side_file::Field;
 use corqtt_topics::acl::{Permission, Rule};
 
 use super::Account;
 use crate::file_rules::{Warnings, read_rules};
-use crate::passwd::document::User;
+use crate::passwd::document::{User, read_tenant};
 use crate::password::{Scheme, Stored};
 
 /// The contents of the files, before the rules are compiled.
@@ -36,10 +37,31 @@ impl Contents {
     }
 
     pub(super) fn read_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme, file: &Path) {
-        let mut user = user.block();
+        let (line, mut user) = (user.line(), user.block());
         let (password, allow) = (user.take("password").text(), user.take("allow").bool());
         let rules = read_rules(user.take("acl"), file, &mut self.warnings);
-        self.add_user(name, password.as_deref(), allow, rules, scheme);
+        let tenant = read_tenant(&mut user);
+        if tenant
+            .as_deref()
+            .is_some_and(|name| !namespace::is_name(name))
+        {
+            self.warnings.add(
+                file,
+                line,
+                format!(
+                    "the tenant of {name:?} is not valid, so this user is refused; {}",
+                    namespace::NAME_RULE
+                ),
+            );
+        }
+        self.add_user(
+            name,
+            password.as_deref(),
+            allow,
+            tenant.as_deref(),
+            rules,
+            scheme,
+        );
     }
 
     /// Replaces what the file has under `name`.
@@ -51,7 +73,14 @@ impl Contents {
                 Rule::new(filter, Permission::from_number(*access))
             };
             let rules = user.acl.iter().map(rule).collect();
-            self.add_user(name, user.password.as_deref(), user.allow, rules, scheme);
+            self.add_user(
+                name,
+                user.password.as_deref(),
+                user.allow,
+                user.tenant.as_deref(),
+                rules,
+                scheme,
+            );
         }
     }
 
@@ -60,13 +89,17 @@ impl Contents {
         name: &str,
         password: Option<&str>,
         allow: Option<bool>,
+        tenant: Option<&str>,
         rules: Vec<Rule>,
         scheme: &Scheme,
     ) {
         // an empty entry is no user
-        if password.is_some() || allow.is_some() || !rules.is_empty() {
+        if password.is_some() || allow.is_some() || tenant.is_some() || !rules.is_empty() {
             let stored = password.map(|text| scheme.stored(text.as_bytes()));
             self.add_account(name, allow.unwrap_or(true), stored);
+            if let Some(account) = self.accounts.get_mut(name).filter(|_| tenant.is_some()) {
+                *account = account.clone().in_tenant(tenant);
+            }
         }
         if !rules.is_empty() {
             self.rules.insert(name.into(), rules);

@@ -22,8 +22,9 @@ use serde_json::Value;
 
 use self::answer::Answer;
 use self::connections::Connections;
-use super::{Failure, Logins, Lookup, Source, read_matching};
+use super::{Account, Failure, Logins, Lookup, Source, read_matching};
 use crate::fingerprint::Fingerprint;
+use crate::password::Stored;
 use crate::refusal::Refusal;
 
 const JSON: &str = "application/json";
@@ -36,6 +37,8 @@ pub(crate) struct Http {
     encoding: Encoding,
     has_extra_fields: bool,
     allows_204: bool,
+    /// The member of an answer in JSON that names the tenant.
+    tenant_field: Option<String>,
     matching: Matching,
 }
 
@@ -90,6 +93,7 @@ impl Http {
             encoding,
             has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
             allows_204: root.take("allow-204").bool().unwrap_or(false),
+            tenant_field: root.take("tenant-field").text(),
             matching: read_matching(root),
             connections: connections.ok()?,
         })
@@ -99,7 +103,7 @@ impl Http {
     pub(crate) async fn check(
         &self,
         attempt: &Attempt<'_>,
-    ) -> Result<Result<(), Refusal>, Failure> {
+    ) -> Result<Result<Account, Refusal>, Failure> {
         let Some(request) = self.request(self.auth_url.as_ref(), &self.login_fields(attempt))
         else {
             return Ok(Err(Refusal::login(
@@ -117,7 +121,12 @@ impl Http {
                 answer.status().as_u16()
             ))
         };
-        Ok(is_allowed.then_some(()).ok_or_else(refusal))
+        let tenant = self
+            .tenant_field
+            .as_ref()
+            .and_then(|field| answer.tenant(field));
+        let account = Account::Allowed(Stored::Unusable).in_tenant(tenant.as_deref());
+        Ok(is_allowed.then_some(account).ok_or_else(refusal))
     }
 
     /// Stands for everything that the service is told about a login.

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use corqtt_codec::namespace;
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rules};
 use jsonwebtoken::errors::ErrorKind;
@@ -31,6 +32,7 @@ struct Terms {
     validation: Validation,
     user_claim: String,
     acl_claim: String,
+    tenant_claim: Option<String>,
     matching: Matching,
 }
 
@@ -40,6 +42,7 @@ type Claims = HashMap<String, Json>;
 pub(crate) struct Token {
     pub(crate) rules: Arc<Rules>,
     pub(crate) expires_in: Duration,
+    pub(crate) tenant: Option<String>,
 }
 
 impl Jwt {
@@ -65,10 +68,17 @@ impl Jwt {
         Some(Self(Arc::new(Terms {
             user_claim: claim("user-claim", "sub"),
             acl_claim: claim("acl-claim", "acl"),
+            tenant_claim: root.take("tenant-claim").text(),
             matching: read_matching(root),
             keys: keys::read(root, warnings)?,
             validation,
         })))
+    }
+
+    /// Whether a password has the form of a token, valid or not: three parts, of which the first is a JSON object.
+    pub(crate) fn is_token(password: &[u8]) -> bool {
+        password.split(|byte| *byte == b'.').count() == 3
+            && (password.starts_with(b"eyJ") || jsonwebtoken::decode_header(password).is_ok())
     }
 
     /// Verifies that `token` is valid now and was issued for `name`.
@@ -88,8 +98,24 @@ impl Jwt {
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let expires_in = lifetime(&claims, now.unwrap_or_default()).map_err(Refusal::login)?;
+        let tenant = terms
+            .tenant_claim
+            .as_ref()
+            .and_then(|claim| match claims.get(claim)? {
+                Json::Other(value) => super::tenant_in(value),
+                _ => Some(String::new()),
+            });
+        if tenant
+            .as_deref()
+            .is_some_and(|name| !namespace::is_name(name))
+        {
+            return Err(Refusal::revoked(
+                "the token's tenant is empty, or no valid name",
+            ));
+        }
         let rules = claims.get(&terms.acl_claim);
         Ok(Token {
+            tenant,
             rules: rules.map_or_else(no_rules, |rules| rules.rules(terms.matching)),
             expires_in,
         })

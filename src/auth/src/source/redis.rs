@@ -22,6 +22,8 @@ pub(crate) struct Redis {
     connection: Multiplexed,
     auth_prefix: String,
     acl_prefix: String,
+    /// The member of a user's record that names the tenant.
+    tenant_field: Option<String>,
     scheme: Scheme,
     matching: Matching,
 }
@@ -51,6 +53,7 @@ impl Redis {
         Some(Self {
             auth_prefix: prefix("auth-prefix", "comqtt:auth"),
             acl_prefix: prefix("acl-prefix", "comqtt:acl"),
+            tenant_field: root.take("tenant-field").text(),
             scheme: Scheme::read(root, Scheme::Plain),
             matching: read_matching(root),
             connection: Multiplexed::new(connector.ok()?, Patience::new(timeout).base()),
@@ -60,6 +63,24 @@ impl Redis {
     async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, Failure> {
         let answer = self.connection.query(command).await;
         answer.map_err(|error| Failure::of(&error))
+    }
+
+    /// The account in a user's record, and its tenant as it is written.
+    fn account_in(&self, record: &[u8]) -> (Account, Option<String>) {
+        let account =
+            parse_record(record, &self.scheme).unwrap_or(Account::Forbidden(Forbidden::Malformed));
+        let tenant = self.tenant_field.as_ref().and_then(|field| {
+            let Ok(Members::<Value>(members)) = serde_json::from_slice(record) else {
+                return Some(String::new());
+            };
+            let named = members
+                .iter()
+                .filter(|(name, _)| name.eq_ignore_ascii_case(field));
+            named
+                .filter_map(|(_, value)| super::tenant_in(value))
+                .next_back()
+        });
+        (account.in_tenant(tenant.as_deref()), tenant)
     }
 
     fn rules_key(&self, key: &str) -> String {
@@ -153,6 +174,9 @@ impl Source for Redis {
 }
 
 impl Accounts for Redis {
+    fn has_tenants(&self) -> bool {
+        self.tenant_field.is_some()
+    }
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }
@@ -160,10 +184,7 @@ impl Accounts for Redis {
     fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
         Box::pin(async move {
             let record = self.record(key).await?;
-            Ok(record.map_or(Account::Unknown, |record| {
-                parse_record(&record, &self.scheme)
-                    .unwrap_or(Account::Forbidden(Forbidden::Malformed))
-            }))
+            Ok(record.map_or(Account::Unknown, |record| self.account_in(&record).0))
         })
     }
 }

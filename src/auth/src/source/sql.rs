@@ -43,8 +43,23 @@ struct Table {
     name: String,
     key: String,
     columns: [String; 2],
+    /// The column that names a user's tenant.
+    tenant: Option<String>,
     /// The names that a SELECT gives to the key and the columns.
-    labels: [&'static str; 3],
+    labels: &'static [&'static str],
+}
+
+impl Table {
+    /// The list of a SELECT. `first` stands for the first column.
+    fn labelled<D: Database>(&self, first: &str) -> String {
+        let columns = [&self.key, first, &self.columns[1]]
+            .into_iter()
+            .chain(self.tenant.as_deref());
+        let items = columns
+            .zip(self.labels)
+            .map(|(column, label)| format!("{} AS {label}", D::text(column)));
+        items.collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// The rows of the rules table that the database finds for a key.
@@ -76,6 +91,13 @@ impl<D: Database> Sql<D> {
         {
             warnings.push("acl.publish, acl.subscribe and acl.pubsub are ignored, as in comqtt: in the table, 1 means subscribe, 2 publish and 3 both; check its rows, and remove these keys".to_owned());
         }
+        let tenant = auth.take("tenant-column").text();
+        let labels = &[
+            "corqtt_user",
+            "corqtt_password",
+            "corqtt_allow",
+            "corqtt_tenant",
+        ];
         let users = Table {
             name: name(&mut auth, "table", "auth"),
             key: name(&mut auth, "user-column", "username"),
@@ -83,7 +105,8 @@ impl<D: Database> Sql<D> {
                 name(&mut auth, "password-column", "password"),
                 name(&mut auth, "allow-column", "allow"),
             ],
-            labels: ["corqtt_user", "corqtt_password", "corqtt_allow"],
+            labels: &labels[..3 + usize::from(tenant.is_some())],
+            tenant,
         };
         let rules = Table {
             name: name(&mut acl, "table", "acl"),
@@ -92,7 +115,8 @@ impl<D: Database> Sql<D> {
                 name(&mut acl, "topic-column", "topic"),
                 name(&mut acl, "access-column", "access"),
             ],
-            labels: ["corqtt_user", "corqtt_topic", "corqtt_access"],
+            tenant: None,
+            labels: &["corqtt_user", "corqtt_topic", "corqtt_access"],
         };
         Self {
             pool: Arc::new(Pool::read(dsn, database, timeout)),
@@ -110,13 +134,17 @@ impl<D: Database> Sql<D> {
     }
 
     async fn rows(&self, table: &Table, key: &str, deadline: Instant) -> Result<Vec<Row>, Failure> {
-        let Table { name, labels, .. } = table;
-        let [own, first, second] = [&table.key, &table.columns[0], &table.columns[1]];
-        let columns = labelled::<D>([own, first, second], *labels);
+        let Table {
+            name,
+            labels,
+            key: own,
+            ..
+        } = table;
+        let columns = table.labelled::<D>(&table.columns[0]);
         let literal = self.pool.database().literal(key);
         let select = Select {
             body: format!("{columns} FROM {name} WHERE {own} = {literal}"),
-            labels: *labels,
+            labels,
             has_ascii_key: key.is_ascii(),
         };
         self.pool.fetch(select, deadline).await
@@ -127,10 +155,11 @@ impl<D: Database> Sql<D> {
         let rows = self.rows(&self.users, key, deadline).await?;
         let exact = rows.iter().find(|row| spelling(row) == Some(key));
         Ok(match (exact, rows.first().map(spelling)) {
-            (Some([_, password, allow]), _) => {
-                let password = password.as_deref();
+            (Some(row), _) => {
+                let password = row[1].as_deref();
                 let password = password.map_or(Stored::Unusable, |text| self.scheme.stored(text));
-                Account::new(is_true(allow.as_deref()), password)
+                Account::new(is_true(row[2].as_deref()), password)
+                    .in_tenant(tenant_of(row).as_deref())
             }
             (None, Some(Some(other))) => Account::Alias(other.into()),
             (None, Some(None)) => Account::Forbidden(Forbidden::Malformed),
@@ -179,7 +208,9 @@ impl<D: Database> Sql<D> {
                 let owner = match self.find_account(&spelling, deadline).await? {
                     Account::Unknown => None,
                     Account::Alias(owner) => Some(owner),
-                    Account::Allowed(_) | Account::Forbidden(_) => Some(spelling.clone()),
+                    Account::Allowed(_) | Account::InTenant(_) | Account::Forbidden(_) => {
+                        Some(spelling.clone())
+                    }
                 };
                 owners.insert(spelling.clone(), owner);
             }
@@ -240,6 +271,9 @@ impl<D: Database> Source for Sql<D> {
 }
 
 impl<D: Database> Accounts for Sql<D> {
+    fn has_tenants(&self) -> bool {
+        self.users.tenant.is_some()
+    }
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }
@@ -253,15 +287,18 @@ fn name(block: &mut Block<'_>, key: &'static str, default: &str) -> String {
     block.take(key).text().unwrap_or_else(|| default.to_owned())
 }
 
-/// The list of a SELECT.
-fn labelled<D: Database>(columns: [&str; 3], labels: [&str; 3]) -> String {
-    let item = |at: usize| format!("{} AS {}", D::text(columns[at]), labels[at]);
-    [0, 1, 2].map(item).join(", ")
+/// The tenant in a row of the users table. A CHAR column pads it with spaces.
+fn tenant_of(row: &Row) -> Option<String> {
+    Some(
+        String::from_utf8_lossy(row.get(3)?.as_deref()?)
+            .trim_end()
+            .to_owned(),
+    )
 }
 
 /// The key as a row holds it; `None` if it is NULL or not UTF-8.
-fn spelling([key, ..]: &Row) -> Option<&str> {
-    str::from_utf8(key.as_deref()?).ok()
+fn spelling(row: &Row) -> Option<&str> {
+    str::from_utf8(row[0].as_deref()?).ok()
 }
 
 /// An integer other than 0, a boolean of PostgreSQL, or a BIT(1) of MySQL, each as text.

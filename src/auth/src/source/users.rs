@@ -134,6 +134,9 @@ impl Source for Users {
 }
 
 impl Accounts for Users {
+    fn has_tenants(&self) -> bool {
+        true
+    }
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }

@@ -18,7 +18,11 @@ const BANS: &[Column] = &[
     ("EXPIRES", "/expires_at", plain),
     ("REASON", "/reason", plain),
 ];
-const USERS: &[Column] = &[("USER", "/username", plain), ("ALLOWED", "/allow", plain)];
+const USERS: &[Column] = &[
+    ("USER", "/username", plain),
+    ("TENANT", "/tenant", plain),
+    ("ALLOWED", "/allow", plain),
+];
 const RULES: &[Column] = &[("FILTER", "/topic", plain), ("ACCESS", "/access", access)];
 
 fn access(value: &Value) -> String {
@@ -70,7 +74,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
         } => {
             let route = route(&user)?;
             // the API would replace that user's password
-            if items(&ctl.get(USERS_ROUTE)?)
+            if items(&ctl.get_unscoped(USERS_ROUTE)?)
                 .iter()
                 .any(|of| of["username"] == user)
             {

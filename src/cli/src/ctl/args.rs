@@ -43,6 +43,9 @@ pub(super) struct Flags {
     /// A token to use instead of the saved login, as `corqtt dashboard token` prints it
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
+    /// The tenant whose clients, topics, bans or users are meant [default: those without a tenant]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) tenant: Option<String>,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
     pub(super) json: bool,
@@ -119,6 +122,11 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: Option<UserCommand>,
     },
+    /// List or change the tenants
+    Tenants {
+        #[command(subcommand)]
+        command: Option<TenantCommand>,
+    },
     /// Take the clients off a node
     Drain {
         node: String,
@@ -185,7 +193,7 @@ pub(super) struct ClientSelection {
 #[derive(Args)]
 pub(super) struct TraceOrder {
     /// A client id
-    #[arg(required_unless_present_any = ["user", "address", "topic"])]
+    #[arg(required_unless_present_any = ["user", "address", "topic", "tenant"])]
     pub(super) client: Option<String>,
     #[arg(long)]
     pub(super) user: Option<String>,
@@ -252,6 +260,41 @@ pub(super) enum UserCommand {
     },
     /// Delete a user, and disconnect its clients
     Delete { user: String },
+}
+
+#[derive(Subcommand)]
+pub(super) enum TenantCommand {
+    /// List the tenants, with what they use
+    List {
+        /// A part of the name
+        search: Option<String>,
+        /// Those first that use most of this
+        #[arg(long, value_name = "QUOTA")]
+        sort: Option<String>,
+        #[command(flatten)]
+        limit: Limit,
+    },
+    /// Show a tenant's quotas, and what it uses
+    Show { name: String },
+    /// Create a tenant
+    Add(TenantOrder),
+    /// Change a tenant's quotas
+    Set(TenantOrder),
+    /// Disconnect and refuse a tenant's clients, and keep its data
+    Suspend { name: String },
+    /// Let a suspended tenant's clients connect again
+    Resume { name: String },
+    /// Delete a tenant with all its data
+    Delete { name: String },
+}
+
+#[derive(Args)]
+pub(super) struct TenantOrder {
+    pub(super) name: String,
+    /// A limit, such as connections=1000 or queued_bytes=1GiB; 0 removes it; may be repeated. The others are sessions,
+    /// subscriptions, retained_bytes, messages_per_second and bytes_per_second
+    #[arg(long, value_name = "QUOTA=LIMIT", value_parser = super::tenants::parse_quota)]
+    pub(super) quota: Vec<(String, u64)>,
 }
 
 #[derive(Args)]

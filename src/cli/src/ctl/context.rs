@@ -139,6 +139,7 @@ impl Context {
     }
 
     fn answer(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Answer> {
+        let path = &with_query(path, &[("tenant", self.flags.tenant.as_deref())]);
         let answer = self
             .client
             .ask(method, path, self.login.token.as_deref(), body)?;
@@ -165,6 +166,14 @@ impl Context {
 
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.ask(Method::GET, path, None)
+    }
+
+    /// As [`Self::get`], without `--tenant`.
+    pub(super) fn get_unscoped(&self, path: &str) -> anyhow::Result<Value> {
+        Ok(self
+            .client
+            .ask(Method::GET, path, self.login.token.as_deref(), None)?
+            .json)
     }
 
     pub(super) fn is_cluster(&self) -> anyhow::Result<bool> {

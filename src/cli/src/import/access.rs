@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fits the logins and rules of all listeners into corqtt's one auth source.
+//! Fits the logins and rules of all listeners into as few auth sources as possible.
 
 use std::path::PathBuf;
 
 use super::directive::Section;
 use super::files::Files;
 use super::report::Report;
-use super::yaml::Map;
+use super::yaml::{Map, Node};
 
 /// Whom a listener of mosquitto admits, and with which rules.
 #[derive(Clone)]
@@ -66,6 +66,20 @@ impl Access {
         self.acl.is_none() && self.login().is_some_and(Login::admits_all)
     }
 
+    pub(super) const fn has_rules(&self) -> bool {
+        self.acl.is_some()
+    }
+
+    /// Whether the listeners can have a source each. A certificate's role is the same for all, and a source without logins
+    /// is always the only one.
+    pub(super) fn coexists(&self, other: &Self) -> bool {
+        agree(self.certificate, other.certificate)
+            && ![self, other]
+                .into_iter()
+                .filter_map(Self::login)
+                .any(Login::admits_all)
+    }
+
     pub(super) fn admits_nobody(&self) -> bool {
         self.login() == Some(&Login::default())
     }
@@ -86,8 +100,43 @@ fn agree<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
-/// Adds the source for listeners that fit each other. The source for no listeners admits nobody.
-pub(super) fn add_source(served: &[Access], settings: &mut Map, files: &mut Files) {
+pub(super) fn source_name(at: usize) -> String {
+    format!("auth-{}", at + 1)
+}
+
+/// Adds a source for each group of listeners that fit each other. Without groups, there is one that admits nobody.
+pub(super) fn add_sources(groups: &[Vec<Access>], settings: &mut Map, files: &mut Files) {
+    settings.set("auth.way", 1);
+    if groups.len() <= 1 {
+        settings.set("auth.datasource", "file");
+        settings.set(
+            "auth.conf-path",
+            files.add("auth.yml", source(&groups.concat())),
+        );
+    } else {
+        let item = |(at, served): (usize, &Vec<Access>)| {
+            let mut block = Map::default();
+            block.set("name", source_name(at));
+            block.set("datasource", "file");
+            block.set(
+                "conf-path",
+                files.add(&(source_name(at) + ".yml"), source(served)),
+            );
+            block.into()
+        };
+        settings.set(
+            "auth.sources",
+            Node::List(groups.iter().enumerate().map(item).collect()),
+        );
+    }
+    let uses_certificates = groups
+        .iter()
+        .flatten()
+        .any(|access| access.login().is_none());
+    settings.set_some("auth.certificate-user", uses_certificates.then_some("cn"));
+}
+
+fn source(served: &[Access]) -> String {
     let login = served
         .iter()
         .find_map(Access::login)
@@ -104,9 +153,5 @@ pub(super) fn add_source(served: &[Access], settings: &mut Map, files: &mut File
     source.set("allow-anonymous", login.allows_anonymous);
     source.set_some("mosquitto-passwords", login.passwords);
     source.set_some("mosquitto-acl", acl);
-
-    settings.set("auth.way", 1);
-    settings.set("auth.datasource", "file");
-    settings.set("auth.conf-path", files.add("auth.yml", source.to_string()));
-    settings.set_some("auth.certificate-user", uses_certificates.then_some("cn"));
+    source.to_string()
 }

@@ -56,7 +56,6 @@ const ROWS: &[(&str, &[&str], Loss, &str)] = &[
     ("plugin auth_plugin global_plugin", &[], ExposesListener,
         "corqtt loads no plugins; set up an auth source, see docs/access.md"),
     ("psk_hint", &[], ExposesListener, "corqtt has no TLS-PSK; use certificates"),
-    ("mount_point", &[], ExposesListener, "corqtt has no mount points; separate the clients with an ACL"),
     ("bind_interface", &[], ExposesListener, "corqtt binds to addresses; name the address of the interface"),
     ("clientid_prefixes", &[], ExposesListener, "corqtt admits every client id; use passwords"),
     ("use_username_as_clientid", OFF, ExposesListener, "clients choose their ids; write %u instead of %c in the ACL"),

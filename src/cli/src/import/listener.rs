@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use corqtt_codec::namespace::{NAME_RULE, is_name};
 use corqtt_settings::{Address, Host};
 
 use super::access::{Access, Certificate};
@@ -152,8 +153,27 @@ impl Listener {
         if is_tls {
             listener.read_tls(section, files, report)?;
         }
+        if let Some(line) = section.last("mount_point") {
+            listener.mount(&line, report);
+        }
         listener.item.is_commented_out |= leftovers::list(section, report);
         Ok(listener)
+    }
+
+    /// A mount point becomes a tenant, unless rules would then mean something else.
+    fn mount(&mut self, line: &Directive, report: &mut Report) {
+        let name = line.value.strip_suffix('/').unwrap_or_default();
+        if !is_name(name) {
+            return self.comment_out(
+                &format!("a mount point becomes a tenant if it is a name and a slash; {NAME_RULE}"),
+                report,
+            );
+        }
+        self.item.block.set("tenant", name);
+        report.note(line, format!("the listener's clients are in the tenant {name}, and are refused until you set mqtt.http and run `corqtt ctl tenants add {name}`; other listeners and bridges reach its topics only as $tenants/{name}/, see docs/tenants.md"));
+        if self.access.has_rules() {
+            self.comment_out("mosquitto's rules include the mount point, and a tenant's do not; remove it from the rules", report);
+        }
     }
 
     fn read_tls(

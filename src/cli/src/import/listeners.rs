@@ -3,6 +3,8 @@
 
 use std::mem;
 
+use corqtt_settings::sources::SOURCES_MAX;
+
 use super::access::{self, Access};
 use super::conf::Conf;
 use super::directive::{Directive, Section};
@@ -40,11 +42,11 @@ pub(super) fn translate(
         listeners.push(listener);
     }
     drop_overlapping(&mut listeners, report);
-    let served = share_source(&mut listeners, report);
+    let served = share_sources(&mut listeners, report);
 
     let none_is_left = active(&mut listeners).next().is_none();
     if none_is_left || !served.is_empty() {
-        access::add_source(&served, settings, files);
+        access::add_sources(&served, settings, files);
         for listener in active(&mut listeners).filter(|listener| listener.access.is_open()) {
             listener.item.block.set("auth", 0);
         }
@@ -154,31 +156,47 @@ fn drop_overlapping(listeners: &mut [Listener], report: &mut Report) {
     }
 }
 
-/// Comments out the listeners that would need a second auth source. Returns the access of those that share the first.
-fn share_source(listeners: &mut [Listener], report: &mut Report) -> Vec<Access> {
+/// Groups the listeners that one auth source can serve, and comments out those that no source can.
+fn share_sources(listeners: &mut [Listener], report: &mut Report) -> Vec<Vec<Access>> {
     let mut checking: Vec<_> = active(listeners)
         .filter(|listener| !listener.access.is_open())
         .collect();
     // a listener without clients must not take the source from one that has some
     checking.sort_by_key(|listener| listener.access.admits_nobody());
-    let mut served = Vec::new();
+    let (mut groups, mut members) = (Vec::<Vec<Access>>::new(), Vec::new());
     for listener in checking {
         if let Some(origin) = &listener.origin
             && listener.access.admits_nobody()
         {
             report.note(origin, "this listener admits nobody, since it has neither a password_file nor allow_anonymous true");
         }
-        if served.iter().all(|other| listener.access.fits(other)) {
-            served.push(listener.access.clone());
-        } else {
+        let access = &listener.access;
+        let at = groups
+            .iter()
+            .position(|group| group.iter().all(|other| access.fits(other)))
+            .unwrap_or(groups.len());
+        let mut others = groups
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != at)
+            .flat_map(|(_, group)| group);
+        if at == SOURCES_MAX || !others.all(|other| access.coexists(other)) {
             listener.comment_out(
-                "corqtt has one password_file, acl_file, allow_anonymous and use_identity_as_username for all listeners \
-                 that check clients; make them agree",
-                report,
-            );
+"corqtt has one use_identity_as_username for all listeners, at most 16 sets of passwords and rules, and only \
+one if an acl_file has no password_file; make them agree", report);
+            continue;
         }
+        groups.resize_with(groups.len().max(at + 1), Vec::new);
+        groups[at].push(access.clone());
+        members.push((listener, at));
     }
-    served
+    for (listener, at) in members.into_iter().filter(|_| groups.len() > 1) {
+        listener
+            .item
+            .block
+            .set("sources", Node::texts(&[access::source_name(at)]));
+    }
+    groups
 }
 
 fn active(listeners: &mut [Listener]) -> impl Iterator<Item = &mut Listener> {

@@ -251,7 +251,7 @@ fn route(block: &mut Block<'_>) -> Route {
         let filter = TopicFilter::parse(text).ok()?;
         (!filter.is_shared()).then(|| text.to_owned())
     });
-    let placeholders = "a text in which each % begins %c, %u, %t or %%";
+    let placeholders = "a text in which each % begins %c, %u, %t, %n or %%";
     let values = [("json", Value::Json), ("raw", Value::Raw)];
     Route {
         filter: filter.unwrap_or_default(),

@@ -20,6 +20,7 @@ impl Partitioner {
     pub(super) fn choose(
         &mut self,
         entry: &Entry<'_>,
+        presence: record::Presence<'_>,
         route: Option<&Route>,
         config: &Config,
         count: usize,
@@ -29,8 +30,7 @@ impl Partitioner {
             (Balancer::Fnv, _) | (_, true) => fnv,
             (Balancer::RoundRobin, false) => return self.next_in_turn(count),
             (Balancer::LeastBytes, false) => {
-                let bytes =
-                    record::record(entry, record::Presence::default(), route, config).bytes();
+                let bytes = record::record(entry, presence, route, config).bytes();
                 return self.least_loaded(bytes as u64, count);
             }
         };
@@ -38,7 +38,7 @@ impl Partitioner {
         if config.keeps_order && !has_own_key {
             hash(entry.client_id.as_bytes(), count)
         } else {
-            hash(&record::key(entry, route), count)
+            hash(&record::key(entry, presence, route), count)
         }
     }
 

@@ -156,7 +156,7 @@ impl<'a> Producer<'a> {
         let routes = &self.parts.config.routes;
         self.reader.decode(loan, |offset, event, _| {
             let presence = Presence::of(&event);
-            let entry = event.into();
+            let entry = event.into_written().into();
             let route = routes.find(&entry);
             Item {
                 offset,
@@ -184,7 +184,7 @@ impl<'a> Producer<'a> {
         let mut partitions: Vec<_> = (0..).map(empty).take(count).collect();
         let partitioner = self.partitioners.entry(topic).or_default();
         for item in pending.extract_if(.., |item| item.topic == topic) {
-            let at = partitioner.choose(&item.entry, item.route, config, count);
+            let at = partitioner.choose(&item.entry, item.presence, item.route, config, count);
             partitions[at].items.push(item);
         }
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();

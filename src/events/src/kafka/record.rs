@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
-use corqtt_codec::PublishProperties;
+use corqtt_codec::{PublishProperties, namespace};
 use corqtt_port::bridge::{Action, Entry, Event, Kind, Publish};
 use serde::{Serialize, Serializer};
 
@@ -33,21 +33,24 @@ impl Record {
     }
 }
 
-/// What a connect or disconnect has beside its [`Entry`], with `sequence: true`.
+/// What an event has beside its [`Entry`]: its tenant, and for a connect or disconnect the fields of `sequence: true`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Presence<'a> {
     sequence: Option<u64>,
     dead_node: Option<&'a str>,
+    /// Empty outside a tenant.
+    tenant: &'a str,
 }
 
 impl<'a> Presence<'a> {
-    pub(super) const fn of(event: &Event<'a>) -> Self {
+    pub(super) fn of(event: &Event<'a>) -> Self {
         let dead_node = match event.kind {
             Kind::Disconnected { node, .. } => node,
             _ => None,
         };
         Self {
             sequence: event.sequence(),
+            tenant: event.namespace().map_or("", namespace::tenant),
             dead_node,
         }
     }
@@ -61,13 +64,14 @@ pub(super) fn record(
     config: &Config,
 ) -> Record {
     let (value, headers) = match (&entry.action, route) {
-        (Action::Publish(publish), Some(route)) if route.value == Value::Raw => {
-            (publish.payload.to_vec(), headers(entry, publish))
-        }
+        (Action::Publish(publish), Some(route)) if route.value == Value::Raw => (
+            publish.payload.to_vec(),
+            headers(entry, publish, presence.tenant),
+        ),
         _ => (json(entry, presence, config), Vec::new()),
     };
     Record {
-        key: key(entry, route),
+        key: key(entry, presence, route),
         value,
         headers,
         timestamp_ms: entry.at_ms,
@@ -75,12 +79,14 @@ pub(super) fn record(
 }
 
 /// The key of the record of `entry`, which takes `route`.
-pub(super) fn key(entry: &Entry<'_>, route: Option<&Route>) -> Vec<u8> {
+pub(super) fn key(entry: &Entry<'_>, presence: Presence<'_>, route: Option<&Route>) -> Vec<u8> {
     let secs = entry.at_ms / 1000;
     let template = route.and_then(|route| route.key.as_ref());
     let packet_id = match (&entry.action, template) {
         (Action::Publish(publish), Some(template)) => {
-            return template.fill(entry, publish.topic).into_bytes();
+            return template
+                .fill(entry, publish.topic, presence.tenant)
+                .into_bytes();
         }
         (Action::Connect { .. } | Action::Disconnect { .. }, _) => {
             return format!("{}-{secs}", entry.client_id).into_bytes();
@@ -95,7 +101,7 @@ pub(super) fn key(entry: &Entry<'_>, route: Option<&Route>) -> Vec<u8> {
     key
 }
 
-fn headers(entry: &Entry<'_>, publish: &Publish<'_>) -> Vec<(&'static str, Vec<u8>)> {
+fn headers(entry: &Entry<'_>, publish: &Publish<'_>, tenant: &str) -> Vec<(&'static str, Vec<u8>)> {
     let (qos, retain) = (publish.qos.to_string(), publish.retain.to_string());
     let headers = [
         ("clientid", entry.client_id),
@@ -104,8 +110,10 @@ fn headers(entry: &Entry<'_>, publish: &Publish<'_>) -> Vec<(&'static str, Vec<u
         ("topic", publish.topic),
         ("username", entry.username),
     ];
-    let owned = headers.map(|(name, value)| (name, value.into()));
-    owned.into()
+    let all = headers
+        .into_iter()
+        .chain((!tenant.is_empty()).then_some(("tenant", tenant)));
+    all.map(|(name, value)| (name, value.into())).collect()
 }
 
 /// The value of a record. The order of the fields is comqtt's.
@@ -139,6 +147,8 @@ struct Json<'a> {
     properties: Option<Properties<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    tenant: &'a str,
 }
 
 #[derive(Default, PartialEq, Serialize)]
@@ -176,6 +186,7 @@ fn json(entry: &Entry<'_>, presence: Presence<'_>, config: &Config) -> Vec<u8> {
         username: entry.username,
         ts: entry.at_ms / 1000,
         sequence: presence.sequence,
+        tenant: presence.tenant,
         ..Json::default()
     };
     if config.has_extra_fields {

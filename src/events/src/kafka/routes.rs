@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Routes: which Kafka topic a publish goes to, and with which key and value.
 
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{TopicFilter, TopicName, namespace};
 use corqtt_port::bridge::{Action, Entry, Event};
 
 use crate::buffer::Queues;
@@ -75,7 +75,7 @@ impl Queues for Routes {
     }
 
     fn of(&self, event: &Event<'_>) -> Option<&str> {
-        let route = self.find_for(event.topic()?)?;
+        let route = self.find_for(namespace::split_topic(event.topic()?).1)?;
         (route.topic != self.default_topic).then_some(&*route.topic)
     }
 }
@@ -90,6 +90,7 @@ enum Piece {
     ClientId,
     Username,
     Topic,
+    Tenant,
 }
 
 impl KeyTemplate {
@@ -103,6 +104,7 @@ impl KeyTemplate {
                 "c" => Piece::ClientId,
                 "u" => Piece::Username,
                 "t" => Piece::Topic,
+                "n" => Piece::Tenant,
                 "%" => Piece::Text("%".to_owned()),
                 _ => return None,
             });
@@ -113,12 +115,13 @@ impl KeyTemplate {
     }
 
     /// The key of a publish of `entry` to `topic`.
-    pub(super) fn fill(&self, entry: &Entry<'_>, topic: &str) -> String {
+    pub(super) fn fill(&self, entry: &Entry<'_>, topic: &str, tenant: &str) -> String {
         let texts = self.0.iter().map(|piece| match piece {
             Piece::Text(text) => text,
             Piece::ClientId => entry.client_id,
             Piece::Username => entry.username,
             Piece::Topic => topic,
+            Piece::Tenant => tenant,
         });
         texts.collect()
     }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One direction of a bridge's topic rule.
 
+use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{QoS, SHARE_PREFIX, TopicFilter, TopicName};
 
 /// Leaves room for a client id and a prefix within the store's longest key.
@@ -49,6 +50,15 @@ impl Rule {
             add: without_group(add),
             qos,
         })
+    }
+
+    /// A local prefix among a tenant's topics.
+    pub(crate) fn in_tenant(tenant: &str, prefix: &str) -> String {
+        let rest = without_group(prefix);
+        format!(
+            "{}{ALL_TENANTS}{tenant}/{rest}",
+            &prefix[..prefix.len() - rest.len()]
+        )
     }
 
     /// What the bridge subscribes to.

@@ -30,7 +30,8 @@ impl Builder<'_> {
             [self.authentication_off(auth), None]
         } else {
             [
-                self.listeners_left_open(listeners),
+                self.listeners_left_open(listeners)
+                    .filter(|_| auth.way == AuthWay::Anonymous),
                 self.idle_certificate_user(&checking),
             ]
         };
@@ -56,7 +57,12 @@ impl Builder<'_> {
 
     fn authentication_off(&self, auth: &AuthSettings) -> Option<String> {
         let idle = OF_LOGINS.iter().filter_map(|name| self.switched_on(name));
-        let idle: Vec<_> = idle.map(ToString::to_string).collect();
+        let listed = self
+            .values
+            .items("auth.sources")
+            .iter()
+            .map(|(origin, _)| origin);
+        let idle: Vec<_> = idle.chain(listed).map(ToString::to_string).collect();
         let (cause, step) = match self.values.named("auth.way") {
             None => (
                 "--auth-way (auth.way) is not set".to_owned(),

@@ -8,11 +8,16 @@ use crate::choices::{AuthSource, AuthWay, CertificateUser};
 impl Builder<'_> {
     pub(super) fn auth(&mut self) -> AuthSettings {
         let values = self.values;
-        let way = AuthWay::nth(values.choice("auth.way").unwrap_or_default());
+        let has_list = !values.items("auth.sources").is_empty();
+        let way = match values.named("auth.way") {
+            None if has_list => AuthWay::Username,
+            _ => AuthWay::nth(values.choice("auth.way").unwrap_or_default()),
+        };
         let source = AuthSource::nth(values.choice("auth.datasource").unwrap_or_default());
         let source_file = values.path("auth.conf-path");
         if let Some(named) = values.named("auth.way")
             && way != AuthWay::Anonymous
+            && !has_list
         {
             if source == AuthSource::Free {
                 self.problems.push(named.origin.problem(

@@ -10,6 +10,7 @@ use crate::bridges::{Endpoint, MqttBridgeSettings, Proxy, Rule, loops};
 use crate::choices::{Direction, Protocol};
 use crate::error::Problem;
 use crate::layers::Values;
+use crate::sources::EVERY_TENANT;
 use crate::value::{Address, Host, Secret};
 
 /// Each rule needs a packet id for its SUBSCRIBE, and each message is compared with all rules.
@@ -23,9 +24,11 @@ impl Builder<'_> {
         let mut found = Vec::new();
         for (origin, values) in self.values.items("mqtt.bridges") {
             let (mut outbound, mut inbound) = (Vec::new(), Vec::new());
+            let tenant = self.tenant(values, "mqtt.bridges[].tenant", true);
+            let own = tenant.as_deref().filter(|tenant| *tenant != EVERY_TENANT);
             for (origin, values) in values.items("mqtt.bridges[].topics") {
                 self.problems.extend(
-                    add_rule(values, &mut outbound, &mut inbound)
+                    add_rule(values, own, &mut outbound, &mut inbound)
                         .err()
                         .map(|text| origin.problem(text)),
                 );
@@ -101,6 +104,7 @@ fn bridge(
             0 => u32::MAX,
             secs => to(secs),
         },
+        sees_tenants: values.text(&key("tenant")).is_some(),
         has_via: values.bool(&key("via")),
         bytes_per_sec: values.above_zero(&key("rate-bytes")),
         is_state_local: values.bool(&key("notifications-local-only")),
@@ -202,6 +206,7 @@ fn fault(bridge: &MqttBridgeSettings, earlier: &[MqttBridgeSettings]) -> Option<
 
 fn add_rule(
     values: &Values,
+    tenant: Option<&str>,
     outbound: &mut Vec<Rule>,
     inbound: &mut Vec<Rule>,
 ) -> Result<(), String> {
@@ -210,15 +215,16 @@ fn add_rule(
         .map(|name| values.text(&key(name)).unwrap_or_default());
     let direction = Direction::nth(values.choice(&key("direction")).unwrap_or_default());
     let qos = qos(values, &key("qos"));
+    let inside = tenant.map_or_else(|| local.clone(), |tenant| Rule::in_tenant(tenant, &local));
     if direction != Direction::In {
-        outbound.push(Rule::new(&filter, &local, &remote, qos)?);
+        outbound.push(Rule::new(&filter, &inside, &remote, qos)?);
     }
     if direction != Direction::Out {
         let rule = Rule::new(&filter, &remote, &local, qos)?;
         if is_node_local(rule.target().filter()) {
             return Err("a bridge cannot write below $SYS; add a local-prefix".to_owned());
         }
-        inbound.push(rule);
+        inbound.push(Rule::new(&filter, &remote, &inside, qos)?);
     }
     Ok(())
 }

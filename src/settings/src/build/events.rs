@@ -140,7 +140,12 @@ impl Builder<'_> {
                 item.0
             ));
         }
-        Selection { events, topics }
+        let tenant = self.tenant(&item.1, &key("tenant"), true);
+        Selection {
+            events,
+            topics,
+            tenant,
+        }
     }
 
     fn headers(&mut self, item: &Item) -> Vec<(String, Secret)> {

@@ -9,7 +9,7 @@ mod client;
 mod disk_faults;
 mod invariants;
 mod record;
-mod roles;
+pub(super) mod roles;
 mod session;
 mod story;
 

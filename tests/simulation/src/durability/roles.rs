@@ -6,8 +6,8 @@ use super::super::history::matches;
 pub(super) const TOPICS: [&str; 4] = ["t/0", "t/1", "s/1", "s/2"];
 
 #[derive(Debug)]
-pub(super) struct Role {
-    pub(super) client_id: &'static str,
+pub(crate) struct Role {
+    pub(crate) client_id: &'static str,
     /// Each filter with its QoS.
     pub(super) filters: &'static [(&'static str, u8)],
     pub(super) publishes: bool,
@@ -20,7 +20,7 @@ pub(super) struct Role {
 const GROUP_1: (&str, u8) = ("$share/one/s/1", 1);
 const GROUP_2: (&str, u8) = ("$share/two/s/2", 2);
 
-pub(super) static ROLES: [Role; 9] = [
+pub(crate) static ROLES: [Role; 9] = [
     Role::new("publisher", &[]).publishing(),
     Role::new("clean", &[]).publishing().clean(),
     Role::new("both", &[("t/0", 2), ("t/1", 1)]).publishing(),

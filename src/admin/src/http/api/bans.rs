@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use corqtt_port::inspect::Search;
 use corqtt_port::kernel::wall_ms;
 use corqtt_shards::{Ban, BanTarget};
@@ -20,21 +19,20 @@ use super::peers::{Unanswered, gather};
 use super::values::network;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params};
+use crate::http::scope::{Scoped, enter};
 use crate::http::sources::Sources;
 
 const NAME_BYTES_MAX: usize = 60_000;
 const REASON_BYTES_MAX: usize = 1000;
 const SECONDS_MAX: u64 = 100 * 365 * 86_400;
 
-type Shared = State<Arc<Sources>>;
-
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new().routes(routes!(list, add, lift))
 }
 
 /// The bans in force, newest first. `search` looks at the value and the reason.
-#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Paging), responses((status = OK, body = Page<BanRecord>)))]
-async fn list(State(sources): Shared, paging: Paging) -> Result<Json<Page<BanRecord>>, Failure> {
+#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Scoped, Paging), responses((status = OK, body = Page<BanRecord>)))]
+async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<BanRecord>>, Failure> {
     let (search, mut scratch) = (Search::new(&paging.window().search), String::new());
     let mut all = bans::in_force(&sources).await?;
     all.retain(|ban| {
@@ -54,6 +52,8 @@ async fn list(State(sources): Shared, paging: Paging) -> Result<Json<Page<BanRec
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct BanOrder {
+    /// In place of the parameter.
+    tenant: Option<String>,
     /// `client_id`, `username` or `address`.
     kind: String,
     /// For `address`: an IP address, or a range such as `10.1.0.0/16`.
@@ -73,11 +73,12 @@ struct AddedBan {
 }
 
 /// Bans on all nodes, in place of an earlier ban of the same value. Connected clients get 0x98 within a second.
-#[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = BanOrder, responses((status = OK, body = AddedBan)))]
+#[utoipa::path(post, path = "/api/v1/bans", tag = "bans", params(Scoped), request_body = BanOrder, responses((status = OK, body = AddedBan)))]
 async fn add(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     JsonBody(order): JsonBody<BanOrder>,
 ) -> Result<Json<AddedBan>, Failure> {
+    let sources = enter(sources, order.tenant.as_deref())?;
     let (target, reason, now_ms) = (
         target(&order.kind, order.value)?,
         order.reason.unwrap_or_default(),
@@ -97,14 +98,17 @@ async fn add(
         )));
     }
     // a bare client id is also enforced by older releases
-    let is_bare =
-        matches!(target, BanTarget::ClientId(_)) && reason.is_empty() && order.seconds.is_none();
-    let ban = Ban::new(
+    let is_bare = matches!(target, BanTarget::ClientId(_))
+        && reason.is_empty()
+        && order.seconds.is_none()
+        && sources.scope.namespace().is_none();
+    let mut ban = Ban::new(
         target,
         reason,
         if is_bare { 0 } else { now_ms },
         order.seconds.map(|secs| now_ms + secs * 1000),
     );
+    ban.namespace = sources.scope.namespace().map(str::to_owned);
     bans::add(&sources, &ban).await?;
     let confirmed = gather::<()>(
         &sources,
@@ -129,9 +133,9 @@ struct Banned {
 }
 
 /// Lifts a ban on all nodes.
-#[utoipa::path(delete, path = "/api/v1/bans", tag = "bans", params(Banned), responses((status = OK, body = Unanswered)))]
+#[utoipa::path(delete, path = "/api/v1/bans", tag = "bans", params(Scoped, Banned), responses((status = OK, body = Unanswered)))]
 async fn lift(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Banned { kind, value }): Params<Banned>,
 ) -> Result<Json<Unanswered>, Failure> {
     let entries = bans::lift(&sources, &target(&kind, value)?).await?;

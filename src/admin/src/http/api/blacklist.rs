@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_shards::{Ban, BanTarget};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -14,6 +14,7 @@ use super::local::{NodeRequest, bans};
 use super::peers::{Envelope, ask_all, envelopes, gather};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -24,8 +25,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The banned client ids.
-#[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", responses((status = OK, body = Vec<String>)))]
-async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<BTreeSet<String>>, Failure> {
+#[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", params(Scoped), responses((status = OK, body = Vec<String>)))]
+async fn list(Scoped(sources): Scoped) -> Result<Json<BTreeSet<String>>, Failure> {
     let ids = bans::in_force(&sources)
         .await?
         .into_iter()
@@ -37,9 +38,9 @@ async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<BTreeSet<Strin
 }
 
 /// Bans a client id on all nodes, and disconnects its client with 0x98.
-#[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+#[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
 async fn ban(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
     set(&sources, &id, true).await?;
@@ -47,9 +48,9 @@ async fn ban(
 }
 
 /// Lifts a ban on all nodes.
-#[utoipa::path(delete, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+#[utoipa::path(delete, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
 async fn unban(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
     set(&sources, &id, false).await?;
@@ -57,18 +58,18 @@ async fn unban(
 }
 
 /// Bans a client id, and waits for each node to confirm it.
-#[utoipa::path(post, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+#[utoipa::path(post, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
 async fn cluster_ban(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     confirm(&sources, id, true).await
 }
 
 /// Lifts a ban, and waits for each node to confirm it.
-#[utoipa::path(delete, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+#[utoipa::path(delete, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
 async fn cluster_unban(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     confirm(&sources, id, false).await
@@ -89,7 +90,12 @@ async fn confirm(
 
 async fn set(sources: &Arc<Sources>, id: &str, is_banned: bool) -> Result<(), Failure> {
     let target = BanTarget::ClientId(id.to_owned());
-    if Ban::of_entry(id).target != target {
+    if sources.scope.namespace().is_some() {
+        return Err(Failure::bad_request(
+            "a tenant's bans are changed through /api/v1/bans",
+        ));
+    }
+    if Ban::of_entry(id).target != target || id.starts_with(RECORD_PREFIX) {
         return Err(Failure::bad_request("a client id has no U+0000"));
     }
     bans::set(sources, id, is_banned).await?;

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use corqtt_port::kernel::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,13 +23,12 @@ use super::local::topics::Fit;
 use super::peers::{gather, members};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 /// The most filters of a client that are checked for typing errors.
 const FILTERS_MAX: usize = 16;
 const DISCONNECTS_MAX: usize = 20;
-
-type Shared = State<Arc<Sources>>;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
@@ -60,9 +58,9 @@ struct Diagnosis {
 }
 
 /// What all nodes know of a client id, and what is wrong with it. An unknown id is no error.
-#[utoipa::path(get, path = "/api/v1/client", tag = "clients", params(Id), responses((status = OK, body = Diagnosis)))]
+#[utoipa::path(get, path = "/api/v1/client", tag = "clients", params(Scoped, Id), responses((status = OK, body = Diagnosis)))]
 async fn diagnose(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Diagnosis>, Failure> {
     let gathered = gather::<Evidence>(&sources, &NodeRequest::Evidence(id.clone())).await;
@@ -124,7 +122,7 @@ async fn diagnose(
 
 fn holder(sources: &Sources, id: &str) -> Option<String> {
     let cluster = sources.cluster.as_ref()?;
-    let row = cluster.client(id).0?;
+    let row = cluster.client(&sources.scope.id(id)).0?;
     let node = row.holder().or_else(|| Some(row.connected?.0))?;
     members(cluster)
         .into_iter()
@@ -155,9 +153,9 @@ async fn near_misses(sources: &Arc<Sources>, filters: Vec<String>) -> Vec<(Strin
 }
 
 /// Disconnects a client with 0x98. Its session stays.
-#[utoipa::path(post, path = "/api/v1/client/disconnect", tag = "clients", params(Id), responses((status = OK, body = ClientId)))]
+#[utoipa::path(post, path = "/api/v1/client/disconnect", tag = "clients", params(Scoped, Id), responses((status = OK, body = ClientId)))]
 async fn disconnect(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
     at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
@@ -166,9 +164,9 @@ async fn disconnect(
 }
 
 /// Ends a session with its subscriptions and queue. A connected client gets 0x98.
-#[utoipa::path(delete, path = "/api/v1/client/session", tag = "clients", params(Id), responses((status = OK, body = ClientId)))]
+#[utoipa::path(delete, path = "/api/v1/client/session", tag = "clients", params(Scoped, Id), responses((status = OK, body = ClientId)))]
 async fn end_session(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
     at_owner(&sources, &id, &NodeRequest::EndSession(id.clone()))
@@ -186,9 +184,9 @@ struct QueuePart {
 }
 
 /// The messages that wait for a client, oldest first: those in flight, then the queue.
-#[utoipa::path(get, path = "/api/v1/client/queue", tag = "clients", params(Id, QueuePart), responses((status = OK, body = QueuePage)))]
+#[utoipa::path(get, path = "/api/v1/client/queue", tag = "clients", params(Scoped, Id, QueuePart), responses((status = OK, body = QueuePage)))]
 async fn queue(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
     Params(part): Params<QueuePart>,
 ) -> Result<Json<Value>, Failure> {
@@ -201,9 +199,9 @@ async fn queue(
 }
 
 /// Drops a client's queued messages, also those of shared groups. Its subscriptions and its messages in flight stay.
-#[utoipa::path(delete, path = "/api/v1/client/queue", tag = "clients", params(Id), responses((status = OK, body = Purge)))]
+#[utoipa::path(delete, path = "/api/v1/client/queue", tag = "clients", params(Scoped, Id), responses((status = OK, body = Purge)))]
 async fn purge(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
     at_owner(&sources, &id, &NodeRequest::Purge(id.clone()))

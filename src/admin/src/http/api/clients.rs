@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -22,6 +21,7 @@ use super::peers::{self, Envelope, Missing, ask_all, envelopes, gather};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::{Params, PathParts};
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -37,9 +37,9 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The sessions of this node, connected or not. `search` looks at the client id and the user name.
-#[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Page<Client>)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Scoped, Paging, Selection), responses((status = OK, body = Page<Client>)))]
 async fn list(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     paging: Paging,
     Params(selection): Params<Selection>,
 ) -> Result<Json<Page<Client>>, Failure> {
@@ -69,9 +69,9 @@ struct Lookup {
 }
 
 /// One session of this node.
-#[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(("id" = String, Path), Lookup), responses((status = OK, body = Option<Client>)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(Scoped, ("id" = String, Path), Lookup), responses((status = OK, body = Option<Client>)))]
 async fn one(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
     Params(Lookup { optional }): Params<Lookup>,
 ) -> Result<Json<Value>, Failure> {
@@ -82,9 +82,9 @@ async fn one(
 }
 
 /// Disconnects a client with 0x98, on whichever node it is. Its session stays.
-#[utoipa::path(post, path = "/api/v1/mqtt/clients/{id}/disconnect", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = ClientId)))]
+#[utoipa::path(post, path = "/api/v1/mqtt/clients/{id}/disconnect", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = ClientId)))]
 async fn disconnect(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
     at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
@@ -93,9 +93,9 @@ async fn disconnect(
 }
 
 /// Ends a session with its subscriptions and queue, on whichever node it is. A connected client gets 0x98.
-#[utoipa::path(delete, path = "/api/v1/cluster/clients/{id}/session", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = ClientId)))]
+#[utoipa::path(delete, path = "/api/v1/cluster/clients/{id}/session", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = ClientId)))]
 async fn end_session(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
     sources.proposer()?;
@@ -141,18 +141,18 @@ impl From<Searching> for NodeRequest {
 }
 
 /// The recent disconnects and refusals of this node, newest first.
-#[utoipa::path(get, path = "/api/v1/mqtt/disconnects", tag = "clients", params(Searching), responses((status = OK, body = Vec<Disconnect>)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/disconnects", tag = "clients", params(Scoped, Searching), responses((status = OK, body = Vec<Disconnect>)))]
 async fn disconnects(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     Params(searching): Params<Searching>,
 ) -> Result<Json<Value>, Failure> {
     answer(&sources, &searching.into()).await.map(Json)
 }
 
 /// The recent disconnects and refusals of all nodes, newest first.
-#[utoipa::path(get, path = "/api/v1/cluster/disconnects", tag = "clients", params(Searching), responses((status = OK, body = Vec<Disconnect>)))]
+#[utoipa::path(get, path = "/api/v1/cluster/disconnects", tag = "clients", params(Scoped, Searching), responses((status = OK, body = Vec<Disconnect>)))]
 async fn cluster_disconnects(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     Params(searching): Params<Searching>,
 ) -> Result<Response, Failure> {
     sources.proposer()?;
@@ -167,9 +167,9 @@ async fn cluster_disconnects(
 }
 
 /// What each node knows of a client id.
-#[utoipa::path(get, path = "/api/v1/cluster/clients/{id}", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+#[utoipa::path(get, path = "/api/v1/cluster/clients/{id}", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
 async fn cluster_one(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     let path = format!("/clients/{id}");
@@ -180,9 +180,9 @@ async fn cluster_one(
 }
 
 /// The sessions of all nodes, node by node: the whole list, unless `page` or `page_size` is given.
-#[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Paging, Selection), responses((status = OK, body = Vec<Client>)))]
+#[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Scoped, Paging, Selection), responses((status = OK, body = Vec<Client>)))]
 async fn cluster_list(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     paging: Paging,
     Params(selection): Params<Selection>,
 ) -> Result<Response, Failure> {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -30,6 +29,7 @@ use super::values::{Payload, check_filter};
 use crate::http::api_state::STREAMS_MAX;
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 const READ_PERIOD: Duration = Duration::from_millis(100);
@@ -52,9 +52,9 @@ struct Subscribing {
 /// An event `message` has `{topic, payload, payload_base64, payload_bytes, qos, retain, time, client_id}`. An event `dropped` has
 /// the number of messages that were left out at that place. An event `gap` has `{missing_nodes}`, whose messages do not arrive
 /// until the next such event.
-#[utoipa::path(get, path = "/api/v1/mqtt/subscribe", tag = "messages", params(Subscribing), responses((status = OK, body = String, content_type = "text/event-stream")))]
+#[utoipa::path(get, path = "/api/v1/mqtt/subscribe", tag = "messages", params(Scoped, Subscribing), responses((status = OK, body = String, content_type = "text/event-stream")))]
 async fn subscribe(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     Params(Subscribing { filter }): Params<Subscribing>,
 ) -> Result<Response, Failure> {
     check_filter(&filter)?;
@@ -104,7 +104,7 @@ impl Tap {
         };
         let request = Request::OpenTap {
             tap: id,
-            filter: filter.into(),
+            filter: tap.sources.scope.subject(filter)?,
         };
         check_refusal(
             &tap.sources
@@ -135,7 +135,7 @@ impl Tap {
         let gap = self.gap();
         let events = messages.iter().map(|of| {
             let message = LiveMessage {
-                topic: &of.message.topic,
+                topic: self.sources.scope.written(&of.message.topic),
                 payload: Payload::whole(&of.message.payload),
                 qos: of.message.qos.bits(),
                 retain: of.message.retain,
@@ -173,7 +173,7 @@ impl Tap {
 
 #[derive(Debug, Serialize)]
 struct LiveMessage<'a> {
-    topic: &'a str,
+    topic: String,
     #[serde(flatten)]
     payload: Payload,
     qos: u8,

@@ -16,6 +16,7 @@ pub(super) mod rebalance;
 pub(super) mod retained;
 pub(super) mod scrub;
 pub(super) mod system;
+pub(super) mod tenants;
 pub(super) mod topics;
 pub(super) mod traces;
 pub(super) mod tree;
@@ -25,6 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_cluster::NodeId;
+use corqtt_shards::tenants::Wants;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -123,6 +125,12 @@ pub(crate) enum NodeRequest {
         stops: bool,
     },
     SendAway(rebalance::SendAway),
+    /// What the node's clients use of one tenant's quotas, or of all.
+    TenantUsage(Option<String>),
+    /// Answers when the node has this tenant's record, or a later one.
+    ConfirmTenant(String),
+    /// A round of the node with this Raft id: what it wants, by namespace.
+    Quotas(u64, Vec<(String, Wants)>),
 }
 
 impl NodeRequest {
@@ -151,6 +159,8 @@ impl NodeRequest {
                 | Self::Scrub { .. }
                 | Self::DeadLetters
                 | Self::Rebalance { .. }
+                | Self::Quotas(..)
+                | Self::ConfirmTenant(_)
         )
     }
 
@@ -177,7 +187,7 @@ pub(super) async fn answer(
     {
         let overall = &snapshot.overall;
         if overall.clients_total + overall.subscriptions + overall.retained >= LARGE_ROWS {
-            let key = json!(request).to_string();
+            let key = json!((request, sources.scope.namespace())).to_string();
             return sources
                 .api
                 .scans
@@ -274,6 +284,9 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         }
         NodeRequest::Rebalance { stops } => json!(rebalance::report(sources, *stops)),
         NodeRequest::SendAway(order) => json!(rebalance::send_away(sources, order).await?),
+        NodeRequest::TenantUsage(name) => json!(tenants::usage(sources, name.as_deref()).await),
+        NodeRequest::Quotas(node, wants) => json!(tenants::give_way(sources, *node, wants)?),
+        NodeRequest::ConfirmTenant(entry) => json!(tenants::confirm(sources, entry).await?),
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

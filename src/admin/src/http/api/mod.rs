@@ -26,6 +26,7 @@ mod paging;
 pub(crate) mod peers;
 mod publish;
 mod publishers;
+pub(crate) mod quota_rounds;
 mod rebalance;
 mod resend;
 mod retained;
@@ -35,6 +36,7 @@ mod stores;
 mod stream;
 mod subscriptions;
 mod system;
+mod tenants;
 mod topics;
 pub(crate) mod traces;
 mod values;
@@ -55,6 +57,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(bridges::routes())
         .merge(blacklist::routes())
         .merge(client::routes())
+        .merge(tenants::routes())
         .merge(topics::routes())
         .merge(traces::routes())
         .merge(system::routes())

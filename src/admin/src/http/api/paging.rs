@@ -3,12 +3,13 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use corqtt_port::inspect::{Scan, Search};
+use corqtt_port::inspect::Scan;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scope;
 
 const PAGE_SIZE: u64 = 20;
 const PAGE_SIZE_MAX: u64 = 100;
@@ -36,10 +37,10 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(super) fn scan(&self, from: u64) -> Scan {
+    pub(super) fn scan(&self, scope: &Scope, from: u64) -> Scan {
         Scan {
             from,
-            search: Search::new(&self.search),
+            search: scope.search(&self.search),
             skip: self.skip,
             take: self.take,
         }

@@ -16,12 +16,20 @@ use utoipa::ToSchema;
 
 use super::local::{NodeRequest, answer, answer_as};
 use crate::http::error::Failure;
+use crate::http::scope::Scope;
 use crate::http::sources::Sources;
 
 /// How long a peer may take for an answer that needs no scan and no commit.
 const QUICK_MAX: Duration = Duration::from_secs(2);
 /// Requests of peers that are answered at a time.
 const ANSWERING_MAX: usize = 64;
+
+/// A request within a tenant. A release without tenants cannot read it.
+#[derive(Serialize, Deserialize)]
+struct InTenant<R> {
+    namespace: String,
+    request: R,
+}
 
 /// What one node answered, or why it did not.
 #[derive(Debug)]
@@ -178,7 +186,11 @@ pub(super) async fn ask<T: DeserializeOwned>(
     } else {
         ADMIN_REQUEST_MAX
     };
-    let request = serde_json::to_vec(request).expect("a request has string keys");
+    let request = match sources.scope.namespace().map(str::to_owned) {
+        Some(namespace) => serde_json::to_vec(&InTenant { namespace, request }),
+        None => serde_json::to_vec(request),
+    };
+    let request = request.expect("a request has string keys");
     let response = proposer
         .ask_admin(member.node, &request, limit)
         .await
@@ -215,8 +227,14 @@ pub(crate) async fn serve(sources: Arc<Sources>, mut requests: mpsc::Receiver<Ad
     {
         let sources = sources.clone();
         tokio::spawn(async move {
-            let result = match serde_json::from_slice(&request) {
-                Ok(request) => answer(&sources, &request).await.map_err(Missing::from),
+            let read = match serde_json::from_slice(&request) {
+                Ok(InTenant { namespace, request }) => {
+                    Ok((sources.within(Scope::of(&namespace)), request))
+                }
+                Err(_) => serde_json::from_slice(&request).map(|request| (sources, request)),
+            };
+            let result = match read {
+                Ok((sources, request)) => answer(&sources, &request).await.map_err(Missing::from),
                 Err(_) => Err(Missing::silent(
                     "its release does not know this request; upgrade it",
                 )),

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corqtt_codec::{InvalidProperty, Message, PropertiesBuf, QoS, TopicName};
@@ -20,6 +19,7 @@ use utoipa_axum::routes;
 use super::local::publish::{check_topic, submit};
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
+use crate::http::scope::{Scope, Scoped, enter};
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -30,6 +30,9 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 struct Publication {
+    /// In place of the parameter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
     topic_name: String,
     payload: String,
     retain: bool,
@@ -82,14 +85,15 @@ struct Properties {
 }
 
 /// Publishes a message without checking access rules. Answers when the message is durable.
-#[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", request_body = Publication, responses((status = OK, body = Published)))]
+#[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", params(Scoped), request_body = Publication, responses((status = OK, body = Published)))]
 async fn publish(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     JsonBody(publication): JsonBody<Publication>,
 ) -> Result<Json<Published>, Failure> {
+    let sources = enter(sources, publication.tenant.as_deref())?;
     submit(
         &sources,
-        &Request::Publish(Arc::new(publication.message()?)),
+        &Request::Publish(Arc::new(publication.message(&sources.scope)?)),
     )
     .await?;
     let nested = publication
@@ -105,7 +109,7 @@ async fn publish(
 }
 
 impl Publication {
-    fn message(&self) -> Result<Message, Failure> {
+    fn message(&self, scope: &Scope) -> Result<Message, Failure> {
         check_topic(&self.topic_name)?;
         let qos =
             QoS::from_bits(self.qos).ok_or_else(|| Failure::bad_request("qos is 0, 1 or 2"))?;
@@ -117,7 +121,7 @@ impl Publication {
         let properties = self.properties.as_ref();
         let expiry_secs = properties.and_then(|properties| properties.message_expiry);
         Ok(Message {
-            topic: self.topic_name.as_str().into(),
+            topic: scope.subject(&self.topic_name)?.into(),
             qos,
             retain: self.retain,
             properties: properties

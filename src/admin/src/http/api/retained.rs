@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use corqtt_codec::{Message, QoS};
@@ -23,6 +22,7 @@ use super::peers::{self, ask_all};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -33,11 +33,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The retained messages of this node in topic order, without `$SYS`. `search` looks at the topic.
-#[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Paging), responses((status = OK, body = Page<Retained>)))]
-async fn list(
-    State(sources): State<Arc<Sources>>,
-    paging: Paging,
-) -> Result<Json<Page<Retained>>, Failure> {
+#[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Page<Retained>)))]
+async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<Retained>>, Failure> {
     let found = answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
     Ok(Json(paging.page(found)))
 }
@@ -48,14 +45,14 @@ struct RemovedTopic {
 }
 
 /// Removes a retained message from the store and from all nodes. Subscribers are not told.
-#[utoipa::path(delete, path = "/api/v1/mqtt/retained/{*topic}", tag = "retained", params(("topic" = String, Path)), responses((status = OK, body = RemovedTopic)))]
+#[utoipa::path(delete, path = "/api/v1/mqtt/retained/{*topic}", tag = "retained", params(Scoped, ("topic" = String, Path)), responses((status = OK, body = RemovedTopic)))]
 async fn remove(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     PathParts(topic): PathParts<String>,
 ) -> Result<Json<RemovedTopic>, Failure> {
     check_topic(&topic)?;
     let removal = Message {
-        topic: topic.as_str().into(),
+        topic: sources.scope.subject(&topic)?.into(),
         // Other nodes confirm only what has a QoS above 0.
         qos: QoS::AtLeastOnce,
         retain: true,
@@ -70,11 +67,8 @@ async fn remove(
 /// The retained messages of the cluster: the whole list, unless `page` or `page_size` is given.
 ///
 /// Every node has a copy of all of them, so this node lists its own. A missing node may have some that are not copied yet.
-#[utoipa::path(get, path = "/api/v1/cluster/retained", tag = "retained", params(Paging), responses((status = OK, body = Vec<Retained>)))]
-async fn cluster_list(
-    State(sources): State<Arc<Sources>>,
-    paging: Paging,
-) -> Result<Response, Failure> {
+#[utoipa::path(get, path = "/api/v1/cluster/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Vec<Retained>)))]
+async fn cluster_list(Scoped(sources): Scoped, paging: Paging) -> Result<Response, Failure> {
     let missing = peers::missing(&ask_all(&sources, &NodeRequest::Online).await?);
     let found: Found<Retained> =
         answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
@@ -87,7 +81,8 @@ async fn cluster_list(
         let mut merge = Merge::new(&sources, &paging.window().search);
         out.open_array();
         while let Some(message) = merge.next(&sources).await? {
-            out.item(&Retained::new(&message, &node)).await?;
+            out.item(&Retained::new(&message, &sources.scope, &node))
+                .await?;
         }
         out.close_array();
         Ok(out)

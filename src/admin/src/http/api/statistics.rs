@@ -89,6 +89,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     text.extend(level.map(metrics::protocol_level));
     let replication = sources.cluster.as_ref().and_then(Proposer::replication);
     text.extend(replication.map(|of| metrics::of_stores(&of.local_status())));
+    text.extend(sources.api.tenants().map(metrics::tenants::text));
     text.push_str(&metrics::mqtt_bridges::text(
         &sources.bridge_reports().await,
     ));

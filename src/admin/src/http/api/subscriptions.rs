@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -19,6 +18,7 @@ use super::peers::{self, Envelope, ask_all, envelopes};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -58,8 +58,8 @@ struct NodeFilters {
 }
 
 /// All filters of this node, streamed.
-#[utoipa::path(get, path = "/api/v1/mqtt/subscriptions", tag = "subscriptions", responses((status = OK, body = Vec<Filter>)))]
-async fn list(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+#[utoipa::path(get, path = "/api/v1/mqtt/subscriptions", tag = "subscriptions", params(Scoped), responses((status = OK, body = Vec<Filter>)))]
+async fn list(Scoped(sources): Scoped) -> Result<Response, Failure> {
     let write = move |mut out: JsonWriter| async move {
         out.open_array();
         let mut next = Some(0);
@@ -77,21 +77,15 @@ async fn list(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> 
 }
 
 /// The filters of this node, by page.
-#[utoipa::path(get, path = "/api/v1/mqtt/subscriptions/page", tag = "subscriptions", params(Paging), responses((status = OK, body = Page<Filter>)))]
-async fn page(
-    State(sources): State<Arc<Sources>>,
-    paging: Paging,
-) -> Result<Json<Page<Filter>>, Failure> {
+#[utoipa::path(get, path = "/api/v1/mqtt/subscriptions/page", tag = "subscriptions", params(Scoped, Paging), responses((status = OK, body = Page<Filter>)))]
+async fn page(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<Filter>>, Failure> {
     let found = answer_as(&sources, &NodeRequest::Filters(paging.window())).await?;
     Ok(Json(paging.page(found)))
 }
 
 /// The tree of this node's filters and retained topics.
-#[utoipa::path(get, path = "/api/v1/mqtt/topics", tag = "subscriptions", params(Cut), responses((status = OK, body = Topic)))]
-async fn topics(
-    State(sources): State<Arc<Sources>>,
-    Params(cut): Params<Cut>,
-) -> Result<Response, Failure> {
+#[utoipa::path(get, path = "/api/v1/mqtt/topics", tag = "subscriptions", params(Scoped, Cut), responses((status = OK, body = Topic)))]
+async fn topics(Scoped(sources): Scoped, Params(cut): Params<Cut>) -> Result<Response, Failure> {
     if cut.is_small() {
         return Ok(Json(answer(&sources, &NodeRequest::Topics(cut)).await?).into_response());
     }
@@ -99,9 +93,9 @@ async fn topics(
 }
 
 /// The topic tree of each node.
-#[utoipa::path(get, path = "/api/v1/cluster/topics", tag = "subscriptions", params(Cut), responses((status = OK, body = Vec<Envelope>)))]
+#[utoipa::path(get, path = "/api/v1/cluster/topics", tag = "subscriptions", params(Scoped, Cut), responses((status = OK, body = Vec<Envelope>)))]
 async fn cluster_topics(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     Params(cut): Params<Cut>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     Ok(Json(envelopes(
@@ -111,8 +105,8 @@ async fn cluster_topics(
 }
 
 /// All filters of each node, streamed.
-#[utoipa::path(get, path = "/api/v1/cluster/subscriptions", tag = "subscriptions", responses((status = OK, body = Vec<NodeFilters>)))]
-async fn cluster_list(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+#[utoipa::path(get, path = "/api/v1/cluster/subscriptions", tag = "subscriptions", params(Scoped), responses((status = OK, body = Vec<NodeFilters>)))]
+async fn cluster_list(Scoped(sources): Scoped) -> Result<Response, Failure> {
     let members = peers::members(sources.proposer()?);
     let write = move |mut out: JsonWriter| async move {
         out.open_array();
@@ -160,11 +154,8 @@ struct FilterOfNode {
 }
 
 /// One page of the filters of all nodes, node by node.
-#[utoipa::path(get, path = "/api/v1/cluster/subscriptions/page", tag = "subscriptions", params(Paging), responses((status = OK, body = Vec<FilterOfNode>)))]
-async fn cluster_page(
-    State(sources): State<Arc<Sources>>,
-    paging: Paging,
-) -> Result<Response, Failure> {
+#[utoipa::path(get, path = "/api/v1/cluster/subscriptions/page", tag = "subscriptions", params(Scoped, Paging), responses((status = OK, body = Vec<FilterOfNode>)))]
+async fn cluster_page(Scoped(sources): Scoped, paging: Paging) -> Result<Response, Failure> {
     let mut window = paging.window();
     let (mut total, mut missing, mut items) = (0, Vec::new(), Vec::new());
     for member in peers::members(sources.proposer()?) {

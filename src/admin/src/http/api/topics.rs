@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use corqtt_topics::acl::Action;
 use futures_util::future::join_all;
@@ -19,6 +18,7 @@ use super::paging::{Found, Page, Paging};
 use super::peers::{gather, list_headers};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -28,8 +28,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The 100 topics to which most is published, on all nodes.
-#[utoipa::path(get, path = "/api/v1/topics/busiest", tag = "topics", responses((status = OK, body = Vec<BusyTopic>)))]
-async fn busiest(State(sources): State<Arc<Sources>>) -> Response {
+#[utoipa::path(get, path = "/api/v1/topics/busiest", tag = "topics", params(Scoped), responses((status = OK, body = Vec<BusyTopic>)))]
+async fn busiest(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<BusyTopic>>(&sources, &NodeRequest::BusiestTopics).await;
     let all = merge(gathered.items());
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
@@ -43,9 +43,9 @@ struct Topic {
 }
 
 /// The subscriptions on all nodes that match a topic, each with the access rule that decides.
-#[utoipa::path(get, path = "/api/v1/topics/subscribers", tag = "topics", params(Topic, Paging), responses((status = OK, body = Page<Subscriber>)))]
+#[utoipa::path(get, path = "/api/v1/topics/subscribers", tag = "topics", params(Scoped, Topic, Paging), responses((status = OK, body = Page<Subscriber>)))]
 async fn subscribers(
-    State(sources): State<Arc<Sources>>,
+    Scoped(sources): Scoped,
     Params(Topic { topic }): Params<Topic>,
     paging: Paging,
 ) -> Result<Response, Failure> {

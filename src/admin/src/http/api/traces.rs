@@ -29,6 +29,7 @@ use super::values::check_filter;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params, PathParts};
 use crate::http::login::Identity;
+use crate::http::scope::{Scoped, enter};
 use crate::http::sources::Sources;
 use crate::http::trace_table::{TraceOrder, TraceSpec};
 use crate::shard_queries::Phase;
@@ -143,18 +144,21 @@ async fn list(State(sources): Shared) -> Response {
 }
 
 /// Starts a trace on all nodes.
-#[utoipa::path(post, path = "/api/v1/traces", tag = "traces", request_body = TraceOrder, responses((status = OK, body = TraceStatus)))]
+#[utoipa::path(post, path = "/api/v1/traces", tag = "traces", params(Scoped), request_body = TraceOrder, responses((status = OK, body = TraceStatus)))]
 async fn start(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Extension(caller): Extension<Identity>,
     JsonBody(mut order): JsonBody<TraceOrder>,
 ) -> Result<Json<TraceStatus>, Failure> {
+    let sources = enter(sources, order.tenant.as_deref())?;
+    order.tenant = sources.scope.tenant().map(str::to_owned);
     check(&mut order)?;
     let id = random::draw()
         .map_err(|error| Failure::unavailable("the trace has no id", error.to_string()))?;
     let id = format!("{id:016x}");
     let request = NodeRequest::StartTrace(TraceSpec {
         id: id.clone(),
+        namespace: sources.scope.namespace().map(str::to_owned),
         order,
         started_by: caller.name,
         started_at_ms: wall_ms(),
@@ -168,6 +172,7 @@ async fn start(
 fn check(order: &mut TraceOrder) -> Result<(), Failure> {
     let mut longest = 0;
     for condition in [
+        &mut order.tenant,
         &mut order.client_id,
         &mut order.username,
         &mut order.address,

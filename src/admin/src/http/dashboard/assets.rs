@@ -47,6 +47,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/retained.js",
     "pages/subscriptions.js",
     "pages/system.js",
+    "pages/tenants.js",
     "pages/topics.js",
     "pages/trace.js",
     "pages/traces.js",

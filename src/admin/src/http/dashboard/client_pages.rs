@@ -158,6 +158,35 @@ pub(super) fn bans(context: &Context) -> Page {
     Page::new("bans", "Bans", content)
 }
 
+pub(super) fn tenants(context: &Context) -> Page {
+    let columns = [
+        ("name", "Tenant", ""),
+        ("state", "State", ""),
+        ("connections", "Connections", ""),
+        ("sessions", "Sessions", "wide"),
+        ("queued_bytes", "Queued", "wide"),
+        ("retained_bytes", "Retained", "wide"),
+        ("messages_per_second", "Messages/s", "wide"),
+        ACTIONS,
+    ];
+    let orders = [("", "Name")]
+        .into_iter()
+        .chain(columns[2..7].iter().map(|&(name, label, _)| (name, label)));
+    let content = html! {
+        @if context.is_admin {
+            form id="add-tenant" class="panel inline" method="post" {
+                h2 { "New tenant" }
+                (text("Name", "name", "acme"))
+                (submit("Add tenant"))
+            }
+        }
+        (search("Search tenants"))
+        form id="order" class="inline" { (select("Sort by", "sort", &Vec::from_iter(orders))) }
+        (table("tenants", "Tenants", &columns))
+    };
+    Page::new("tenants", "Tenants", content)
+}
+
 fn ban_list() -> Markup {
     table(
         "bans",

@@ -15,6 +15,8 @@ pub(super) struct Context {
     pub(super) members: BTreeSet<String>,
     /// The address has the parameter `id`, which selects one client or trace.
     pub(super) has_id: bool,
+    /// The address has the parameter `tenant`.
+    pub(super) tenant: Option<String>,
 }
 
 pub(super) struct Page {
@@ -41,6 +43,7 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("overview", "Overview"),
     ("nodes", "Nodes"),
     ("bridges", "Bridges"),
+    ("tenants", "Tenants"),
     ("clients", "Clients"),
     ("traces", "Traces"),
     ("topics", "Topics"),
@@ -55,17 +58,35 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("system", "System"),
 ];
 
+/// The pages that can show one tenant.
+const OF_TENANT: [&str; 8] = [
+    "clients",
+    "traces",
+    "topics",
+    "subscriptions",
+    "retained",
+    "publish",
+    "auth",
+    "bans",
+];
+
 pub(super) fn frame(context: &Context, page: &Page) -> Markup {
+    let tenant = |name| {
+        context
+            .tenant
+            .as_deref()
+            .filter(|_| OF_TENANT.contains(&name))
+    };
     let role = if context.is_admin { "admin" } else { "viewer" };
     let body = html! {
-        body data-role=(role) data-node=[context.node.as_deref()] {
+        body data-role=(role) data-node=[context.node.as_deref()] data-tenant=[tenant(page.name)] {
             a class="skip" href="#main" { "Skip to content" }
             header class="sidebar" {
                 div class="brand" { (brand()) @if let Some(node) = &context.node { span class="tag" { (node) } } }
                 @if !context.must_change {
                     nav aria-label="Main" {
                         @for &(name, label) in NAVIGATION {
-                            a href={ "/dashboard/" (name) } aria-current=[(name == page.name).then_some("page")] { (label) }
+                            a href={ "/dashboard/" (name) @if let Some(tenant) = tenant(name) { "?tenant=" (tenant) } } aria-current=[(name == page.name).then_some("page")] { (label) }
                         }
                     }
                 }
@@ -78,6 +99,9 @@ pub(super) fn frame(context: &Context, page: &Page) -> Markup {
             main id="main" {
                 div class="heading" {
                     h1 { (page.title) }
+                    @if let Some(tenant) = tenant(page.name) {
+                        p id="tenant" { "Tenant " strong { (tenant) } " · " a href={ "/dashboard/" (page.name) } { "Leave" } }
+                    }
                     div id="live" hidden { span id="live-state" {} button id="pause" type="button" { "Pause" } }
                 }
                 p id="connection" role="alert" {}

@@ -19,6 +19,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::login::{Identity, Role};
 use super::sources::Sources;
+use corqtt_codec::namespace::is_name;
 use layout::{Context, Page};
 
 /// No inline script or style, no other origin, and no string that a script could turn into markup.
@@ -34,6 +35,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .route("/dashboard/overview", page(pages::overview))
         .route("/dashboard/nodes", page(pages::nodes))
         .route("/dashboard/bridges", page(pages::bridges))
+        .route("/dashboard/tenants", page(client_pages::tenants))
         .route("/dashboard/clients", page(client_pages::clients))
         .route("/dashboard/traces", page(client_pages::traces))
         .route("/dashboard/bans", page(client_pages::bans))
@@ -57,7 +59,11 @@ fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
               Extension(caller): Extension<Identity>,
               uri: Uri| async move {
             let mut parameters = uri.query().unwrap_or_default().split('&');
+            let tenant = parameters
+                .clone()
+                .find_map(|pair| pair.strip_prefix("tenant="));
             let context = Context {
+                tenant: tenant.filter(|name| is_name(name)).map(str::to_owned),
                 user: caller.name,
                 is_admin: caller.role == Role::Admin,
                 must_change: caller.must_change,

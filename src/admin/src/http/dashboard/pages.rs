@@ -342,7 +342,7 @@ pub(super) fn auth(context: &Context) -> Page {
             }
         }
         (search("Search users"))
-        (table("users", "MQTT users", &[("username", "User", ""), ("state", "Login", ""), ACTIONS]))
+        (table("users", "MQTT users", &[("username", "User", ""), ("tenant", "Tenant", "wide"), ("state", "Login", ""), ACTIONS]))
     };
     Page::new("auth", "Users", content)
 }

@@ -11,7 +11,7 @@ use reqwest::{Response, StatusCode};
 use serde_json::Value;
 
 use crate::source::stored_rules::Json;
-use crate::source::{Failure, no_rules};
+use crate::source::{Failure, no_rules, tenant_in};
 
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Statuses below 500 that say nothing about the user: Proxy Authentication Required, Request Timeout, Misdirected Request,
@@ -65,6 +65,14 @@ impl Answer {
             Err(_) if self.begins_with(b"{") => Err(self.failure("JSON that is cut or invalid")),
             Err(_) => Ok(false),
         }
+    }
+
+    pub(super) fn tenant(&self, field: &str) -> Option<String> {
+        tenant_in(
+            serde_json::from_slice::<Value>(&self.body)
+                .ok()?
+                .get(field)?,
+        )
     }
 
     /// An empty body, and a 4xx in plain text, are how services say that a user has no rules.

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use redis::cmd;
 use serde_json::{Map, Value};
 
-use super::{Redis, parse_record};
-use crate::edit::Edit;
-use crate::source::{Account, Editable, Failure, Lookup};
+use super::Redis;
+use crate::edit::{Edit, Listed};
+use crate::source::{Editable, Failure, Lookup};
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -18,12 +18,16 @@ impl Redis {
         &self,
         key: &str,
         fields: [(&str, Option<Value>); 2],
+        tenant: Option<Option<&str>>,
         must_exist: bool,
     ) -> Result<bool, Failure> {
         let old = self.record(key).await?;
         if must_exist && old.is_none() {
             return Ok(false);
         }
+        // a record that is replaced keeps its tenant, or the user would be admitted outside it
+        let former = old.as_ref().and_then(|old| self.account_in(old).1);
+        let tenant = tenant.unwrap_or(former.as_deref());
         let old = old
             .filter(|_| must_exist)
             .and_then(|old| serde_json::from_slice(&old).ok());
@@ -34,6 +38,10 @@ impl Redis {
                 record.insert(name.to_owned(), value);
             }
         }
+        if let Some(field) = &self.tenant_field {
+            record.retain(|other, _| !other.eq_ignore_ascii_case(field));
+            record.extend(tenant.map(|name| (field.clone(), name.into())));
+        }
         let record = Value::from(record).to_string();
         self.query::<()>(cmd("HSET").arg(&self.auth_prefix).arg(key).arg(record))
             .await?;
@@ -42,7 +50,7 @@ impl Redis {
 }
 
 impl Editable for Redis {
-    fn users(&self) -> Lookup<'_, Vec<(String, bool)>> {
+    fn users(&self) -> Lookup<'_, Vec<Listed>> {
         Box::pin(async move {
             // in pages, so that logins do not wait behind one long command
             let (mut users, mut cursor) = (BTreeMap::new(), 0);
@@ -57,14 +65,17 @@ impl Editable for Redis {
                     )
                     .await?;
                 for (name, record) in page {
-                    let is_allowed = matches!(
-                        parse_record(&record, &self.scheme),
-                        Some(Account::Allowed(_))
+                    let (account, tenant) = self.account_in(&record);
+                    users.insert(
+                        String::from_utf8_lossy(&name).into_owned(),
+                        (account.is_allowed(), tenant),
                     );
-                    users.insert(String::from_utf8_lossy(&name).into_owned(), is_allowed);
                 }
                 if next == 0 {
-                    return Ok(users.into_iter().collect());
+                    return Ok(users
+                        .into_iter()
+                        .map(|(name, (allow, tenant))| (name, allow, tenant))
+                        .collect());
                 }
                 cursor = next;
             }
@@ -85,14 +96,28 @@ impl Editable for Redis {
         Box::pin(async move {
             let rules = self.rules_key(key);
             match edit {
-                Edit::PutUser { password, allow } => {
+                Edit::PutUser {
+                    password, allow, ..
+                } => {
                     return self
-                        .set_user(key, fields(Some(password), Some(*allow)), false)
+                        .set_user(
+                            key,
+                            fields(Some(password), Some(*allow)),
+                            edit.new_tenant(),
+                            false,
+                        )
                         .await;
                 }
-                Edit::UpdateUser { password, allow } => {
+                Edit::UpdateUser {
+                    password, allow, ..
+                } => {
                     return self
-                        .set_user(key, fields(password.as_deref(), *allow), true)
+                        .set_user(
+                            key,
+                            fields(password.as_deref(), *allow),
+                            edit.new_tenant(),
+                            true,
+                        )
                         .await;
                 }
                 Edit::DeleteUser => {

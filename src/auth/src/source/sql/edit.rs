@@ -6,27 +6,27 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::{Database, Row, RuleRows, Select, Sql, Table, is_true, labelled};
-use crate::edit::Edit;
+use super::{Database, Row, RuleRows, Select, Sql, Table, is_true, tenant_of};
+use crate::edit::{Edit, Listed};
 use crate::source::{Account, Editable, Failure, Lookup};
 
 /// The statements of a change; `None` if it updates something that does not exist.
 type Plan = Option<Vec<String>>;
 
 impl<D: Database> Editable for Sql<D> {
-    fn users(&self) -> Lookup<'_, Vec<(String, bool)>> {
+    fn users(&self) -> Lookup<'_, Vec<Listed>> {
         Box::pin(async move {
-            let Table { name, key, .. } = &self.users;
+            let name = &self.users.name;
             let labels = self.users.labels;
-            let columns = labelled::<D>([key, "NULL", &self.users.columns[1]], labels);
+            let columns = self.users.labelled::<D>("NULL");
             let select = Select {
                 body: format!("{columns} FROM {name}"),
                 labels,
                 has_ascii_key: true,
             };
-            let user = |[name, _, allow]: Row| {
-                let name = String::from_utf8_lossy(&name?).into_owned();
-                Some((name, is_true(allow.as_deref())))
+            let user = |row: Row| {
+                let name = String::from_utf8_lossy(row[0].as_deref()?).into_owned();
+                Some((name, is_true(row[2].as_deref()), tenant_of(&row)))
             };
             let rows = self.pool.scan(select, self.deadline()).await?;
             Ok(rows.into_iter().filter_map(user).collect())
@@ -60,13 +60,19 @@ impl<D: Database> Sql<D> {
         let account = async || self.find_account(key, deadline).await;
         let rule_rows = async || self.find_rules(key, deadline).await;
         Ok(match edit {
-            Edit::PutUser { password, allow } => Some(match account().await? {
-                Account::Unknown => vec![self.insert(users, key, password, (*allow).into())],
+            Edit::PutUser {
+                password, allow, ..
+            } => Some(match account().await? {
+                Account::Unknown => {
+                    vec![self.insert(users, key, password, (*allow).into(), edit.tenant())]
+                }
                 Account::Alias(other) => return Err(taken_for(&other)),
-                _ => self.update_user(key, Some(password), Some(*allow)),
+                _ => self.update_user(key, Some(password), Some(*allow), edit),
             }),
-            Edit::UpdateUser { password, allow } => exists(&account().await?)
-                .then(|| self.update_user(key, password.as_deref(), *allow)),
+            Edit::UpdateUser {
+                password, allow, ..
+            } => exists(&account().await?)
+                .then(|| self.update_user(key, password.as_deref(), *allow, edit)),
             Edit::DeleteUser => {
                 let of_rules = self.rule_conditions(&rule_rows().await?, None);
                 let mut statements: Vec<_> = of_rules.iter().map(|of| delete(rules, of)).collect();
@@ -93,7 +99,7 @@ impl<D: Database> Sql<D> {
                                 "the rules table holds this name in another spelling; use that one";
                             return Err(Failure::new(text.to_owned()));
                         }
-                        _ => Some(vec![self.insert(rules, key, filter, *access)]),
+                        _ => Some(vec![self.insert(rules, key, filter, *access, None)]),
                     },
                     _ => None,
                 }
@@ -105,26 +111,49 @@ impl<D: Database> Sql<D> {
         })
     }
 
-    fn insert(&self, table: &Table, key: &str, text: &str, number: i64) -> String {
+    fn insert(
+        &self,
+        table: &Table,
+        key: &str,
+        text: &str,
+        number: i64,
+        tenant: Option<&str>,
+    ) -> String {
         let database = self.pool.database();
-        let columns = [table.key.as_str(), &table.columns[0], &table.columns[1]].join(", ");
-        let values = [
+        let mut columns = [table.key.as_str(), &table.columns[0], &table.columns[1]].join(", ");
+        let mut values = [
             database.literal(key),
             database.literal(text),
             D::number(number),
-        ];
-        let values = values.join(", ");
+        ]
+        .join(", ");
+        if let Some((column, name)) = table.tenant.as_ref().zip(tenant) {
+            columns = format!("{columns}, {column}");
+            values = format!("{values}, {}", database.literal(name));
+        }
         format!("INSERT INTO {} ({columns}) VALUES ({values})", table.name)
     }
 
-    fn update_user(&self, key: &str, password: Option<&str>, allow: Option<bool>) -> Vec<String> {
+    fn update_user(
+        &self,
+        key: &str,
+        password: Option<&str>,
+        allow: Option<bool>,
+        edit: &Edit,
+    ) -> Vec<String> {
         let values = [
             password.map(|password| self.pool.database().literal(password)),
             allow.map(|allow| D::number(allow.into())),
+            edit.new_tenant().map(|name| {
+                name.map_or_else(
+                    || "NULL".to_owned(),
+                    |name| self.pool.database().literal(name),
+                )
+            }),
         ];
         let set =
             |(column, value): (&String, Option<String>)| Some(format!("{column} = {}", value?));
-        let columns = self.users.columns.iter();
+        let columns = self.users.columns.iter().chain(&self.users.tenant);
         let sets: Vec<_> = columns.zip(values).filter_map(set).collect();
         if sets.is_empty() {
             return Vec::new();
@@ -161,7 +190,7 @@ impl<D: Database> Sql<D> {
 }
 
 const fn exists(account: &Account) -> bool {
-    matches!(account, Account::Allowed(_) | Account::Forbidden(_))
+    !matches!(account, Account::Unknown | Account::Alias(_))
 }
 
 fn update(table: &Table, set: &str, condition: &str) -> String {

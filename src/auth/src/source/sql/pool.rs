@@ -27,14 +27,14 @@ const CONNECTIONS_MAX: usize = 1_000_000;
 /// a waiting client that has hung up, so earlier retries would fill its `max_client_conn`.
 const POOLER_WAIT: Duration = Duration::from_secs(120);
 
-/// The key and two columns, as text; `None` is NULL.
-pub(super) type Row = [Option<Vec<u8>>; 3];
+/// A value for each label, as text: the key, two columns, and perhaps the tenant. `None` is NULL.
+pub(super) type Row = Vec<Option<Vec<u8>>>;
 
 pub(super) struct Select {
     /// The statement after the word SELECT.
     pub(super) body: String,
     /// The names of the columns that its answer must have.
-    pub(super) labels: [&'static str; 3],
+    pub(super) labels: &'static [&'static str],
     pub(super) has_ascii_key: bool,
 }
 
@@ -333,7 +333,10 @@ impl Select {
             }
             answer => answer?,
         };
-        let rows = answer.rows.into_iter().map(|row| row.try_into().ok());
+        let rows = answer
+            .rows
+            .into_iter()
+            .map(|row| (row.len() == self.labels.len()).then_some(row));
         let rows: Option<Vec<Row>> = rows.collect();
         rows.filter(|_| answer.labels == self.labels).ok_or_else(|| {
             let text = format!(
@@ -384,7 +387,7 @@ mod tests {
     fn the_answer_to_another_query_is_a_failure_even_without_rows() {
         let select = Select {
             body: String::new(),
-            labels: ["user", "password", "allow"],
+            labels: &["user", "password", "allow"],
             has_ascii_key: true,
         };
         let is_taken = |labels: &[&str]| {

@@ -105,7 +105,7 @@ impl Coordinator {
                 stale: stale.collect(),
             });
         }
-        let Sources { login, cluster, .. } = &*self.sources;
+        let (login, cluster) = (&self.sources.login, &self.sources.cluster);
         Ok(Manifest {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             taken_at_ms,

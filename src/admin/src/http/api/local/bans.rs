@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_port::admin::{Answer, Ask};
 use corqtt_port::inspect::{Request, Response};
 use corqtt_shards::{Ban, BanTarget, Network, Probe};
@@ -56,12 +57,17 @@ pub(crate) async fn in_force(sources: &Sources) -> Result<Vec<Ban>, Failure> {
             all.extend(
                 entries
                     .iter()
+                    .filter(|entry| !entry.starts_with(RECORD_PREFIX))
                     .map(|entry| Ban::of_entry(entry))
-                    .filter(Ban::is_in_force),
+                    .filter(|ban| ban.is_in_force() && is_in_scope(sources, ban)),
             );
         }
     }
     Ok(all)
+}
+
+fn is_in_scope(sources: &Sources, ban: &Ban) -> bool {
+    ban.namespace.as_deref() == sources.scope.namespace()
 }
 
 /// The bans that keep a client out.
@@ -73,7 +79,9 @@ pub(crate) async fn of_client(
 ) -> Result<Vec<BanRecord>, Failure> {
     let mut bans = candidates(sources, &BanTarget::ClientId(id.to_owned())).await?;
     bans.retain(|ban| {
-        ban.is_in_force()
+        let is_for_all = ban.namespace.is_none() && matches!(ban.target, BanTarget::Network(..));
+        (is_for_all || is_in_scope(sources, ban))
+            && ban.is_in_force()
             && match &ban.target {
                 BanTarget::ClientId(banned) => banned == id,
                 BanTarget::Username(banned) => banned == username,
@@ -97,6 +105,7 @@ pub(crate) async fn of_client(
 async fn candidates(sources: &Sources, target: &BanTarget) -> Result<Vec<Arc<Ban>>, Failure> {
     let mut bans = sources.api.probes.ask(0, Probe::Bans).await?;
     if let BanTarget::ClientId(id) = target
+        && sources.scope.namespace().is_none()
         && is_listed(sources, id).await?
     {
         bans.push(Ban::of_entry(id).into());
@@ -107,13 +116,14 @@ async fn candidates(sources: &Sources, target: &BanTarget) -> Result<Vec<Arc<Ban
 /// Earlier bans of the same target are removed only afterwards, so that the target is never free.
 pub(crate) async fn add(sources: &Sources, ban: &Ban) -> Result<(), Failure> {
     let all = candidates(sources, &ban.target).await?;
+    let is_same = |other: &Ban| other.target == ban.target && other.namespace == ban.namespace;
     let expired = all
         .iter()
-        .filter(|other| !other.is_in_force() && other.target != ban.target)
+        .filter(|other| !other.is_in_force() && !is_same(other))
         .take(EXPIRED_MAX);
     let obsolete = all
         .iter()
-        .filter(|other| other.target == ban.target && other.as_ref() != ban)
+        .filter(|other| is_same(other) && other.as_ref() != ban)
         .chain(expired);
     let obsolete: Vec<_> = obsolete.map(|other| other.entry().into()).collect();
     if all.len() - obsolete.len() >= BANS_MAX {
@@ -130,14 +140,14 @@ pub(crate) async fn lift(sources: &Sources, target: &BanTarget) -> Result<Vec<Bo
     let all = candidates(sources, target).await?;
     let entries: Vec<_> = all
         .iter()
-        .filter(|ban| ban.target == *target)
+        .filter(|ban| ban.target == *target && is_in_scope(sources, ban))
         .map(|ban| ban.entry().into())
         .collect();
     remove(sources, &entries).await?;
     Ok(entries)
 }
 
-async fn remove(sources: &Sources, entries: &[Box<str>]) -> Result<(), Failure> {
+pub(crate) async fn remove(sources: &Sources, entries: &[Box<str>]) -> Result<(), Failure> {
     try_join_all(entries.iter().map(|entry| set(sources, entry, false)))
         .await
         .map(drop)

@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use corqtt_port::admin::{Answer, Ask};
-use corqtt_port::inspect::{self, Request, Response, Scanned, Search};
+use corqtt_port::inspect::{self, Request, Response, Scanned};
 use corqtt_shards::{ClientReport, Probe};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -235,7 +235,9 @@ async fn scan(
     Ok(sources
         .api
         .probes
-        .ask(shard, |to| Probe::Clients(window.scan(from), to))
+        .ask(shard, |to| {
+            Probe::Clients(window.scan(&sources.scope, from), to)
+        })
         .await?)
 }
 
@@ -243,7 +245,7 @@ pub(super) async fn one(sources: &Sources, id: &str) -> Result<Option<Client>, F
     let Some((_, report)) = sources
         .api
         .probes
-        .ask_owner(|to| Probe::Client(id.into(), to))
+        .ask_owner(|to| Probe::Client(sources.scope.id(id), to))
         .await?
     else {
         return Ok(None);
@@ -267,7 +269,7 @@ pub(super) async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, 
     let answers = sources
         .queries
         .requests()
-        .ask_each(|| Ask::Disconnect(id.into()))
+        .ask_each(|| Ask::Disconnect((*sources.scope.id(id)).into()))
         .await?;
     sources.api.scans.clear();
     let is_found = answers.iter().any(|answer| matches!(answer, Answer::Done));
@@ -280,7 +282,7 @@ pub(super) async fn end_session(sources: &Sources, id: &str) -> Result<ClientId,
     let responses = sources
         .queries
         .requests()
-        .inspect_each(&Request::EndSession(id.into()))
+        .inspect_each(&Request::EndSession(sources.scope.id(id)))
         .await?;
     sources.api.scans.clear();
     match responses
@@ -304,7 +306,7 @@ pub(super) async fn disconnects(
     sources: &Sources,
     search: &str,
 ) -> Result<Vec<Disconnect>, Failure> {
-    let request = Request::Disconnects(Search::new(search));
+    let request = Request::Disconnects(sources.scope.search(search));
     let mut all = Vec::new();
     for response in sources.queries.requests().inspect_each(&request).await? {
         if let Response::Disconnects(recent) = response {

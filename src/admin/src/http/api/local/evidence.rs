@@ -43,7 +43,7 @@ pub(super) async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Fai
     for (problems, disconnects) in sources
         .api
         .probes
-        .ask_each(|to| Probe::History(id.into(), to))
+        .ask_each(|to| Probe::History(sources.scope.id(id), to))
         .await?
     {
         evidence

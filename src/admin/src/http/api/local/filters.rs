@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use corqtt_port::inspect::{Request, Response, Scan, Scanned, Search};
+use corqtt_port::inspect::{Request, Response, Scanned};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -55,12 +55,7 @@ pub(crate) async fn next(sources: &Sources, from: u64) -> Result<Slice<Filter, u
 }
 
 async fn scan(sources: &Sources, from: u64, window: &Window) -> Result<Scanned<Box<str>>, Failure> {
-    let scan = Scan {
-        from,
-        search: Search::new(&window.search),
-        skip: window.skip,
-        take: window.take,
-    };
+    let scan = window.scan(&sources.scope, from);
     match sources
         .queries
         .requests()
@@ -80,7 +75,7 @@ async fn counted(sources: &Sources, filters: Vec<Box<str>>) -> Result<Vec<Filter
     let mut items: Vec<_> = filters
         .iter()
         .map(|filter| Filter {
-            filter: filter.to_string(),
+            filter: sources.scope.written(filter),
             count: 0,
         })
         .collect();

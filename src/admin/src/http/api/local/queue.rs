@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 use super::clients::{no_session, rfc3339};
 use crate::http::api::values::Payload;
 use crate::http::error::Failure;
+use crate::http::scope::Scope;
 use crate::http::sources::Sources;
 
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
@@ -39,14 +40,14 @@ struct QueuedMessage {
     payload: Payload,
 }
 
-impl From<TransferredMessage> for QueuedMessage {
-    fn from(of: TransferredMessage) -> Self {
+impl QueuedMessage {
+    fn new(of: &TransferredMessage, scope: &Scope) -> Self {
         let message = of.message.as_deref();
         let payload = message.map_or(&[][..], |message| &message.payload);
         Self {
             sequence: of.seq,
             packet_id: of.packet_id.map(|id| id.value()),
-            topic: message.map(|message| message.topic.to_string()),
+            topic: message.map(|message| scope.written(&message.topic)),
             qos: of.delivery.qos.bits(),
             retain: of.delivery.retain,
             expires_at: message
@@ -72,14 +73,14 @@ pub(super) async fn read(
         let read = sources
             .api
             .probes
-            .ask_owner(|to| Probe::ReadQueue(id.into(), from, to))
+            .ask_owner(|to| Probe::ReadQueue(sources.scope.id(id), from, to))
             .await?;
         let (_, page) = read.ok_or_else(|| no_session(id))?;
         items.extend(
             page.messages
-                .into_iter()
+                .iter()
                 .take(limit + 1 - items.len())
-                .map(Into::into),
+                .map(|of| QueuedMessage::new(of, &sources.scope)),
         );
         next = page.next;
     }
@@ -102,7 +103,7 @@ pub(super) async fn purge(sources: &Sources, id: &str) -> Result<Purge, Failure>
     let (mut purged, mut next) = (0, Some(u64::MAX));
     while let Some(upto) = next.filter(|_| began.elapsed() < PURGE_TIME_MAX) {
         let step = probes
-            .ask_owner(|to| Probe::Purge(id.into(), upto, to))
+            .ask_owner(|to| Probe::Purge(sources.scope.id(id), upto, to))
             .await?;
         let (shard, step) = step.ok_or_else(|| no_session(id))?;
         if step.is_refused {

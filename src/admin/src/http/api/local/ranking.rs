@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's clients, filtered and sorted.
 
-use corqtt_port::inspect::Search;
 use corqtt_shards::{Measure, Probe, Ranking};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -92,7 +91,7 @@ pub(super) async fn rank(
 ) -> Result<Found<Rank>, Failure> {
     let (probes, node, count) = (&sources.api.probes, own_name(sources), window.take as usize);
     let mut ranking = selection.ranking()?;
-    ranking.search = Search::new(&window.search);
+    ranking.search = sources.scope.search(&window.search);
     let mut found = Found {
         items: Vec::new(),
         total: 0,

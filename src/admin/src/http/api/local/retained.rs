@@ -11,6 +11,7 @@ use super::membership::own_name;
 use crate::http::api::paging::{Found, Window};
 use crate::http::api::values::Payload;
 use crate::http::error::Failure;
+use crate::http::scope::Scope;
 use crate::http::sources::Sources;
 
 /// A retained message.
@@ -29,9 +30,9 @@ pub(crate) struct Retained {
 }
 
 impl Retained {
-    pub(crate) fn new((message, created): &RetainedMessage, node: &str) -> Self {
+    pub(crate) fn new((message, created): &RetainedMessage, scope: &Scope, node: &str) -> Self {
         Self {
-            topic: message.topic.to_string(),
+            topic: scope.written(&message.topic),
             payload: Payload::whole(&message.payload),
             qos: message.qos.bits(),
             client_id: String::new(),
@@ -63,7 +64,7 @@ impl Merge {
             total: 0,
         };
         Self {
-            search: Search::new(search),
+            search: sources.scope.search(search),
             shards: (0..sources.queries.requests().shards())
                 .map(unread)
                 .collect(),
@@ -108,7 +109,7 @@ impl Merge {
     /// The number of all retained messages, if counting them would take further requests.
     fn known_total(&self) -> Option<u64> {
         let has_more = self.shards.iter().any(|source| source.next.is_some());
-        (has_more && self.search.is_empty())
+        (has_more && self.search.is_empty() && self.search.namespace().is_none())
             .then(|| self.shards.iter().map(|source| source.total).sum())
     }
 }
@@ -123,7 +124,9 @@ pub(super) async fn find(sources: &Sources, window: &Window) -> Result<Found<Ret
     while let Some(message) = merge.next(sources).await? {
         if found.total >= window.skip {
             if (found.items.len() as u64) < window.take {
-                found.items.push(Retained::new(&message, &node));
+                found
+                    .items
+                    .push(Retained::new(&message, &sources.scope, &node));
             } else if let Some(total) = merge.known_total() {
                 found.total = total;
                 break;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corqtt_codec::{TopicFilter, TopicName};
-use corqtt_shards::Probe;
+use corqtt_codec::{TopicFilter, TopicName, namespace};
+use corqtt_shards::{Probe, TopicRate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -50,22 +50,32 @@ pub(crate) fn merge(parts: impl Iterator<Item = BusyTopic>) -> Vec<BusyTopic> {
     all
 }
 
-pub(super) async fn busiest(sources: &Sources) -> Result<Vec<BusyTopic>, Failure> {
-    let rates = sources
+/// The sampled topics of the request's scope, as its clients write them.
+async fn sampled(sources: &Sources, is_fresh: bool) -> Result<Vec<TopicRate>, Failure> {
+    let all = sources
         .api
         .probes
-        .ask_each(|to| Probe::Topics(true, to))
-        .await?
-        .into_iter()
-        .flatten();
+        .ask_each(|to| Probe::Topics(is_fresh, to))
+        .await?;
+    let mut rates = Vec::from_iter(all.into_iter().flatten());
+    rates.retain(|rate| namespace::of_subject(&rate.topic) == sources.scope.namespace());
+    for rate in &mut rates {
+        rate.topic = sources.scope.written(&rate.topic).into();
+    }
+    Ok(rates)
+}
+
+pub(super) async fn busiest(sources: &Sources) -> Result<Vec<BusyTopic>, Failure> {
     Ok(merge(
-        rates
+        sampled(sources, true)
+            .await?
+            .into_iter()
             .filter(|rate| rate.messages_per_sec >= RATE_MIN)
             .map(|rate| BusyTopic {
                 topic: rate.topic.to_string(),
                 message_rate: rate.messages_per_sec,
                 byte_rate: rate.bytes_per_sec,
-                client_id: rate.publisher.into(),
+                client_id: namespace::split_id(&rate.publisher).1.to_owned(),
             }),
     ))
 }
@@ -80,17 +90,12 @@ pub(crate) enum Fit {
 }
 
 pub(super) async fn fits(sources: &Sources, filters: &[String]) -> Result<Vec<Fit>, Failure> {
-    let rates = sources
-        .api
-        .probes
-        .ask_each(|to| Probe::Topics(false, to))
-        .await?;
+    let rates = sampled(sources, false).await?;
     let mut fits = Vec::new();
     for filter in filters {
         fits.push(
             rates
                 .iter()
-                .flatten()
                 .filter_map(|rate| fit(filter, &rate.topic))
                 .max()
                 .unwrap_or(Fit::Unknown),
@@ -156,6 +161,7 @@ pub(super) async fn subscribers(
     mut window: Window,
 ) -> Result<Found<Subscriber>, Failure> {
     check_name(topic)?;
+    let topic = &*sources.scope.subject(topic)?;
     let (probes, node) = (&sources.api.probes, own_name(sources));
     let mut found = Found {
         items: Vec::new(),
@@ -166,7 +172,7 @@ pub(super) async fn subscribers(
         while let Some(from) = next {
             let step = probes
                 .ask(shard, |to| {
-                    Probe::Subscribers(topic.into(), window.scan(from), to)
+                    Probe::Subscribers(topic.into(), window.scan(&sources.scope, from), to)
                 })
                 .await?;
             window.advance(step.matched);
@@ -208,7 +214,10 @@ pub(super) async fn publishers(
     hashes: &[u64],
 ) -> Result<Vec<(u64, Box<str>)>, Failure> {
     check_filter(filter)?;
-    let (filter, hashes) = (Arc::<str>::from(filter), Arc::<[u64]>::from(hashes));
+    let (filter, hashes) = (
+        Arc::<str>::from(sources.scope.subject(filter)?),
+        Arc::<[u64]>::from(hashes),
+    );
     Ok(sources
         .api
         .probes

@@ -53,6 +53,7 @@ pub(crate) async fn start(
 ) -> Result<(), Failure> {
     let order = spec.order.clone();
     let mut options = TraceOptions::default();
+    options.namespace.clone_from(&spec.namespace);
     options.network = order.address.as_deref().map(network).transpose()?;
     (options.client_id, options.username, options.filter) =
         (order.client_id, order.username, order.topic);

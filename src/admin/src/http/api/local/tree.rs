@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corqtt_codec::namespace::MARKERS;
 use corqtt_port::inspect::{LEVEL_SEPARATOR, Request, Response, TreeCursor, TreeEntry, TreeWindow};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,8 +65,12 @@ pub(crate) async fn write(
 ) -> Result<JsonWriter, Failure> {
     let root = cut.root.filter(|root| !root.is_empty());
     let limit = cut.limit.unwrap_or(usize::MAX);
+    let is_whole_tenant = root.is_none() && sources.scope.namespace().is_some();
     let mut window = TreeWindow {
-        root: root.as_deref().map(Into::into),
+        root: root
+            .as_deref()
+            .map(|root| sources.scope.subject(root))
+            .transpose()?,
         depth: cut.depth.unwrap_or(usize::MAX),
         ..TreeWindow::default()
     };
@@ -77,7 +82,10 @@ pub(crate) async fn write(
     };
     let mut tree = TreeWriter::new(out, root, limit);
     loop {
-        let (paths, subscribers) = pass(&sources, &window, paths_max).await?;
+        let (paths, subscribers) = match is_whole_tenant {
+            true => pass_through_tenant(&sources, &window, paths_max).await?,
+            false => pass(&sources, &window, paths_max).await?,
+        };
         for (key, entry) in &paths {
             tree.add(key, *entry).await?;
         }
@@ -86,6 +94,36 @@ pub(crate) async fn write(
         }
         window.after = paths.into_keys().next_back();
     }
+}
+
+/// As [`pass`]. A tenant has two subtrees, since its `$` topics are kept apart.
+async fn pass_through_tenant(
+    sources: &Sources,
+    window: &TreeWindow,
+    paths_max: usize,
+) -> Result<(BTreeMap<Box<str>, TreeEntry>, u64), Failure> {
+    let (mut paths, mut subscribers) = (BTreeMap::<Box<str>, TreeEntry>::new(), 0);
+    for marker in MARKERS {
+        let root = Some(
+            [marker, sources.scope.namespace().unwrap_or_default()]
+                .concat()
+                .into(),
+        );
+        let (found, count) = pass(
+            sources,
+            &TreeWindow {
+                root,
+                ..window.clone()
+            },
+            paths_max,
+        )
+        .await?;
+        for (key, entry) in found {
+            paths.entry(key).or_default().merge(entry);
+        }
+        subscribers += count;
+    }
+    Ok((paths.into_iter().take(paths_max).collect(), subscribers))
 }
 
 /// The first `paths_max` paths of the window, and the number of all subscriptions under its root.

@@ -14,6 +14,7 @@ export const context = {
   node: document.body.dataset.node ?? '',
   isCluster: 'node' in document.body.dataset,
   isAdmin: document.body.dataset.role === 'admin',
+  tenant: document.body.dataset.tenant ?? '',
 };
 
 /** The routes for the whole cluster, or those of the single node. */
@@ -62,9 +63,11 @@ export function url(route, query = {}) {
  * Fetches, and turns every failure but an abort into an `ApiError`.
  * @param {string} address
  * @param {RequestInit} options
+ * @param {string} tenant the page's by default
  */
-export async function request(address, options) {
-  const response = await fetch(address, options).catch((error) => {
+export async function request(address, options, tenant = context.tenant) {
+  const scoped = tenant ? `${address}${address.includes('?') ? '&' : '?'}tenant=${tenant}` : address;
+  const response = await fetch(scoped, options).catch((error) => {
     throw error.name === 'AbortError' ? error : new ApiError(0, 'the broker does not answer');
   });
   if (response.ok) return response;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Small elements that all pages share.
 
-import { url } from './api.js';
+import { context, url } from './api.js';
 import { h } from './dom.js';
 import { cut, moment, toDate } from './format.js';
 
@@ -33,7 +33,7 @@ export const tag = (text) => h('span', { class: 'tag' }, text);
  * @param {import('./api.js').Query} query
  * @param {Child} content
  */
-export const link = (page, query, content) => h('a', { href: url(`/dashboard/${page}`, query) }, content);
+export const link = (page, query, content) => h('a', { href: url(`/dashboard/${page}`, { tenant: context.tenant, ...query }) }, content);
 
 /** @param {string | number} when RFC 3339, or Unix seconds */
 export function time(when) {

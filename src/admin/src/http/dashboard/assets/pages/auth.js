@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // The MQTT users of the auth source.
 
-import { context, get, path, send } from '../lib/api.js';
+import { context, get, path, request, send } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
 import { notify, onSubmit, openDialog, optionalForm } from '../lib/forms.js';
 import { refreshAll } from '../lib/poll.js';
 import { pageOf, pagedTable, searchIn } from '../lib/table.js';
 import { actions, button, finding, findingList, link, literal, status } from '../lib/widgets.js';
 
-/** @typedef {{username: string, allow: boolean}} User */
+/** @typedef {{username: string, allow: boolean, tenant?: string}} User */
 
 /** The API answers the users whole, so paging and searching reuse the last answer for this long. */
 const FRESH_MS = 30_000;
@@ -52,6 +52,7 @@ function row(user) {
   const { username, allow } = user;
   const cells = {
     username: literal(username),
+    tenant: user.tenant && link('clients', { tenant: user.tenant }, user.tenant),
     state: allow ? status('good', 'Allowed') : status('bad', 'Barred'),
     actions: actions(link('acl', { user: username }, 'Rules'), ...(context.isAdmin ? controls(user) : [])),
   };
@@ -85,7 +86,9 @@ searchIn(
 if (addForm) {
   onSubmit(addForm, async ({ username, password, allow }) => {
     // The API would replace the user.
-    if (users.some((user) => user.username === username)) throw new Error('this user exists; use "Set password" in its row');
+    /** @type {User[]} */
+    const all = context.tenant ? await (await request('/api/v1/auth/users', {}, '')).json() : users;
+    if (all.some((user) => user.username === username)) throw new Error('this user exists; use "Set password" in its row');
     await change('POST', username, { username, password, allow: Boolean(allow), hashed: false });
     addForm.reset();
   });

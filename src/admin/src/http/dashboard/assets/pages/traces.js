@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Starts and lists traces.
 
-import { list, send, url } from '../lib/api.js';
+import { context, list, send, url } from '../lib/api.js';
 import { find } from '../lib/dom.js';
 import { count } from '../lib/format.js';
 import { field, onSubmit, optionalForm, parameter } from '../lib/forms.js';
@@ -27,7 +27,7 @@ if (form) {
   field(form, 'value').value = parameter('client_id');
   onSubmit(form, async ({ kind, value, seconds }) => {
     const { id } = await send('POST', '/api/v1/traces', { [kind]: value, seconds: Number(seconds) });
-    location.assign(url('/dashboard/traces', { id }));
+    location.assign(url('/dashboard/traces', { id, tenant: context.tenant }));
   });
   pagedTable({ panel: find('#traces'), load: (_, signal) => list('/api/v1/traces', {}, signal), row, emptyText: 'There is no trace.' });
 }

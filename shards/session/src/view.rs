@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How a client sees the topics of tenants. Every PUBLISH to a client passes here.
+
+use corqtt_codec::namespace::{self, ALL_TENANTS};
+
+use crate::Session;
+
+/// Which topics are a client's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum View {
+    /// Those outside all tenants.
+    Plain,
+    /// Those of its tenant, whose qualified form has a prefix of so many bytes.
+    Tenant(u8),
+    /// Those outside all tenants, and every tenant's as `$tenants/NAME/TOPIC`.
+    AllTenants,
+}
+
+impl View {
+    pub(crate) fn of(client_id: &str) -> Self {
+        let (own, _) = namespace::split_id(client_id);
+        own.map_or(Self::Plain, |own| {
+            Self::Tenant(namespace::prefix_bytes(own) as u8)
+        })
+    }
+
+    /// A topic that begins with `$`, as the client sees it; `None` if it does not. `buffer` is empty.
+    #[inline]
+    pub(crate) fn show<'a>(self, topic: &'a str, buffer: &'a mut String) -> Option<&'a str> {
+        match (self, namespace::without_marker(topic).is_some()) {
+            (Self::Tenant(prefix_bytes), true) => topic.get(prefix_bytes.into()..),
+            (Self::AllTenants, true) => {
+                *buffer = namespace::written(None, topic).into_owned();
+                Some(buffer)
+            }
+            // a client without a tenant could pass its message off as a tenant's
+            (Self::AllTenants, false) => {
+                Some(topic).filter(|topic| !topic.starts_with(ALL_TENANTS))
+            }
+            (Self::Plain, false) => Some(topic),
+            (Self::Plain, true) | (Self::Tenant(_), false) => None,
+        }
+    }
+}
+
+impl Session {
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn view(&self) -> View {
+        self.view
+    }
+
+    /// Gives or takes the view of all tenants. A tenant's client never gets it.
+    #[doc(hidden)]
+    pub const fn set_sees_all_tenants(&mut self, sees_all: bool) {
+        self.view = match self.view {
+            View::Tenant(_) => return,
+            _ if sees_all => View::AllTenants,
+            _ => View::Plain,
+        };
+    }
+}

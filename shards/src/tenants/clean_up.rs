@@ -1,0 +1,134 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Disconnects the clients of suspended tenants, and frees the data of deleted ones, in steps.
+
+use std::sync::Arc;
+
+use corqtt_codec::{ReasonCode, namespace};
+
+use super::record::TenantState;
+use crate::net::connection::Stage;
+use crate::net::reason::{Close, Why};
+use crate::retained::set::cleared;
+use crate::shard::Shard;
+use crate::shard::job::Job;
+use crate::slot::{ConnectionSlot, SessionSlot};
+
+/// One step looks at so many sessions, and ends at most `STEP_ENDED` of them.
+const STEP_SESSIONS: usize = 512;
+const STEP_ENDED: usize = 16;
+/// One step removes so many retained messages, or skips so many tenants.
+const STEP_RETAINED: usize = 128;
+
+impl Shard {
+    /// Begins a pass if a tenant was suspended or deleted, or data of a deleted one has arrived.
+    pub(crate) fn watch_tenants(&mut self) {
+        if self
+            .tenancy
+            .begin_clean_up(self.limits.admission().tenants().closings())
+        {
+            self.jobs.push(Job::TenantSessions(0));
+        }
+    }
+
+    pub(crate) fn clean_up_sessions(&mut self, from: usize) {
+        let (mut next, mut ended) = (from, 0);
+        while next < self.sessions.slot_count().min(from + STEP_SESSIONS) && ended < STEP_ENDED {
+            ended += usize::from(self.clean_up_session(SessionSlot::new(next)));
+            next += 1;
+        }
+        self.jobs.push(match next < self.sessions.slot_count() {
+            true => Job::TenantSessions(next),
+            false => Job::TenantRetained(namespace::MARKERS[0].into()),
+        });
+    }
+
+    /// Returns whether a connection or the session has ended.
+    fn clean_up_session(&mut self, session: SessionSlot) -> bool {
+        let entry = &self.sessions[session];
+        let is = |state| {
+            entry
+                .member
+                .as_ref()
+                .is_some_and(|member| member.tenant().is(state))
+        };
+        let (is_deleted, connection) = (is(TenantState::Deleted), entry.connection);
+        if !is_deleted && !is(TenantState::Suspended) {
+            return false;
+        }
+        let is_connecting = self
+            .connections
+            .get(connection)
+            .is_some_and(|of| of.stage != Stage::Live);
+        let must_wait = self.hand_overs.is_moving(session)
+            || !self.fence.is_current()
+            || self.persistence.batch().is_overfull();
+        if is_connecting || is_deleted && must_wait {
+            self.tenancy.ask_for_clean_up();
+        }
+        if connection != ConnectionSlot::NONE && !is_connecting {
+            let close = Close {
+                reason: Some(ReasonCode::ADMINISTRATIVE_ACTION),
+                why: Why::Broker(if is_deleted {
+                    "its tenant was deleted"
+                } else {
+                    "its tenant was suspended"
+                }),
+                keep_will: !is_deleted,
+            };
+            if is_deleted {
+                self.close_now(connection, close);
+            } else {
+                self.connections.close_soon(connection, close);
+            }
+        }
+        // a clean session has ended with its connection
+        let ends = is_deleted && !is_connecting && !must_wait && self.sessions[session].used;
+        if ends {
+            self.sessions[session].session.take_will();
+            self.end_session(session);
+        }
+        ends || connection != ConnectionSlot::NONE
+    }
+
+    /// Every node removes its own copies, under their own stamps, as it does when they expire.
+    pub(crate) fn clean_up_retained(&mut self, from: Box<str>) {
+        let mut from = String::from(from);
+        for _ in 0..STEP_RETAINED {
+            let Some((topic, live)) = self.retained.list(&from, 0).next() else {
+                return self.tenancy.end_clean_up();
+            };
+            let (topic, live) = (
+                topic.to_owned(),
+                live.map(|(message, stamp)| (Arc::clone(message), stamp)),
+            );
+            let (Some(own), written) = namespace::split_topic(&topic) else {
+                let Some(marker) = namespace::MARKERS
+                    .into_iter()
+                    .find(|marker| **marker > *topic)
+                else {
+                    return self.tenancy.end_clean_up();
+                };
+                marker.clone_into(&mut from);
+                continue;
+            };
+            if !self
+                .limits
+                .admission()
+                .tenants()
+                .of_namespace(own)
+                .is(TenantState::Deleted)
+            {
+                // `0` is the character after `/`
+                from = format!("{}0", &topic[..topic.len() - written.len() - 1]);
+                continue;
+            }
+            if let Some((message, stamp)) = live
+                && !self.retain_here(cleared(message), stamp)
+            {
+                self.tenancy.ask_for_clean_up();
+            }
+            from = topic + "\0";
+        }
+        self.jobs.push(Job::TenantRetained(from.into()));
+    }
+}

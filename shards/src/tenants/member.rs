@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What one session counts against its tenant's quotas.
+
+use std::sync::Arc;
+
+use super::record::Quota;
+use super::tenant::Tenant;
+
+/// A session's part of its tenant's use, or what a CONNECT has reserved. Dropping it gives that back.
+#[derive(Debug)]
+pub(crate) struct Member {
+    tenant: Arc<Tenant>,
+    counted: [u64; Quota::SHARED],
+}
+
+impl Member {
+    pub(super) const fn new(tenant: Arc<Tenant>) -> Self {
+        Self {
+            tenant,
+            counted: [0; Quota::SHARED],
+        }
+    }
+
+    #[inline]
+    pub(super) const fn tenant(&self) -> &Arc<Tenant> {
+        &self.tenant
+    }
+
+    pub(super) const fn counted(&self, quota: Quota) -> u64 {
+        self.counted[quota as usize]
+    }
+
+    /// Counts `amount` instead of the former one, whatever the quota says.
+    #[inline]
+    pub(super) fn set(&mut self, quota: Quota, amount: u64) {
+        let before = std::mem::replace(&mut self.counted[quota as usize], amount);
+        if quota == Quota::Connections {
+            self.tenant.give_back(quota, before.saturating_sub(amount));
+        }
+        self.tenant.change(quota, before, amount);
+    }
+
+    /// Counts one more, if this node's share has room.
+    pub(super) fn take(&mut self, quota: Quota) -> bool {
+        let fits = self.tenant.take(quota);
+        self.counted[quota as usize] += u64::from(fits);
+        fits
+    }
+
+    /// Takes over a reservation, so that nobody else gets its room meanwhile.
+    pub(super) fn absorb(&mut self, mut other: Self) {
+        for (own, other) in self.counted.iter_mut().zip(&mut other.counted) {
+            *own += std::mem::take(other);
+        }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        for (quota, counted) in Quota::ALL.into_iter().zip(self.counted) {
+            self.tenant.give_back(quota, counted);
+            self.tenant.change(quota, counted, 0);
+        }
+    }
+}

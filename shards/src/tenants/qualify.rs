@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the topics and filters that a client writes into those of its view.
+
+use std::borrow::Cow;
+
+use corqtt_codec::namespace::{self, ALL_TENANTS};
+use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_session::{View, Will};
+
+use crate::shard::Shard;
+use crate::slot::SessionSlot;
+
+const TOPIC_BYTES_MAX: usize = u16::MAX as usize;
+
+impl Shard {
+    /// The topic under which a client's message is routed. `None`: it is too long, or names a tenant that does not exist.
+    /// `buffer` is empty.
+    #[inline]
+    pub(crate) fn qualify_topic<'a>(
+        &mut self,
+        session: SessionSlot,
+        topic: TopicName<'a>,
+        buffer: &'a mut String,
+    ) -> Option<TopicName<'a>> {
+        let entry = &self.sessions[session];
+        if let Some(member) = &entry.member {
+            namespace::push_topic(buffer, member.tenant().namespace(), topic.as_str());
+        } else if entry.session.view() == View::AllTenants
+            && let Some(below) = topic.as_str().strip_prefix(ALL_TENANTS)
+        {
+            let (name, rest) = below.split_once('/').filter(|(_, rest)| !rest.is_empty())?;
+            let tenant = self.tenancy.find(self.limits.admission().tenants(), name)?;
+            namespace::push_topic(buffer, tenant.namespace(), rest);
+        } else {
+            return Some(topic);
+        }
+        (buffer.len() <= TOPIC_BYTES_MAX).then(|| TopicName::trusted(buffer))
+    }
+
+    /// `None` as in [`Self::qualify_topic`], or if a back end's will is for a tenant's `$SYS`.
+    pub(crate) fn qualify_will(
+        &mut self,
+        session: SessionSlot,
+        mut will: Box<Will>,
+    ) -> Option<Box<Will>> {
+        let mut buffer = String::new();
+        let written = TopicName::trusted(&will.message.topic);
+        let topic = self.qualify_topic(session, written, &mut buffer)?.as_str();
+        let is_system = corqtt_topics::is_system(namespace::split_topic(topic).1);
+        if is_system && !corqtt_topics::is_system(written.as_str()) {
+            return None;
+        }
+        will.message.topic = topic.into();
+        Some(will)
+    }
+
+    /// The filter under which a client subscribes. `None`: it is too long.
+    #[inline]
+    pub(crate) fn qualify_filter<'a>(
+        &self,
+        session: SessionSlot,
+        filter: &'a str,
+    ) -> Option<Cow<'a, str>> {
+        let entry = &self.sessions[session];
+        let qualified = match &entry.member {
+            Some(member) => Some(namespace::qualify(member.tenant().namespace(), filter)),
+            None if entry.session.view() == View::AllTenants => namespace::qualify_across(filter),
+            None => None,
+        };
+        Some(qualified.map_or(filter.into(), Cow::Owned))
+            .filter(|filter| filter.len() <= TOPIC_BYTES_MAX)
+    }
+
+    /// The filters that an UNSUBSCRIBE of this one ends. A client may have got or lost the view of all tenants since it
+    /// subscribed.
+    pub(crate) fn forms_of_filter<'a>(
+        &self,
+        session: SessionSlot,
+        filter: &'a str,
+    ) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
+        let forms = match self.sessions[session].member {
+            Some(_) => [self.qualify_filter(session, filter), None],
+            None => [
+                Some(filter.into()),
+                namespace::qualify_across(filter).map(Cow::Owned),
+            ],
+        };
+        forms
+            .into_iter()
+            .flatten()
+            .filter(|form| form.len() <= TOPIC_BYTES_MAX)
+    }
+
+    /// A topic or filter as the session's client writes it.
+    pub(crate) fn as_written<'a>(&self, session: SessionSlot, subject: &'a str) -> Cow<'a, str> {
+        let (own, _) = namespace::split_id(self.sessions[session].session.client_id());
+        namespace::written(own, subject)
+    }
+
+    pub(crate) fn subscribes_to(&self, session: SessionSlot, filter: &str) -> bool {
+        self.router
+            .topics()
+            .is_subscribed(session.key(), TopicFilter::trusted(filter))
+    }
+}

@@ -1,0 +1,220 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The node's tenants by name. A login and an operator take its lock; a message does not.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use corqtt_codec::namespace;
+
+use super::record::{Quota, TenantRecord, TenantState};
+use super::tenant::Tenant;
+
+/// What quotas need from the cluster.
+pub trait Peers: Debug + Send + Sync {
+    /// Has a [`Round`](super::Round) run for the tenant, and then sends each shard [`crate::Probe::Quotas`].
+    fn ask_for_round(&self, tenant: Arc<Tenant>);
+    /// Whether a client has a connection, and whether it has a session, on any node.
+    fn find_client(&self, client_id: &str) -> (bool, bool);
+}
+
+#[derive(Debug, Default)]
+struct Named {
+    /// Several while one replaces another.
+    records: Vec<TenantRecord>,
+    /// The generations that have been used on this node.
+    generations: Vec<Arc<Tenant>>,
+}
+
+impl Named {
+    fn current(&self) -> Option<&TenantRecord> {
+        self.records.iter().max_by_key(|record| record.rank())
+    }
+
+    fn is_live(&self) -> bool {
+        self.current()
+            .is_some_and(|record| record.state != TenantState::Deleted)
+    }
+
+    fn find(&self, namespace: &str) -> Option<Arc<Tenant>> {
+        self.generations
+            .iter()
+            .find(|tenant| **tenant.namespace() == *namespace)
+            .cloned()
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Tenants {
+    by_name: RwLock<BTreeMap<Box<str>, Named>>,
+    /// Counts the records that were added or removed.
+    changes: AtomicU64,
+    /// Counts the records that have suspended or deleted a tenant.
+    closings: AtomicU64,
+    live: AtomicU64,
+    is_in_cluster: bool,
+    peers: OnceLock<Box<dyn Peers>>,
+    /// By the index of each listener that has a tenant.
+    of_listeners: Vec<(u16, Box<str>)>,
+}
+
+impl Tenants {
+    pub(crate) fn new(is_in_cluster: bool) -> Self {
+        Self {
+            is_in_cluster,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn add_listener(&mut self, listener: u16, name: &str) {
+        self.of_listeners.push((listener, name.into()));
+    }
+
+    pub(super) fn of_listener(&self, listener: u16) -> Option<&str> {
+        self.of_listeners
+            .iter()
+            .find(|(of, _)| *of == listener)
+            .map(|(_, name)| &**name)
+    }
+
+    /// Only the first call counts.
+    pub fn connect(&self, peers: Box<dyn Peers>) {
+        let _ = self.peers.set(peers);
+    }
+
+    pub(super) fn peers(&self) -> Option<&dyn Peers> {
+        self.peers.get().map(|peers| &**peers)
+    }
+
+    /// Asks the peers for more of a quota. Returns the number of the round that answers; 0 on a single node.
+    pub(super) fn want(&self, tenant: &Arc<Tenant>, quota: Quota, amount: u64) -> u64 {
+        let Some(peers) = self.peers() else { return 0 };
+        let (round, is_first) = tenant.want(quota, amount);
+        if is_first {
+            peers.ask_for_round(tenant.clone());
+        }
+        round
+    }
+
+    /// Takes a change of the list of bans, if that entry is a tenant's record.
+    pub(crate) fn set(&self, entry: &str, is_listed: bool) {
+        let Some(record) = TenantRecord::of_entry(entry) else {
+            return;
+        };
+        let mut by_name = self.write();
+        let named = by_name.entry(record.name.clone()).or_default();
+        let was_live = named.is_live();
+        named.records.retain(|other| *other != record);
+        let is_former = |tenant: &Arc<Tenant>| **tenant.namespace() < *record.namespace();
+        let closes = is_listed
+            && (record.state != TenantState::Active || named.generations.iter().any(is_former));
+        if is_listed {
+            named.records.reserve_exact(1);
+            named.records.push(record.clone());
+        }
+        if let Some(current) = named.current() {
+            named
+                .generations
+                .iter()
+                .for_each(|tenant| tenant.follow(current));
+        }
+        let is_over = |tenant: &Arc<Tenant>| {
+            tenant.is(TenantState::Deleted)
+                && Arc::strong_count(tenant) == 1
+                && tenant.used(Quota::RetainedBytes) == 0
+        };
+        named.generations.retain(|tenant| !is_over(tenant));
+        self.live.fetch_add(
+            u64::from(named.is_live()).wrapping_sub(was_live.into()),
+            SeqCst,
+        );
+        if named.records.is_empty() && named.generations.is_empty() {
+            by_name.remove(&record.name);
+        }
+        self.changes.fetch_add(1, SeqCst);
+        self.closings.fetch_add(closes.into(), SeqCst);
+    }
+
+    #[inline]
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(SeqCst)
+    }
+
+    pub(super) fn closings(&self) -> u64 {
+        self.closings.load(SeqCst)
+    }
+
+    /// The record that counts for a name, which may be that of its deletion.
+    #[must_use]
+    pub fn record(&self, name: &str) -> Option<TenantRecord> {
+        self.read().get(name)?.current().cloned()
+    }
+
+    /// The number of tenants that are not deleted.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.live.load(SeqCst) as usize
+    }
+
+    /// All records of a name.
+    #[must_use]
+    pub fn records(&self, name: &str) -> Vec<TenantRecord> {
+        self.read()
+            .get(name)
+            .map(|named| named.records.clone())
+            .unwrap_or_default()
+    }
+
+    /// Visits the record that counts for each name, in the order of the names, with the tenant if this node has used it.
+    pub fn for_each(&self, mut visit: impl FnMut(&TenantRecord, Option<&Tenant>)) {
+        for named in self.read().values() {
+            if let Some(record) = named.current() {
+                let tenant = named
+                    .generations
+                    .iter()
+                    .rfind(|tenant| !tenant.is(TenantState::Deleted));
+                visit(record, tenant.map(|tenant| &**tenant));
+            }
+        }
+    }
+
+    /// The tenant of this name, unless it is deleted.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<Arc<Tenant>> {
+        let record = self
+            .record(name)
+            .filter(|record| record.state != TenantState::Deleted)?;
+        Some(self.of_namespace(&record.namespace()))
+    }
+
+    /// The tenant that data belongs to. After a start, the data may come before the record.
+    #[must_use]
+    pub fn of_namespace(&self, namespace: &str) -> Arc<Tenant> {
+        let name = namespace::tenant(namespace);
+        if let Some(tenant) = self
+            .read()
+            .get(name)
+            .and_then(|named| named.find(namespace))
+        {
+            return tenant;
+        }
+        let mut by_name = self.write();
+        let named = by_name.entry(name.into()).or_default();
+        named.find(namespace).unwrap_or_else(|| {
+            let tenant = Arc::new(Tenant::new(namespace, self.is_in_cluster));
+            named.current().inspect(|record| tenant.follow(record));
+            named.generations.push(tenant.clone());
+            tenant
+        })
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Box<str>, Named>> {
+        self.by_name.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Box<str>, Named>> {
+        self.by_name.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a shard keeps about tenants, beside the members in its sessions.
+
+use std::sync::Arc;
+
+use corqtt_port::ConnectionKey;
+use foldhash::HashMap;
+
+use super::table::Tenants;
+use super::tenant::Tenant;
+
+/// The least time between two of a shard's warnings about quotas (ms).
+const WARNING_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tenancy {
+    /// Some session has been a tenant's.
+    is_used: bool,
+    /// Tenants by name and by namespace, as of so many changes of the node's table.
+    cached: HashMap<Box<str>, Arc<Tenant>>,
+    cached_changes: u64,
+    /// Connections whose packet waits for a round.
+    waiting: Vec<ConnectionKey>,
+    /// The closings of the node's table that the last clean-up knew; `None`: another one is due anyway.
+    cleaned: Option<u64>,
+    is_cleaning: bool,
+    /// For the qualified topic of a PUBLISH.
+    buffer: String,
+    warned_ms: Option<u64>,
+}
+
+impl Tenancy {
+    pub(crate) fn new() -> Self {
+        Self {
+            cleaned: Some(0),
+            ..Self::default()
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    pub(super) const fn set_used(&mut self) {
+        self.is_used = true;
+    }
+
+    /// The tenant with this name or namespace. Only the first call after a change of `table` takes its lock.
+    pub(super) fn find(&mut self, table: &Tenants, key: &str) -> Option<Arc<Tenant>> {
+        let changes = table.changes();
+        if std::mem::replace(&mut self.cached_changes, changes) != changes {
+            self.cached = HashMap::default();
+        }
+        if let Some(tenant) = self.cached.get(key) {
+            return Some(tenant.clone());
+        }
+        let tenant = match key.contains('/') {
+            true => table.of_namespace(key),
+            false => table.named(key)?,
+        };
+        self.cached.insert(key.into(), tenant.clone());
+        Some(tenant)
+    }
+
+    pub(crate) fn wait(&mut self, connection: ConnectionKey) {
+        self.waiting.push(connection);
+    }
+
+    pub(super) fn take_waiting(&mut self) -> Vec<ConnectionKey> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    pub(super) const fn ask_for_clean_up(&mut self) {
+        self.cleaned = None;
+    }
+
+    /// Whether a clean-up is due, and none runs. If so, the caller begins it.
+    pub(super) fn begin_clean_up(&mut self, closings: u64) -> bool {
+        let begins = !self.is_cleaning && self.cleaned.replace(closings) != Some(closings);
+        self.is_cleaning |= begins;
+        begins
+    }
+
+    pub(super) const fn end_clean_up(&mut self) {
+        self.is_cleaning = false;
+    }
+
+    /// An empty string, to be given back.
+    #[inline]
+    pub(crate) fn take_buffer(&mut self) -> String {
+        self.buffer.clear();
+        std::mem::take(&mut self.buffer)
+    }
+
+    #[inline]
+    pub(crate) fn put_buffer(&mut self, buffer: String) {
+        self.buffer = buffer;
+    }
+
+    pub(super) fn should_warn(&mut self, now_ms: u64) -> bool {
+        let warns = self
+            .warned_ms
+            .is_none_or(|at_ms| at_ms + WARNING_MS <= now_ms);
+        if warns {
+            self.warned_ms = Some(now_ms);
+        }
+        warns
+    }
+}

@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One generation of a tenant on this node: its state, its quotas and what it uses.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU8, AtomicU64};
+
+use corqtt_codec::namespace;
+
+use super::record::{Quota, TenantRecord, TenantState};
+use super::share::Shares;
+
+/// A tenant may publish this far ahead of its rates: two ticks of the timer that resumes its clients.
+const BURST_NS: u64 = 200_000_000;
+const RATES: [Quota; 2] = [Quota::MessageRate, Quota::ByteRate];
+
+#[derive(Debug)]
+pub struct Tenant {
+    namespace: Arc<str>,
+    /// A [`TenantState`]; 0 while this node has the tenant's data, but no record yet.
+    state: AtomicU8,
+    limits: [AtomicU64; Quota::COUNT],
+    /// For the rates, the totals since start.
+    used: [AtomicU64; Quota::COUNT],
+    reached: [AtomicU64; Quota::COUNT],
+    /// For each rate, when the next message would be due at an even pace (monotonic ns).
+    due_ns: [AtomicU64; 2],
+    /// `None` on a single node.
+    pub(super) shares: Option<Box<Shares>>,
+}
+
+impl Tenant {
+    pub(super) fn new(namespace: &str, is_in_cluster: bool) -> Self {
+        Self {
+            namespace: namespace.into(),
+            state: AtomicU8::new(0),
+            limits: Default::default(),
+            used: Default::default(),
+            reached: Default::default(),
+            due_ns: Default::default(),
+            shares: is_in_cluster.then(Box::default),
+        }
+    }
+
+    /// Takes over the record that counts for the tenant's name. It may be of another generation.
+    pub(super) fn follow(&self, record: &TenantRecord) {
+        // generations have a fixed number of digits
+        match record.namespace().as_str().cmp(&self.namespace) {
+            std::cmp::Ordering::Less => {}
+            std::cmp::Ordering::Greater => self.state.store(TenantState::Deleted as u8, SeqCst),
+            std::cmp::Ordering::Equal => {
+                for (quota, limit) in Quota::ALL.into_iter().zip(record.quotas) {
+                    if self.limits[quota as usize].swap(limit, SeqCst) != limit {
+                        self.reset_share(quota);
+                        self.due_ns.iter().for_each(|due| due.store(0, Relaxed));
+                    }
+                }
+                self.state.store(record.state as u8, SeqCst);
+            }
+        }
+    }
+
+    #[must_use]
+    pub const fn namespace(&self) -> &Arc<str> {
+        &self.namespace
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &str {
+        namespace::tenant(&self.namespace)
+    }
+
+    #[must_use]
+    pub fn is(&self, state: TenantState) -> bool {
+        self.state.load(SeqCst) == state as u8
+    }
+
+    /// 0: none.
+    #[inline]
+    #[must_use]
+    pub fn limit(&self, quota: Quota) -> u64 {
+        self.limits[quota as usize].load(Relaxed)
+    }
+
+    /// The use on this node. For a rate, the total since start.
+    #[inline]
+    #[must_use]
+    pub fn used(&self, quota: Quota) -> u64 {
+        self.used[quota as usize].load(SeqCst)
+    }
+
+    /// How often the quota has refused or slowed a client on this node.
+    #[must_use]
+    pub fn reached(&self, quota: Quota) -> u64 {
+        self.reached[quota as usize].load(Relaxed)
+    }
+
+    pub(super) fn count_reached(&self, quota: Quota) {
+        self.reached[quota as usize].fetch_add(1, Relaxed);
+    }
+
+    /// Counts that something has grown or shrunk, whatever the quota says.
+    #[inline]
+    pub(super) fn change(&self, quota: Quota, before: u64, after: u64) {
+        if before != after {
+            self.used[quota as usize].fetch_add(after.wrapping_sub(before), SeqCst);
+        }
+    }
+
+    /// Counts one more, unless that exceeds this node's share.
+    pub(super) fn take(&self, quota: Quota) -> bool {
+        // counted first: a round that lowers the share meanwhile then sees either this use, or has lowered it in time
+        let fits = self.used[quota as usize].fetch_add(1, SeqCst) < self.ceiling(quota);
+        self.change(quota, u64::from(!fits), 0);
+        fits
+    }
+
+    #[inline]
+    pub(super) fn has_rate(&self) -> bool {
+        RATES.iter().any(|rate| self.limit(*rate) > 0)
+    }
+
+    /// Counts a PUBLISH of `bytes` against the rates. `Err` is the rate that it has to wait for, and how long (ns).
+    pub(super) fn pace(&self, bytes: u64, now_ns: u64) -> Result<(), (Quota, u64)> {
+        for (rate, due_ns) in RATES.into_iter().zip(&self.due_ns) {
+            let ahead_ns = due_ns.load(Relaxed).saturating_sub(now_ns);
+            if ahead_ns >= BURST_NS {
+                return Err((rate, ahead_ns - BURST_NS + 1));
+            }
+        }
+        for ((rate, due_ns), amount) in RATES.into_iter().zip(&self.due_ns).zip([1, bytes]) {
+            if let Some(cost_ns) = (amount * 1_000_000_000).checked_div(self.limit(rate)) {
+                due_ns.fetch_max(now_ns, Relaxed);
+                due_ns.fetch_add(cost_ns, Relaxed);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What this node's clients use of their tenants' quotas.
+
+use std::array;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corqtt_shards::tenants::{Holding, Quota, Tenant, TenantRecord, Wants};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::http::error::Failure;
+use crate::http::sources::Sources;
+use crate::shard_requests::REPLY_MAX;
+
+/// The rates are measured on request, so that an idle tenant costs no time.
+const RATE_WINDOW: Duration = Duration::from_millis(500);
+const CONFIRM_PERIOD: Duration = Duration::from_millis(2);
+const RATES: [Quota; 2] = [Quota::MessageRate, Quota::ByteRate];
+
+pub(crate) type ByQuota = [u64; Quota::COUNT];
+
+/// What is used, and how often each quota was reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Usage(pub(crate) ByQuota, pub(crate) ByQuota);
+
+impl Usage {
+    /// With totals in place of the rates.
+    pub(crate) fn of(tenant: &Tenant) -> Self {
+        Self(
+            Quota::ALL.map(|of| tenant.used(of)),
+            Quota::ALL.map(|of| tenant.reached(of)),
+        )
+    }
+
+    /// Adds another node's. Every node has all retained messages.
+    pub(crate) fn add(&mut self, other: Self) {
+        let retained =
+            self.0[Quota::RetainedBytes as usize].max(other.0[Quota::RetainedBytes as usize]);
+        *self = Self(
+            array::from_fn(|at| self.0[at] + other.0[at]),
+            array::from_fn(|at| self.1[at] + other.1[at]),
+        );
+        self.0[Quota::RetainedBytes as usize] = retained;
+    }
+}
+
+fn sample(sources: &Sources, only: Option<&str>) -> BTreeMap<Box<str>, Usage> {
+    let mut all = BTreeMap::new();
+    let mut add = |tenant: &Tenant| _ = all.insert(tenant.name().into(), Usage::of(tenant));
+    match (sources.api.tenants(), only) {
+        (Some(tenants), Some(name)) => tenants.named(name).iter().for_each(|tenant| add(tenant)),
+        (Some(tenants), None) => {
+            tenants.for_each(|_, tenant| tenant.into_iter().for_each(&mut add))
+        }
+        (None, _) => {}
+    }
+    all
+}
+
+/// By name, without the tenants that use nothing.
+pub(super) async fn usage(sources: &Sources, only: Option<&str>) -> BTreeMap<Box<str>, Usage> {
+    let (before, began) = (sample(sources, only), Instant::now());
+    let may_publish = |usage: &Usage| {
+        usage.0[Quota::Connections as usize].min(usage.0[Quota::MessageRate as usize]) > 0
+    };
+    if before.values().any(may_publish) {
+        sleep(RATE_WINDOW).await;
+    }
+    let (mut all, window) = (sample(sources, only), began.elapsed().max(RATE_WINDOW));
+    for (name, usage) in &mut all {
+        for at in RATES.map(|rate| rate as usize) {
+            let more = usage.0[at].saturating_sub(before.get(name).map_or(0, |of| of.0[at]));
+            usage.0[at] = (more as f64 / window.as_secs_f64()).round() as u64;
+        }
+    }
+    all.retain(|_, usage| *usage != Usage::default());
+    all
+}
+
+pub(super) async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {
+    let record = TenantRecord::of_entry(entry)
+        .ok_or_else(|| Failure::bad_request("this is no tenant's record"))?;
+    let own = || sources.api.tenants()?.record(&record.name);
+    let applied = async {
+        while own().is_none_or(|own| own.rank() < record.rank()) {
+            sleep(CONFIRM_PERIOD).await;
+        }
+    };
+    let behind = |_| Failure::unavailable("the node is behind its cluster", "check its /readyz");
+    timeout(REPLY_MAX, applied).await.map_err(behind)
+}
+
+/// Answers the round of the node with the Raft id `node`. The higher id goes first.
+pub(super) fn give_way(
+    sources: &Sources,
+    node: u64,
+    wants: &[(String, Wants)],
+) -> Result<Vec<Holding>, Failure> {
+    let is_outranked = node > sources.proposer()?.me().0.get();
+    let answer = |(namespace, wants): &(String, Wants)| {
+        let tenants = sources.api.tenants();
+        tenants.map_or_else(Holding::default, |all| {
+            all.of_namespace(namespace).give_way(*wants, is_outranked)
+        })
+    };
+    Ok(wants.iter().map(answer).collect())
+}

@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs this node's rounds, in which it gets its shares of the tenants' quotas from its peers; see [`Round`].
+//!
+//! All tenants that are due share one request to each peer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_cluster::Proposer;
+use corqtt_shards::Probe;
+use corqtt_shards::tenants::{Holding, Peers, Round, Tenant};
+use futures_util::future::join_all;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::local::NodeRequest;
+use super::peers::{ask, members};
+use crate::http::sources::Sources;
+
+/// A peer that takes longer counts as cut off, and as holding nothing.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+const ATTEMPTS_MAX: u32 = 6;
+const BATCH_MAX: usize = 1000;
+/// The pause after a round that has found a quota used up. It bounds what a tenant's refused clients cost the cluster.
+const PAUSE: Duration = Duration::from_millis(10);
+const REFRESH_PERIOD: Duration = Duration::from_millis(500);
+
+/// The channel has each tenant at most once.
+#[derive(Debug)]
+struct Cluster(Proposer, UnboundedSender<Arc<Tenant>>);
+
+impl Peers for Cluster {
+    fn ask_for_round(&self, tenant: Arc<Tenant>) {
+        // fails only while the broker stops
+        let _ = self.1.send(tenant);
+    }
+
+    fn find_client(&self, client_id: &str) -> (bool, bool) {
+        let (row, _) = self.0.client(client_id);
+        row.map_or((false, false), |row| (row.connected.is_some(), true))
+    }
+}
+
+pub(crate) fn start(sources: &Arc<Sources>, cluster: &Proposer) {
+    if let Some(tenants) = sources.api.tenants() {
+        let (sender, wanted) = unbounded_channel();
+        tenants.connect(Box::new(Cluster(cluster.clone(), sender)));
+        tokio::spawn(run(sources.clone(), cluster.clone(), wanted));
+    }
+}
+
+async fn run(sources: Arc<Sources>, cluster: Proposer, mut wanted: UnboundedReceiver<Arc<Tenant>>) {
+    // the tenants that need another round although no client asks, each with whether its last one has lacked a peer
+    let mut watched = BTreeMap::<Arc<str>, (Arc<Tenant>, bool)>::new();
+    let mut refresh_at = Instant::now();
+    loop {
+        let mut due = Vec::new();
+        if watched.is_empty() {
+            if wanted.recv_many(&mut due, BATCH_MAX).await == 0 {
+                return;
+            }
+            refresh_at = Instant::now() + REFRESH_PERIOD;
+        } else if Instant::now() < refresh_at {
+            let _ = timeout_at(refresh_at, wanted.recv_many(&mut due, BATCH_MAX)).await;
+        } else {
+            let is_whole = cluster
+                .status()
+                .members
+                .iter()
+                .all(|of| of.is_linked || of.row.node == cluster.me());
+            let stale = watched.extract_if(.., |_, (tenant, is_partial)| {
+                !*is_partial || is_whole || tenant.needs_refresh()
+            });
+            due.extend(stale.map(|(_, (tenant, _))| tenant));
+            refresh_at = Instant::now() + REFRESH_PERIOD;
+        }
+        for batch in due.chunks(BATCH_MAX) {
+            let rounds = batch.iter().cloned().filter_map(Round::begin).collect();
+            let (is_partial, is_short) = negotiate(&sources, &cluster, rounds).await;
+            sources.api.probes.tell_each(|| Probe::Quotas);
+            for tenant in batch
+                .iter()
+                .filter(|tenant| is_partial || tenant.needs_refresh())
+            {
+                watched.insert(tenant.namespace().clone(), (tenant.clone(), is_partial));
+            }
+            if is_short {
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Returns whether a peer has not answered, and whether a tenant has got less than it wanted.
+async fn negotiate(
+    sources: &Arc<Sources>,
+    cluster: &Proposer,
+    mut rounds: Vec<Round>,
+) -> (bool, bool) {
+    let mut peers = members(cluster);
+    peers.retain(|member| member.node != cluster.me());
+    let (mut is_partial, mut is_short) = (false, false);
+    for attempt in 0..ATTEMPTS_MAX {
+        let claim = |round: &Round| {
+            (
+                round.tenant().namespace().to_string(),
+                round.claim(peers.len() as u64 + 1),
+            )
+        };
+        let request = NodeRequest::Quotas(cluster.me().0.get(), rounds.iter().map(claim).collect());
+        let asked = peers
+            .iter()
+            .map(|peer| timeout(ANSWER_MAX, ask::<Vec<Holding>>(sources, peer, &request)));
+        let answers = Vec::from_iter(join_all(asked).await.into_iter().flatten().flatten());
+        is_partial |= answers.len() < peers.len();
+        let mut positions = 0..;
+        rounds.retain(|round| {
+            let at = positions.next().unwrap_or_default();
+            let is_settled = round.settle(&Vec::from_iter(
+                answers.iter().filter_map(|all| all.get(at).copied()),
+            ));
+            is_short |= round.is_short();
+            !is_settled
+        });
+        if rounds.is_empty() {
+            break;
+        }
+        // lets the round of another node finish
+        sleep(Duration::from_millis(1 << attempt)).await;
+    }
+    (is_partial, is_short)
+}

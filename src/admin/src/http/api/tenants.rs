@@ -1,0 +1,371 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Creates, changes and deletes tenants, and shows what they use.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use corqtt_cluster::ProtocolLevel;
+use corqtt_codec::namespace::{self, RECORD_PREFIX};
+use corqtt_platform::random;
+use corqtt_port::inspect::Search;
+use corqtt_port::kernel::wall_ms;
+use corqtt_shards::Probe;
+use corqtt_shards::tenants::{Quota, TenantRecord, TenantState, Tenants};
+use serde::{Deserialize, Serialize};
+use tokio::sync::MutexGuard;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::clients::rfc3339;
+use super::local::tenants::{ByQuota, Usage};
+use super::local::{NodeRequest, bans};
+use super::paging::{Found, Page, Paging};
+use super::peers::{Unanswered, gather, list_headers};
+use crate::http::error::Failure;
+use crate::http::extract::{Params, PathParts, parse_body};
+use crate::http::scope::{check_name, no_tenant};
+use crate::http::sources::Sources;
+
+const TENANTS_MAX: usize = 50_000;
+/// So many deletions are remembered, for a node that has been down meanwhile.
+const DELETED_MAX: usize = 10_000;
+/// Leaves room for the sums of all nodes, and is exact in JavaScript.
+const QUOTA_MAX: u64 = 1 << 53;
+
+type Shared = State<Arc<Sources>>;
+/// By `connections`, `sessions`, `subscriptions`, `queued_bytes`, `retained_bytes`, `messages_per_second` and `bytes_per_second`.
+type Amounts = BTreeMap<String, u64>;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(one, put, delete))
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct Tenant {
+    name: String,
+    /// `active` or `suspended`.
+    state: &'static str,
+    created_at: String,
+    /// By the quota's name; 0 is no limit.
+    #[schema(value_type = BTreeMap<String, u64>)]
+    quotas: Amounts,
+    /// On all nodes together. Not in the answer to a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, u64>>)]
+    usage: Option<Amounts>,
+    /// How often each quota has refused or slowed a client since the nodes started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, u64>>)]
+    reached: Option<Amounts>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct OneTenant {
+    #[serde(flatten)]
+    tenant: Tenant,
+    missing_nodes: Vec<String>,
+}
+
+impl Tenant {
+    fn new(record: &TenantRecord, usage: Option<Usage>) -> Self {
+        let named = |amounts: ByQuota| {
+            Quota::ALL
+                .into_iter()
+                .map(|of| of.name().to_owned())
+                .zip(amounts)
+                .collect()
+        };
+        Self {
+            name: record.name.to_string(),
+            state: if record.state == TenantState::Active {
+                "active"
+            } else {
+                "suspended"
+            },
+            created_at: rfc3339(record.created_at_ms()),
+            quotas: named(record.quotas),
+            usage: usage.map(|usage| named(usage.0)),
+            reached: usage.map(|usage| named(usage.1)),
+        }
+    }
+}
+
+fn table(sources: &Sources) -> Result<&Tenants, Failure> {
+    sources
+        .api
+        .tenants()
+        .ok_or_else(|| Failure::not_found("this broker has no tenants"))
+}
+
+fn quota(name: &str) -> Result<usize, Failure> {
+    let names = Quota::ALL.map(Quota::name);
+    let unknown = || {
+        Failure::bad_request(format!(
+            "{name} is no quota; there are {}",
+            names.join(", ")
+        ))
+    };
+    names
+        .iter()
+        .position(|known| *known == name)
+        .ok_or_else(unknown)
+}
+
+/// The nodes' sums, and the nodes that do not answer.
+async fn usage(
+    sources: &Arc<Sources>,
+    only: Option<String>,
+) -> (BTreeMap<Box<str>, Usage>, Vec<String>) {
+    let gathered =
+        gather::<BTreeMap<Box<str>, Usage>>(sources, &NodeRequest::TenantUsage(only)).await;
+    let mut sums = BTreeMap::<_, Usage>::new();
+    for (name, usage) in gathered.answers.into_iter().flat_map(|(_, all)| all) {
+        sums.entry(name).or_default().add(usage);
+    }
+    (sums, gathered.missing)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Order {
+    /// A quota's name: the tenants that use most of it come first. By default, they are sorted by name.
+    sort: Option<String>,
+}
+
+/// The tenants, with what they use. `search` looks at the name.
+#[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Paging, Order), responses((status = OK, body = Page<Tenant>)))]
+async fn list(
+    State(sources): Shared,
+    paging: Paging,
+    Params(Order { sort }): Params<Order>,
+) -> Result<Response, Failure> {
+    let sort = sort
+        .as_deref()
+        .filter(|name| !name.is_empty())
+        .map(quota)
+        .transpose()?;
+    let (search, mut scratch, mut all) = (
+        Search::new(&paging.window().search),
+        String::new(),
+        Vec::new(),
+    );
+    table(&sources)?.for_each(|record, _| {
+        if record.state != TenantState::Deleted && search.finds(&record.name, &mut scratch) {
+            all.push(record.clone());
+        }
+    });
+    let (sums, missing) = if all.is_empty() {
+        Default::default()
+    } else {
+        usage(&sources, None).await
+    };
+    let used = |record: &TenantRecord| sums.get(&record.name).copied().unwrap_or_default();
+    if let Some(at) = sort {
+        all.sort_by_cached_key(|record| Reverse(used(record).0[at]));
+    }
+    let total = all.len() as u64;
+    paging.cut(&mut all);
+    let items = all
+        .iter()
+        .map(|record| Tenant::new(record, Some(used(record))))
+        .collect();
+    Ok((
+        list_headers(total, &missing),
+        Json(paging.page(Found { items, total })),
+    )
+        .into_response())
+}
+
+/// One tenant, with what it uses.
+#[utoipa::path(get, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = OneTenant)))]
+async fn one(
+    State(sources): Shared,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<OneTenant>, Failure> {
+    let record = table(&sources)?
+        .record(&name)
+        .filter(|record| record.state != TenantState::Deleted);
+    let record = record.ok_or_else(|| no_tenant(&name))?;
+    let (mut sums, missing_nodes) = usage(&sources, Some(name)).await;
+    let tenant = Tenant::new(&record, Some(sums.remove(&record.name).unwrap_or_default()));
+    Ok(Json(OneTenant {
+        tenant,
+        missing_nodes,
+    }))
+}
+
+/// What is not named stays as it is. Unknown fields are refused, because a misspelt quota would limit nothing.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+struct TenantChange {
+    /// `active` or `suspended`.
+    state: Option<String>,
+    /// By the quota's name; 0 or `null` removes the limit.
+    quotas: BTreeMap<String, Option<u64>>,
+}
+
+impl TenantChange {
+    fn apply(&self, record: &mut TenantRecord) -> Result<(), Failure> {
+        record.state = match self.state.as_deref() {
+            None => record.state,
+            Some("active") => TenantState::Active,
+            Some("suspended") => TenantState::Suspended,
+            Some(_) => return Err(Failure::bad_request("state must be active or suspended")),
+        };
+        for (name, limit) in &self.quotas {
+            let limit = Some(limit.unwrap_or(0)).filter(|limit| *limit <= QUOTA_MAX);
+            record.quotas[quota(name)?] = limit
+                .ok_or_else(|| Failure::bad_request(format!("{name} is at most {QUOTA_MAX}")))?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates or changes a tenant on all nodes. The clients of a suspended tenant are disconnected, and its data stays.
+#[utoipa::path(put, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), request_body = TenantChange, responses((status = OK, body = OneTenant)))]
+async fn put(
+    State(sources): Shared,
+    PathParts(name): PathParts<String>,
+    body: Bytes,
+) -> Result<Json<OneTenant>, Failure> {
+    let change: TenantChange = if body.is_empty() {
+        TenantChange::default()
+    } else {
+        parse_body(&body)?
+    };
+    let stored = Stored::lock(&sources, &name).await?;
+    let mut record = match stored.live() {
+        Some(record) => record.clone(),
+        None if table(&sources)?.count() >= TENANTS_MAX => {
+            return Err(Failure::conflict(format!(
+                "there are {TENANTS_MAX} tenants already; delete some first"
+            )));
+        }
+        None => {
+            let random = random::draw()
+                .map_err(|error| Failure::unavailable("the tenant has no id", error.to_string()))?;
+            TenantRecord::new(&name, stored.current(), wall_ms(), random)
+        }
+    };
+    change.apply(&mut record)?;
+    let tenant = Tenant::new(&record, None);
+    Ok(Json(OneTenant {
+        tenant,
+        missing_nodes: stored.replace(&sources, record).await?,
+    }))
+}
+
+/// Deletes a tenant. Its clients are disconnected, and its sessions and retained messages are freed in the background.
+#[utoipa::path(delete, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = Unanswered)))]
+async fn delete(
+    State(sources): Shared,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<Unanswered>, Failure> {
+    let stored = Stored::lock(&sources, &name).await?;
+    let mut record = stored.live().ok_or_else(|| no_tenant(&name))?.clone();
+    record.state = TenantState::Deleted;
+    let missing_nodes = stored.replace(&sources, record).await?;
+    let all_bans = sources.api.probes.ask(0, Probe::Bans).await?;
+    let own = all_bans
+        .iter()
+        .filter(|ban| ban.namespace.as_deref().map(namespace::tenant) == Some(&name));
+    let mut obsolete = Vec::from_iter(own.map(|ban| ban.entry().into()));
+    let mut deleted = Vec::new();
+    table(&sources)?.for_each(|record, _| {
+        deleted.extend((record.state == TenantState::Deleted).then(|| record.clone()))
+    });
+    deleted.sort_by_key(|record| Reverse(record.changed_at_ms));
+    for oldest in deleted.iter().skip(DELETED_MAX) {
+        // an older record that has been left over would revive the tenant
+        let others = table(&sources)?
+            .records(&oldest.name)
+            .into_iter()
+            .filter(|other| other.rank() < oldest.rank());
+        bans::remove(
+            &sources,
+            &Vec::from_iter(others.map(|other| other.entry().into())),
+        )
+        .await?;
+        obsolete.push(oldest.entry().into());
+    }
+    bans::remove(&sources, &obsolete).await?;
+    Ok(Json(Unanswered { missing_nodes }))
+}
+
+/// The records of one name, while no other request on this node changes them.
+struct Stored<'a> {
+    records: Vec<TenantRecord>,
+    _lock: MutexGuard<'a, ()>,
+}
+
+impl<'a> Stored<'a> {
+    /// Reads the agreed state: a node that has missed a tenant would create it anew, and so delete its data.
+    async fn lock(sources: &'a Sources, name: &str) -> Result<Self, Failure> {
+        check_name(name)?;
+        let locks = &sources.api.changing_tenant;
+        let _lock = locks[name.bytes().map(usize::from).sum::<usize>() % locks.len()]
+            .lock()
+            .await;
+        let Some(cluster) = &sources.cluster else {
+            sources.queries.settle().await?;
+            return Ok(Self {
+                records: table(sources)?.records(name),
+                _lock,
+            });
+        };
+        let caught_up = cluster.catch_up().await;
+        if cluster.status().is_current() && cluster.protocol_level() < ProtocolLevel::TENANTS {
+            let level = ProtocolLevel::TENANTS;
+            return Err(Failure::conflict(format!(
+                "tenants need protocol level {level}; upgrade all nodes first"
+            )));
+        }
+        caught_up.map_err(|error| Failure::unavailable("no majority", error.to_string()))?;
+        let entries = cluster.bans_beginning(&format!("{RECORD_PREFIX}{name}\0"));
+        Ok(Self {
+            records: entries
+                .iter()
+                .filter_map(|entry| TenantRecord::of_entry(entry))
+                .collect(),
+            _lock,
+        })
+    }
+
+    fn current(&self) -> Option<&TenantRecord> {
+        self.records.iter().max_by_key(|record| record.rank())
+    }
+
+    fn live(&self) -> Option<&TenantRecord> {
+        self.current()
+            .filter(|record| record.state != TenantState::Deleted)
+    }
+
+    /// Returns the nodes that have not confirmed the new record.
+    async fn replace(
+        &self,
+        sources: &Arc<Sources>,
+        mut record: TenantRecord,
+    ) -> Result<Vec<String>, Failure> {
+        if self.current() != Some(&record) {
+            record.changed_at_ms = wall_ms().max(record.changed_at_ms + 1);
+        }
+        bans::set(sources, &record.entry(), true).await?;
+        let former = self.records.iter().filter(|other| **other != record);
+        let confirm = NodeRequest::ConfirmTenant(record.entry());
+        let confirmed = gather::<()>(sources, &confirm).await;
+        bans::remove(
+            sources,
+            &Vec::from_iter(former.map(|other| other.entry().into())),
+        )
+        .await?;
+        Ok(confirmed.missing)
+    }
+}

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+// The tenants, with what they use of their quotas.
+
+import { context, list, path, send } from '../lib/api.js';
+import { find, h } from '../lib/dom.js';
+import { bytes, count } from '../lib/format.js';
+import { field, notify, onSubmit, openDialog, optionalForm, parameter, setParameters } from '../lib/forms.js';
+import { refreshAll } from '../lib/poll.js';
+import { pagedTable, searchIn } from '../lib/table.js';
+import { actions, button, link, literal, muted, status } from '../lib/widgets.js';
+
+/** @typedef {Record<string, number>} Amounts */
+/** @typedef {{name: string, state: string, quotas: Amounts, usage: Amounts}} Tenant */
+
+const QUOTAS = {
+  connections: 'Connections',
+  sessions: 'Sessions',
+  subscriptions: 'Subscriptions',
+  queued_bytes: 'Queued bytes',
+  retained_bytes: 'Retained bytes',
+  messages_per_second: 'Messages a second, on each node',
+  bytes_per_second: 'Bytes a second, on each node',
+};
+
+/**
+ * @param {'PUT' | 'DELETE'} method
+ * @param {string} name
+ * @param {object} [body]
+ */
+async function change(method, name, body) {
+  const { missing_nodes } = await send(method, path`/api/v1/tenants/${name}`, body);
+  notify(method === 'DELETE' ? 'Deleted ' : 'Saved ', literal(name), missing_nodes.length > 0 && `, but ${missing_nodes.join(', ')} did not confirm that`);
+  refreshAll();
+}
+
+/** @param {Tenant} tenant */
+function editQuotas({ name, quotas }) {
+  const inputs = Object.entries(QUOTAS).map(([quota, label]) =>
+    h('label', {}, label, h('input', { name: quota, type: 'number', min: 0, placeholder: 'No limit', value: quotas[quota] || undefined })),
+  );
+  openDialog({
+    title: `Quotas of ${name}`,
+    body: inputs,
+    verb: 'Save',
+    isHarmless: true,
+    action: (values) => change('PUT', name, { quotas: Object.fromEntries(Object.entries(values).map(([quota, text]) => [quota, Number(text)])) }),
+  });
+}
+
+/** @param {Tenant} tenant */
+function controls(tenant) {
+  const { name, state } = tenant;
+  /** @type {(verb: string, effect: string, action: () => Promise<void>) => Node} */
+  const control = (verb, effect, action) => {
+    const ask = () => openDialog({ title: `${verb} this tenant?`, body: [literal(name), h('p', {}, effect)], verb, isHarmless: verb === 'Resume', action });
+    return button(verb, ask, { class: verb === 'Delete' && 'danger' });
+  };
+  return [
+    button('Quotas', () => editQuotas(tenant)),
+    state === 'active'
+      ? control('Suspend', 'Its clients are disconnected and refused. Its data stays.', () => change('PUT', name, { state: 'suspended' }))
+      : control('Resume', 'Its clients can connect again.', () => change('PUT', name, { state: 'active' })),
+    control('Delete', 'Its sessions, queued and retained messages and bans are lost.', () => change('DELETE', name)),
+  ];
+}
+
+/** @param {Tenant} tenant */
+function row(tenant) {
+  const { name, state, quotas, usage } = tenant;
+  const amounts = Object.keys(QUOTAS).map((quota) => {
+    const show = quota.includes('bytes') ? bytes : count;
+    return [quota, h('span', {}, show(usage[quota]), quotas[quota] > 0 && muted(` of ${show(quotas[quota])}`))];
+  });
+  const cells = {
+    ...Object.fromEntries(amounts),
+    name: link('clients', { tenant: name }, name),
+    state: state === 'active' ? status('good', 'Active') : status('bad', 'Suspended'),
+    actions: context.isAdmin && actions(...controls(tenant)),
+  };
+  return { key: name, cells };
+}
+
+const table = pagedTable({
+  panel: find('#tenants'),
+  load: (query, signal) => list('/api/v1/tenants', { ...query, sort: parameter('sort') }, signal),
+  row,
+  emptyText: 'There are no tenants.',
+});
+searchIn(table);
+
+const sort = field(find('#order'), 'sort');
+sort.value = parameter('sort');
+sort.onchange = () => {
+  setParameters({ sort: sort.value });
+  table.restart();
+};
+
+const form = optionalForm('#add-tenant');
+if (form) {
+  onSubmit(form, async ({ name }) => {
+    await change('PUT', name, {});
+    form.reset();
+  });
+}

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The metrics of the largest tenants on this node.
+
+use std::cmp::Reverse;
+
+use corqtt_shards::tenants::{Quota, Tenants};
+
+use super::{Counter, Gauge, Page};
+
+/// Bounds the number of series. The API has the figures of all tenants.
+const TENANTS_MAX: usize = 100;
+
+pub(crate) fn text(tenants: &Tenants) -> String {
+    let mut page = Page(String::new());
+    if tenants.count() == 0 {
+        return page.0;
+    }
+    page.family("corqtt_tenants", Gauge, "tenants, including suspended ones");
+    page.sample("corqtt_tenants", &[], tenants.count());
+    let mut ranked = Vec::new();
+    tenants.for_each(|record, tenant| {
+        ranked.extend(tenant.map(|tenant| {
+            let has_reached = Quota::ALL
+                .into_iter()
+                .any(|quota| tenant.reached(quota) > 0);
+            (
+                Reverse((
+                    has_reached,
+                    tenant.used(Quota::Sessions),
+                    tenant.used(Quota::MessageRate),
+                )),
+                record.name.clone(),
+            )
+        }));
+    });
+    ranked.sort_unstable();
+    let shown = Vec::from_iter(
+        ranked
+            .iter()
+            .take(TENANTS_MAX)
+            .filter_map(|(_, name)| tenants.named(name)),
+    );
+    for (quota, name, kind, help) in [
+        (
+            Quota::Connections,
+            "corqtt_tenant_connections",
+            Gauge,
+            "a tenant's connections to this node",
+        ),
+        (
+            Quota::Sessions,
+            "corqtt_tenant_sessions",
+            Gauge,
+            "a tenant's sessions on this node",
+        ),
+        (
+            Quota::Subscriptions,
+            "corqtt_tenant_subscriptions",
+            Gauge,
+            "subscriptions of those sessions",
+        ),
+        (
+            Quota::QueuedBytes,
+            "corqtt_tenant_queued_bytes",
+            Gauge,
+            "size of the messages that wait for those sessions",
+        ),
+        (
+            Quota::RetainedBytes,
+            "corqtt_tenant_retained_bytes",
+            Gauge,
+            "size of a tenant's retained messages",
+        ),
+        (
+            Quota::MessageRate,
+            "corqtt_tenant_messages_received_total",
+            Counter,
+            "messages from a tenant's clients",
+        ),
+        (
+            Quota::ByteRate,
+            "corqtt_tenant_payload_bytes_received_total",
+            Counter,
+            "size of their payloads",
+        ),
+    ] {
+        page.family(name, kind, help);
+        for tenant in &shown {
+            page.sample(name, &[("tenant", tenant.name())], tenant.used(quota));
+        }
+    }
+    let limited = shown
+        .iter()
+        .flat_map(|tenant| Quota::ALL.map(|quota| (tenant, quota)));
+    let limited = limited.filter(|(tenant, quota)| tenant.limit(*quota) > 0);
+    page.family("corqtt_tenant_quota", Gauge, "a tenant's limits");
+    for (tenant, quota) in limited.clone() {
+        page.sample(
+            "corqtt_tenant_quota",
+            &[("tenant", tenant.name()), ("quota", quota.name())],
+            tenant.limit(quota),
+        );
+    }
+    let name = "corqtt_tenant_quota_reached_total";
+    page.family(name, Counter, "requests that a quota has refused or slowed");
+    for (tenant, quota) in limited {
+        page.sample(
+            name,
+            &[("tenant", tenant.name()), ("quota", quota.name())],
+            tenant.reached(quota),
+        );
+    }
+    page.0
+}

@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `tenants`: who shares the broker, and within which quotas.
+
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+
+use super::args::{TenantCommand, TenantOrder};
+use super::context::{Context, part, with_query};
+use super::exit::{self, Exit};
+use super::output::{Column, bytes, plain, print, print_table};
+
+const ROUTE: &str = "/api/v1/tenants";
+const TENANTS: &[Column] = &[
+    ("TENANT", "/name", plain),
+    ("STATE", "/state", plain),
+    ("CONNECTIONS", "/usage/connections", plain),
+    ("SESSIONS", "/usage/sessions", plain),
+    ("SUBSCRIPTIONS", "/usage/subscriptions", plain),
+    ("QUEUED", "/usage/queued_bytes", bytes),
+    ("RETAINED", "/usage/retained_bytes", bytes),
+    ("IN/S", "/usage/messages_per_second", plain),
+];
+const QUOTAS: &[Column] = &[
+    ("QUOTA", "/name", plain),
+    ("USED", "/used", plain),
+    ("LIMIT", "/limit", plain),
+    ("REACHED", "/reached", plain),
+];
+
+pub(super) fn parse_quota(text: &str) -> Result<(String, u64), String> {
+    let read = text.split_once('=').and_then(|(name, limit)| {
+        Some((name.replace('-', "_"), corqtt_settings::read_size(limit)?))
+    });
+    read.ok_or_else(|| {
+        "expected a quota and a limit, as in connections=1000 or queued_bytes=1GiB".to_owned()
+    })
+}
+
+pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Result<()> {
+    match command {
+        None => list(ctl, &[], 100),
+        Some(TenantCommand::List {
+            search,
+            sort,
+            limit,
+        }) => list(
+            ctl,
+            &[("search", search.as_deref()), ("sort", sort.as_deref())],
+            limit.limit,
+        ),
+        Some(TenantCommand::Show { name }) => show(ctl, &name),
+        Some(TenantCommand::Add(order)) => match ctl.get(&route(&order.name)?) {
+            Err(error) if exit::status(&error) == Some(404) => {
+                put(ctl, &order.name, &quotas(&order), "added")
+            }
+            found => found.and(Err(
+                Exit::Failed.because(format!("{} exists; tenants set changes it", order.name))
+            )),
+        },
+        Some(TenantCommand::Set(order)) => change(ctl, &order.name, &quotas(&order), "changed"),
+        Some(TenantCommand::Suspend { name }) => {
+            change(ctl, &name, &json!({"state": "suspended"}), "suspended")
+        }
+        Some(TenantCommand::Resume { name }) => {
+            change(ctl, &name, &json!({"state": "active"}), "resumed")
+        }
+        Some(TenantCommand::Delete { name }) => {
+            let sessions = ctl.get(&route(&name)?)?["usage"]["sessions"].take();
+            ctl.confirm(&format!("this deletes {name} with its {sessions} sessions, its retained messages and its bans"))?;
+            ctl.changed(
+                &ctl.ask(Method::DELETE, &route(&name)?, None)?,
+                &format!("deleted {name}"),
+            )
+        }
+    }
+}
+
+fn route(name: &str) -> anyhow::Result<String> {
+    Ok(format!("{ROUTE}/{}", part(name)?))
+}
+
+fn quotas(order: &TenantOrder) -> Value {
+    json!({"quotas": Map::from_iter(order.quota.iter().map(|(name, limit)| (name.clone(), json!(limit))))})
+}
+
+fn list(ctl: &Context, query: &[(&str, Option<&str>)], limit: usize) -> anyhow::Result<()> {
+    let (rows, total) = ctl.pages(&with_query(ROUTE, query), limit)?;
+    ctl.list(TENANTS, &rows, total)
+}
+
+fn show(ctl: &Context, name: &str) -> anyhow::Result<()> {
+    let tenant = ctl.get(&route(name)?)?;
+    let row = |(quota, limit): (&String, &Value)| {
+        let limit = Some(limit).filter(|limit| **limit != 0);
+        json!({"name": quota, "used": tenant["usage"][quota], "limit": limit, "reached": tenant["reached"][quota]})
+    };
+    ctl.show(&tenant, || {
+        print(&format!(
+            "{name} is {}, created at {}",
+            plain(&tenant["state"]),
+            plain(&tenant["created_at"])
+        ));
+        print_table(
+            QUOTAS,
+            &Vec::from_iter(tenant["quotas"].as_object().into_iter().flatten().map(row)),
+        );
+    });
+    ctl.check_complete()
+}
+
+/// Fails for a name that does not exist, which the API would create.
+fn change(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result<()> {
+    ctl.get(&route(name)?)?;
+    put(ctl, name, body, done)
+}
+
+fn put(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result<()> {
+    ctl.changed(
+        &ctl.ask(Method::PUT, &route(name)?, Some(body))?,
+        &format!("{done} {name}"),
+    )
+}

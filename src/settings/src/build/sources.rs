@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `auth.sources`, and the sources and tenants of listeners, bridges and webhooks.
+
+use corqtt_codec::namespace::{NAME_RULE, is_name};
+
+use super::Builder;
+use crate::choices::{AuthSource, AuthWay, CertificateTenant};
+use crate::layers::Values;
+use crate::sources::{EVERY_TENANT, SOURCES_MAX, SourceSettings};
+use crate::value::Value;
+use crate::{AuthSettings, ListenerSettings};
+
+const HTTP_IS_LAST: &str = "an http source answers for every client, so it must be the last";
+
+impl Builder<'_> {
+    /// With `auth.sources`, `auth` becomes the primary source.
+    pub(super) fn sources(&mut self, auth: &mut AuthSettings) -> SourceSettings {
+        let mut all = SourceSettings::single(auth);
+        let choice = self.values.choice("auth.certificate-tenant");
+        all.certificate_tenant = CertificateTenant::nth(choice.unwrap_or_default());
+        let mut sources: Vec<(String, AuthSettings)> = Vec::new();
+        for (origin, values) in self.values.items("auth.sources") {
+            let source = AuthSource::nth(
+                values
+                    .choice("auth.sources[].datasource")
+                    .unwrap_or_default(),
+            );
+            let name = values
+                .text("auth.sources[].name")
+                .unwrap_or_else(|| source.name().to_owned());
+            let source_file = values.path("auth.sources[].conf-path");
+            let problem = if source == AuthSource::Free || source_file.is_none() {
+                "a source needs a datasource and a conf-path"
+            } else if auth.source != AuthSource::Free || auth.source_file.is_some() {
+                "cannot be combined with auth.datasource or auth.conf-path; list that source here with name: default, which keeps its sessions"
+            } else if !is_name(&name) {
+                NAME_RULE
+            } else if sources.iter().any(|(other, _)| *other == name) {
+                "each source needs a name of its own"
+            } else if sources.len() == SOURCES_MAX {
+                "at most 16 sources are possible"
+            } else {
+                sources.push((
+                    name,
+                    AuthSettings {
+                        source,
+                        source_file,
+                        ..auth.clone()
+                    },
+                ));
+                continue;
+            };
+            self.problems.push(origin.problem(problem));
+        }
+        if !sources.is_empty() {
+            let rank = |source| match source {
+                AuthSource::File => 0,
+                AuthSource::Http | AuthSource::Jwt => 2,
+                _ => 1,
+            };
+            all.primary = (0..sources.len())
+                .min_by_key(|at| rank(sources[*at].1.source))
+                .unwrap_or(0);
+            *auth = sources[all.primary].1.clone();
+            all.sources = sources;
+        }
+        all
+    }
+
+    /// `blocks` are those of the first `listeners`.
+    pub(super) fn sources_of_listeners(
+        &mut self,
+        all: &mut SourceSettings,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+    ) {
+        let way = all.sources[all.primary].1.way;
+        for (listener, values) in listeners.iter().zip(blocks) {
+            if let Some(tenant) = self.tenant(values, "mqtt.listeners[].tenant", false) {
+                all.tenants.insert(listener.id.clone(), tenant);
+            }
+            let names = values.texts("mqtt.listeners[].sources");
+            let Some(named) = values
+                .named("mqtt.listeners[].sources")
+                .filter(|_| !names.is_empty())
+            else {
+                continue;
+            };
+            let find = |name: &String| all.sources.iter().position(|(known, _)| known == name);
+            let problem = match names.iter().map(find).collect::<Option<Vec<_>>>() {
+                None => "each name must be that of a source in auth.sources",
+                Some(_) if listener.auth.unwrap_or(way) == AuthWay::Anonymous => {
+                    "this listener checks no logins; remove auth: 0, or set auth.way"
+                }
+                Some(order) if !is_http_last(all, &order) => HTTP_IS_LAST,
+                Some(order) => {
+                    all.of_listeners.insert(listener.id.clone(), order);
+                    continue;
+                }
+            };
+            self.problems.push(named.origin.problem(problem));
+        }
+        let asks_all = |listener: &ListenerSettings| {
+            !all.of_listeners.contains_key(&listener.id)
+                && listener.auth.unwrap_or(way) != AuthWay::Anonymous
+        };
+        if let Some((origin, _)) = self.values.items("auth.sources").last()
+            && listeners.iter().any(asks_all)
+            && !is_http_last(all, &Vec::from_iter(0..all.sources.len()))
+        {
+            self.problems.push(origin.problem(HTTP_IS_LAST));
+        }
+        let checks = |listener: &ListenerSettings| {
+            listener.auth.unwrap_or(way) != AuthWay::Anonymous
+                && listener
+                    .socket
+                    .tls()
+                    .is_some_and(|tls| tls.ca_cert.is_some())
+        };
+        if let Some(named) = self.values.named("auth.certificate-tenant")
+            && all.certificate_tenant != CertificateTenant::Off
+            && !listeners.iter().any(checks)
+        {
+            let problem = "needs a listener that checks logins and asks for a client certificate; name mqtt.tls.ca-cert";
+            self.problems.push(named.origin.problem(problem));
+        }
+    }
+
+    /// Reads a `tenant` key. An empty one is refused, since a template without its value must not mean no tenant.
+    pub(super) fn tenant(
+        &mut self,
+        values: &Values,
+        key: &str,
+        allows_all: bool,
+    ) -> Option<String> {
+        let named = values.named(key)?;
+        match &named.value {
+            Value::Text(name) if is_name(name) || allows_all && name == EVERY_TENANT => {
+                return Some(name.clone());
+            }
+            _ => self.problems.push(named.origin.problem(NAME_RULE)),
+        }
+        None
+    }
+}
+
+fn is_http_last(all: &SourceSettings, order: &[usize]) -> bool {
+    order
+        .iter()
+        .rev()
+        .skip(1)
+        .all(|at| all.sources[*at].1.source != AuthSource::Http)
+}

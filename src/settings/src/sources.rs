@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Several auth sources, and where a client's tenant comes from beside its login.
+
+use std::collections::BTreeMap;
+
+use super::AuthSettings;
+use super::choices::CertificateTenant;
+
+/// The source that `auth.datasource` describes. Its sessions are stored without a source's name.
+pub const DEFAULT_SOURCE: &str = "default";
+pub const SOURCES_MAX: usize = 16;
+/// As the `tenant` of a bridge or a webhook.
+pub const EVERY_TENANT: &str = "*";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceSettings {
+    /// In the order in which they are asked; at least one.
+    pub sources: Vec<(String, AuthSettings)>,
+    /// The index of the source that the HTTP API lists and changes, and whose users file a cluster shares.
+    pub primary: usize,
+    /// By the id of a listener that has its own: the indexes of its sources.
+    pub of_listeners: BTreeMap<String, Vec<usize>>,
+    /// By the id of a listener that has one.
+    pub tenants: BTreeMap<String, String>,
+    pub certificate_tenant: CertificateTenant,
+}
+
+impl SourceSettings {
+    pub(super) fn single(auth: &AuthSettings) -> Self {
+        Self {
+            sources: vec![(DEFAULT_SOURCE.to_owned(), auth.clone())],
+            primary: 0,
+            of_listeners: BTreeMap::new(),
+            tenants: BTreeMap::new(),
+            certificate_tenant: CertificateTenant::Off,
+        }
+    }
+}

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Two tenants with quotas, whose clients have the same ids and topics. Each gets its own messages, and no others."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import V5
+from harness.wire import connect, persistent
+from soak.clients import Sink, Source
+from soak.features import Feature
+from soak.testbed import LOGIN
+
+NAMES, RATE = ("acme", "bolt"), 4
+AWAY_SECONDS, BACK_SECONDS = (1, 30), (5, 30)
+# far above the load, so that the nodes share them out but never refuse
+QUOTAS = {"connections": 50, "sessions": 50, "subscriptions": 50, "queued_bytes": 1 << 30, "messages_per_second": 5000}
+
+
+class InTenant:
+    """Its name is TENANT-ID. Outside the tenants, another feature has the same ids."""
+
+    def greeting(self):
+        tenant, client_id = self.name.split("-", 1)
+        return connect(self.version, client_id, keep_alive=0, **LOGIN | {"username": tenant} | persistent(self.version, 86_400))
+
+
+class TenantSource(InTenant, Source):
+    def topic_of(self, qos, _number):
+        return f"archive/pub-archive/{qos}"
+
+
+class TenantSink(InTenant, Sink):
+    pass
+
+
+class Tenants(Feature):
+    def begin(self):
+        self._pairs, self._leaves_at = [], {}
+        # a cluster that begins with the previous release has tenants only after its upgrade
+        self._created = self.soak.testbed.enter_context(ThreadPoolExecutor(1)).submit(self._create)
+
+    def _create(self):
+        testbed = self.soak.testbed
+        for name in NAMES:
+            user = {"username": name, "password": LOGIN["password"].decode(), "allow": True, "tenant": name}
+            for path, method, body in [
+                (f"/api/v1/tenants/{name}", "PUT", {"quotas": QUOTAS}),
+                ("/api/v1/auth/users", "POST", user),
+                (f"/api/v1/auth/users/{name}/acl", "POST", {"topic": "#", "access": 3}),
+            ]:
+                while testbed.members[0].ask(path, method, body=body)[0] != 200:
+                    testbed.sleep(1)
+        testbed.await_ready()
+
+    def tick(self, now):
+        soak = self.soak
+        if not self._pairs and self._created.done():
+            self._created.result()
+            for name, place in zip(NAMES, soak.testbed.places, strict=False):
+                source = TenantSource(soak, place, "", f"{name}-pub-archive", RATE, version=V5, stay=10)
+                soak.tally.senders[source.name] = source
+                self._pairs.append((source, sink := TenantSink(soak, place, f"{name}-archive", "#", [source], roams=True)))
+                soak.audiences.append([sink])
+        for source, sink in self._pairs:
+            if sink.is_ready and now >= self._leaves_at.get(sink, 0):
+                source.rate, away = RATE, soak.random.uniform(*AWAY_SECONDS)
+                sink.come_to(soak.random.choice(soak.testbed.places), after=away)
+                self._leaves_at[sink] = now + away + soak.random.uniform(*BACK_SECONDS)
+
+    def end(self):
+        for _, sink in self._pairs:
+            sink.opens_at = 0
+
+    def check(self):
+        if not (count := sum(len(source.acknowledged) for source, _ in self._pairs)):
+            self.soak.find("the tenants have sent nothing")
+        return f"{count} messages in tenants"

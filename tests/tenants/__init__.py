@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tenants, on a single broker and in a cluster."""
