@@ -68,6 +68,20 @@ auth:
   # DNS name
   # takes off, cn, san
   #certificate-user: off
+  # a verified client certificate gives the tenant: the organization or the organizational unit of its subject
+  # takes off, o, ou
+  #certificate-tenant: off
+  #sources:
+      # name of one of several sources, which are asked in order; sessions belong to it, and those made with
+      # auth.datasource to the name default
+      # takes a text; default: its datasource
+    #- name:
+      # as auth.datasource
+      # takes free/0, redis/1, mysql/2, postgresql/3, http/4, file/5, jwt/6; default: none
+      #datasource:
+      # as auth.conf-path
+      # takes a path; default: none
+      #conf-path:
 
 mqtt:
   # MQTT over TCP; if not named, 127.0.0.1:1883 without authentication, and :1883 (all interfaces) with it
@@ -142,6 +156,12 @@ mqtt:
       # what identifies a client on this listener; 0 allows everything here
       # takes anonymous/0, username/1, clientid/2; default: auth-mode of the data source
       #auth:
+      # names of the auth sources that this listener asks, in order
+      # takes a list of texts; default: all of auth.sources
+      #sources:
+      # tenant of every client of this listener
+      # takes a text; default: none
+      #tenant:
       # Origins of browsers that may use WebSocket here
       # takes a list of texts; default: none
       #allowed-origins:
@@ -149,6 +169,9 @@ mqtt:
       # name of a bridge to another broker; bridges are added, changed and removed at SIGHUP
       # takes a text; default: none
     #- name:
+      # tenant whose topics the bridge carries; * lets its rules name $tenants/NAME/TOPIC
+      # takes a text; default: none
+      #tenant:
       # URLs of the remote: mqtt://, mqtts://, ws:// or wss://; all but the first are fallbacks
       # takes a list of texts; default: none
       #address:
@@ -581,6 +604,9 @@ events:
       # the events that are sent; there are also session.subscribed, session.unsubscribed and message.publish
       # takes a list of texts
       #events: client.connected, client.disconnected
+      # tenant whose events are sent; * sends those of all clients
+      # takes a text; default: the clients without a tenant
+      #tenant:
       # the topics of message.publish
       # takes a list of MQTT topic filters without $share; default: every topic
       #topics:

@@ -68,8 +68,9 @@ MUTANTS = {
     ),
     "connack-before-the-session": (
         "shards/src/mqtt/accept.rs",
-        "            self.persistence.wait(waiter);\n        }\n        if is_stored || will_waits || self",
-        "        }\n        if self",
+        "            self.persistence.wait(waiter);\n        }\n        let client_id = self.sessions[session].session.client_id();\n"
+        "        if is_stored || will_waits || self",
+        "        }\n        let client_id = self.sessions[session].session.client_id();\n        if self",
         "--crash-at=commit:5",
         "sessions",
     ),

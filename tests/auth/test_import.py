@@ -77,14 +77,13 @@ def test_the_options_of_a_bridge(migration):
 @pytest.mark.parametrize(
     "lines",
     [
-        "mount_point tenant/",
+        "mount_point tenant/\nacl_file acl",
+        "mount_point a/b/",
         "psk_hint hint\npsk_file keys",
         "auth_plugin auth.so\nauth_opt_password hunter2",
         "bind_interface lo",
         "socket_domain ipv6",
         "use_username_as_clientid true",
-        "acl_file acl",
-        "allow_anonymous true",
         f"{TLS}require_certificate true",
         f"{TLS}use_identity_as_username true",
         f"{MUTUAL_TLS}use_identity_as_username true",
@@ -97,6 +96,12 @@ def test_a_listener_that_cannot_be_served_alike_is_commented_out(migration, line
     written = (migration.out / "corqtt.yml").read_text()
     assert addresses(migration) == [":8883"]
     assert ":8884" in written and "commented out" in printed and "hunter2" not in printed + written
+
+
+def test_a_mount_point_becomes_a_tenant(migration):
+    printed = migration.run("listener 8883\nmount_point acme/\nlistener 8884\nallow_anonymous true")
+    assert [each.get("tenant") for each in migration.settings["mqtt"]["listeners"]] == ["acme", None]
+    assert "corqtt ctl tenants add acme" in printed
 
 
 @pytest.mark.parametrize(("mode", "status"), [(0o700, 0), (0o755, 1)])

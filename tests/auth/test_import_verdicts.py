@@ -211,6 +211,14 @@ def test_capath_trusts_only_hashed_names_and_no_key_is_copied(migration):
     assert migration.agreed(lambda: [verdicts("tls", port, each) for each in ("client", "stranger")]) == [everybody(TOPICS), {}]
 
 
+def test_listeners_that_check_clients_in_different_ways_get_a_source_each(migration):
+    ports, more = free_ports(3), ("", "acl_file acl", "acl_file acl\nallow_anonymous true")
+    blocks = (f"listener {port} {LOOPBACK}\npassword_file passwd\n{lines}\n" for port, lines in zip(ports, more, strict=True))
+    migration.run(f"per_listener_settings true\n{''.join(blocks)}")
+    assert len(migration.settings["auth"]["sources"]) == 3
+    assert migration.agreed(lambda: [verdicts("tcp", port) for port in ports])[:2] == [{"ann": TOPICS}, {"ann": OF_ANN}]
+
+
 def test_per_listener_settings_end_with_their_file(migration):
     ports = free_ports(2)
     (migration.directory / "conf.d/stray.conf").write_text("allow_anonymous true")

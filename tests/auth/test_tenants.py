@@ -110,9 +110,10 @@ def test_an_http_answer(tenant_site):
             assert tenant_of(site, (unique("u"), "x")) == expected, tenant
 
 
-def test_a_claim(tenant_site, tmp_path):
+@pytest.mark.parametrize("blacklist", [None, {"auth": [{"remote": "127.0.0.1:*", "allow": True}]}], ids=["plain", "white-list"])
+def test_a_claim(tenant_site, tmp_path, blacklist):
     (tmp_path / "secret").write_text(SECRET)
-    site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "tenant-claim": "org"}))
+    site = tenant_site(Settings("jwt", {"secret-file": str(tmp_path / "secret"), "tenant-claim": "org"}), blacklist=blacklist)
     for tenant, expected in [*CASES, ({"a": 1}, "refused")]:
         assert tenant_of(site, ("ann", token(org=tenant))) == expected, tenant
 
@@ -120,7 +121,7 @@ def test_a_claim(tenant_site, tmp_path):
 def test_a_certificate(tenant_site):
     auth = {"certificate-user": "cn", "certificate-tenant": "o"}
     site, authority = tenant_site(auth=auth, listeners=[("mtls", listener("mtls"))]), certificates.authority()
-    for names, expected in [(["acme"], "acme"), (["Acme Inc."], "refused"), (["acme", "bolt"], "refused"), ([], "refused")]:
+    for names, expected in [(["acme"], "acme"), (["Acme Inc."], "refused"), (["acme", "bolt"], "refused"), ([], None)]:
         authority.issue_client(name := unique("device"))
         parts = [(NameOID.COMMON_NAME, name), *((NameOID.ORGANIZATION_NAME, each) for each in names)]
         authority.change_subject(name, x509.Name([x509.NameAttribute(*part) for part in parts]))
@@ -175,8 +176,8 @@ def test_wrong_settings_are_named(tmp_path):
     for settings, words in [
         (settings_with(tmp_path, web=http, users=users), "must be the last"),
         (good | {"mqtt": {"listeners": [listener("tcp") | {"sources": ["typo"]}]}}, "a source in auth.sources"),
-        (good | {"mqtt": {"listeners": [listener("tcp") | {"tenant": ""}]}}, "1 to 64 letters"),
-        (good | {"mqtt": {"listeners": [listener("tcp") | {"tenant": None}]}}, "1 to 64 letters"),
+        (good | {"mqtt": {"listeners": [listener("tcp") | {"tenant": ""}]}}, "is empty"),
+        (good | {"mqtt": {"listeners": [listener("tcp") | {"tenant": None}]}}, "is empty"),
         ({"auth": good["auth"] | {"datasource": "file"}}, "name: default"),
     ]:
         (tmp_path / "corqtt.yml").write_text(yaml.safe_dump(settings))

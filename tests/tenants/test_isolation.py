@@ -145,8 +145,8 @@ def test_no_packets_of_others_change_what_a_tenant_sees(start_node):
 def test_the_protocol_suites_pass_in_two_tenants_and_outside_at_once(start_cluster):
     cluster = start_cluster(mqtt={"options": {"capabilities": {"maximum-packet-size": 16 << 20}}})
     command = [sys.executable, "-m", "pytest", "-q", "-n4", "--tb=short", "-c", "tests/pytest.ini", "tests/wire", "tests/behaviour"]
-    # a tenant has no statistics below $SYS/broker
-    command += ["--ignore=tests/behaviour/test_system.py"]
+    # a tenant has no statistics below $SYS/broker, and no HTTP interface of its own
+    command += ["--ignore=tests/behaviour/test_system.py", "--ignore=tests/behaviour/test_http.py"]
     runs = []
     for tenant, node in zip(TENANTS, (cluster.nodes[0], cluster.nodes[0], cluster.nodes[1]), strict=True):
         env = os.environ | {"CORQTT_TEST_ADDRESS": door(node, tenant).url_host, "CORQTT_TEST_SAME_NAMES": "1"}

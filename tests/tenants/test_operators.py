@@ -85,6 +85,12 @@ def test_each_listing_trace_and_publish_can_name_a_tenant(start_node, start_clus
     clients.connect(nodes[0], "acme", "c", username="of-acme")
 
 
+def test_a_topic_that_looks_like_a_shared_filter_stays_in_its_tenant(node):
+    api = Api(node)
+    api.post("/api/v1/mqtt/message", {"topic_name": "$share/g/x", "payload": "x", "retain": True}, tenant="acme")
+    assert [each["topic"] for each in api.get("/api/v1/mqtt/retained", tenant="acme")["items"]] == ["$share/g/x"]
+
+
 def test_a_live_subscription_shows_one_tenant(node, clients):
     connection = Api(node).connect()
     clients.callback(connection.close)

@@ -11,7 +11,7 @@ from cluster.sessions import leave
 from harness import V5, Deadline
 from harness.http import Api
 from harness.wire import SUBACK, persistent, publish, subscribe
-from tenants.site import QUOTA_EXCEEDED, await_usage, put, received
+from tenants.site import QUOTA_EXCEEDED, await_usage, put
 
 KIB = b"x" * 1024
 
@@ -62,6 +62,15 @@ def test_queued_and_retained_bytes(node, clients):
     assert publisher.publish("queue", KIB, qos=1).reason == 0
 
 
+def test_subscribers_that_never_acknowledge_stay_within_the_quota(node, clients):
+    put(node, "acme", queued_bytes=100 << 10)
+    publisher = clients.connect(node, "acme", "publisher")
+    for number in range(10):
+        clients.connect(node, "acme", f"c{number}", **persistent(V5)).subscribe(f"t/{number}", 1)
+        publisher.publish(f"t/{number}", 30 * KIB, qos=1)
+    assert 60 << 10 <= await_usage(node, "acme")["queued_bytes"] <= 110 << 10
+
+
 @pytest.mark.parametrize("quota", [{"messages_per_second": 200}, {"bytes_per_second": 200 << 10}])
 def test_a_tenant_above_its_rate_is_slowed_and_loses_nothing(node, clients, quota):
     put(node, "acme", **quota)
@@ -90,7 +99,8 @@ def test_a_full_node_trims_the_tenant_that_is_above_its_quota(start_node, client
     for _ in range(300):
         assert publishers["bolt"].publish("t", KIB, qos=1).reason == 0
     assert Api(node).get("/api/v1/mqtt/clients/sleeper", tenant="acme")["dropped"] > 0
-    assert len(received(clients.connect(node, "bolt", "sleeper", **persistent(V5)))) == 750
+    untouched = Api(node).get("/api/v1/mqtt/clients/sleeper", tenant="bolt")
+    assert (untouched["queue"], untouched["dropped"]) == (750, 0)
 
 
 def test_the_nodes_share_a_quota(start_cluster, clients):
@@ -120,6 +130,9 @@ def test_the_nodes_share_a_quota(start_cluster, clients):
         sleeper.subscribe(f"t/{place}", 1)
         leave(sleeper)
     publishers = [clients.connect(node, "acme", f"publisher{place}") for place, node in enumerate(nodes)]
+    assert publishers[0].publish("t/0", 20 * KIB, qos=1).reason == 0
+    put(nodes[1], "acme", queued_bytes=201 << 10)
+    assert publishers[0].publish("t/0", KIB, qos=1).reason == 0
     for place in (0, 1, 2, 0):
         fill(publishers[place], f"t/{place}")
     assert 150 << 10 <= await_usage(nodes[2], "acme")["queued_bytes"] <= 220 << 10

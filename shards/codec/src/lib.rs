@@ -44,6 +44,7 @@ pub use encode::{PublishHeader, SubscribeFiltersBuf, UnsubscribeFiltersBuf, enco
 pub use error::{DecodeError, ErrorKind};
 pub use frame::{Frame, PACKET_BYTES_MAX, any_frame_len, frame, frame_len, frame_of, packet_type};
 pub use message::{EXPIRES_AT_ONCE, Message, MessageId, MessageRef, Payload, expires_at_ms};
+pub use namespace::SHARE_PREFIX;
 pub use packet::*;
 pub use packet_id::PacketId;
 pub use properties::{
@@ -53,5 +54,5 @@ pub use properties::{
 pub use qos::QoS;
 pub use reason::ReasonCode;
 pub use run::{PublishRun, RunPacket};
-pub use topic::{InvalidTopic, SHARE_PREFIX, TopicFilter, TopicName};
+pub use topic::{InvalidTopic, TopicFilter, TopicName};
 pub use version::Version;

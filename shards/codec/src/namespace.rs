@@ -17,8 +17,8 @@
 
 use std::borrow::Cow;
 
-use crate::SHARE_PREFIX;
-
+/// What a shared subscription's filter starts with (section 4.8.2 of 5.0).
+pub const SHARE_PREFIX: &str = "$share/";
 /// Below this, a back end sees the topics of all tenants.
 pub const ALL_TENANTS: &str = "$tenants/";
 /// What qualified topics begin with, in byte order: those that the client writes with a leading `$`, and the others.

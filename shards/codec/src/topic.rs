@@ -4,11 +4,8 @@
 use std::fmt;
 use std::str::Split;
 
-use crate::namespace::without_marker;
+use crate::namespace::{SHARE_PREFIX, without_marker};
 use crate::{DecodeError, ErrorKind};
-
-/// What a shared subscription's filter starts with (section 4.8.2 of 5.0).
-pub const SHARE_PREFIX: &str = "$share/";
 
 /// Longest topic name or filter `[MQTT-4.7.3-3] [MQTT5-4.7.3-3]`.
 const TOPIC_BYTES_MAX: usize = 65_535;

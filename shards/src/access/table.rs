@@ -13,6 +13,7 @@ use corqtt_topics::acl::{Acl, Action, Names};
 use crate::access::ban_list::Bans;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::tenancy::Tenancy;
 
 /// The most renewals of rules that a shard has asked the auth provider for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
@@ -118,6 +119,7 @@ pub(crate) struct Access {
     judges_deliveries: Vec<bool>,
     renewals: Renewals,
     bans: Bans,
+    tenancy: Tenancy,
     /// Caches the last allowed publish, because a client mostly sends many in a row to one topic.
     last_publisher: Option<SessionSlot>,
     last_topic: String,
@@ -137,10 +139,22 @@ impl Access {
             judges_deliveries: Vec::new(),
             renewals: Renewals::default(),
             bans: Bans::default(),
+            tenancy: Tenancy::new(),
             last_publisher: None,
             last_topic: String::new(),
             decisions: Default::default(),
         }
+    }
+
+    #[inline]
+    pub(crate) const fn tenancy(&mut self) -> &mut Tenancy {
+        &mut self.tenancy
+    }
+
+    /// Whether this shard has had a tenant's session.
+    #[inline]
+    pub(crate) const fn has_tenants(&self) -> bool {
+        self.tenancy.is_used()
     }
 
     /// Whether clients are authenticated. A session then belongs to a login key, such as a user name.
@@ -409,6 +423,7 @@ impl Access {
         assert_eq!(self.judges_deliveries.len(), self.clients.len());
         assert!(self.is_on() || self.clients.is_empty());
         assert!(self.renewals.asked.len() <= RENEWALS_MAX);
+        self.tenancy.assert_invariants();
     }
 }
 

@@ -153,7 +153,7 @@ impl Shard {
             }
             Room::Asked => {
                 let key = self.hold_connect(slot, packet, admitted);
-                self.tenancy.wait(key);
+                self.access.tenancy().wait(key);
             }
             Room::Taken if self.cluster.is_on() => self.claim(slot, connect, packet, admitted),
             Room::Taken => _ = self.admit_client(slot, connect, admitted),

@@ -10,7 +10,7 @@ use corqtt_session::Opening;
 
 use crate::access::table::Granted;
 use crate::mqtt::filters::Subscribing;
-use crate::tenants::quotas::Reservation;
+use crate::tenants::member::Reservation;
 
 /// The packet that a connection is stopped at, and what that packet waits for.
 #[derive(Debug)]

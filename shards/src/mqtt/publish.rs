@@ -115,7 +115,10 @@ impl Shard {
         received: Received<'_>,
         run: Option<&mut PublishRun<'_>>,
     ) {
-        let (session, mut buffer) = (self.connections[slot].session, self.tenancy.take_buffer());
+        let (session, mut buffer) = (
+            self.connections[slot].session,
+            self.access.tenancy().take_buffer(),
+        );
         match self.qualify_topic(session, written, &mut buffer) {
             Some(topic) => {
                 self.meter_published(session, 1, publish.payload.len() as u64);
@@ -124,7 +127,7 @@ impl Shard {
             }
             None => self.refuse_publish(slot, publish, written, ReasonCode::TOPIC_NAME_INVALID),
         }
-        self.tenancy.put_buffer(buffer);
+        self.access.tenancy().put_buffer(buffer);
     }
 
     #[inline(always)]

@@ -185,7 +185,7 @@ impl Shard {
             self.meter(self.connections[slot].session);
             self.spread_interest();
             if room == Room::Asked {
-                self.tenancy.wait(self.connections.key(slot));
+                self.access.tenancy().wait(self.connections.key(slot));
                 return Progress::Asked;
             }
             if under_way.done < filters.len() {

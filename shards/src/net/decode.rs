@@ -171,7 +171,7 @@ impl Shard {
                     return Decoded::Stopped(used);
                 }
             }
-            let is_paced = self.limits.rates().are_limited() || self.tenancy.is_used();
+            let is_paced = self.limits.rates().are_limited() || self.access.has_tenants();
             if is_publish && is_paced && !self.may_publish(slot, size) {
                 return Decoded::Stopped(used);
             }

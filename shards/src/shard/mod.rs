@@ -63,7 +63,6 @@ use crate::shard::message::ToShard;
 use crate::shard::poller::Poller;
 use crate::shard::timers::{SWEEP_MS, Timers};
 use crate::shard::wheel::Timer;
-use crate::tenants::tenancy::Tenancy;
 
 /// A shard's connections to the other threads.
 pub struct Ports {
@@ -120,7 +119,6 @@ pub struct Shard {
     pub(crate) sessions: Sessions,
     pub(crate) wills: Wills,
     pub(crate) access: Access,
-    pub(crate) tenancy: Tenancy,
 
     pub(crate) router: Router,
     pub(crate) fan_outs: FanOuts,
@@ -194,7 +192,6 @@ impl Shard {
             sessions: Sessions::new(config.hash_seed),
             wills: Wills::default(),
             access: Access::new(ports.auth),
-            tenancy: Tenancy::new(),
             router: Router::new(topics, routes, seed),
             fan_outs: FanOuts::default(),
             outbound: OutboundStreams::new(me, ports.shards, &config),

@@ -23,7 +23,8 @@ impl Shard {
     /// Begins a pass if a tenant was suspended or deleted, or data of a deleted one has arrived.
     pub(crate) fn watch_tenants(&mut self) {
         if self
-            .tenancy
+            .access
+            .tenancy()
             .begin_clean_up(self.limits.admission().tenants().closings())
         {
             self.jobs.push(Job::TenantSessions(0));
@@ -63,7 +64,7 @@ impl Shard {
             || !self.fence.is_current()
             || self.persistence.batch().is_overfull();
         if is_connecting || is_deleted && must_wait {
-            self.tenancy.ask_for_clean_up();
+            self.access.tenancy().ask_for_clean_up();
         }
         if connection != ConnectionSlot::NONE && !is_connecting {
             let close = Close {
@@ -95,7 +96,7 @@ impl Shard {
         let mut from = String::from(from);
         for _ in 0..STEP_RETAINED {
             let Some((topic, live)) = self.retained.list(&from, 0).next() else {
-                return self.tenancy.end_clean_up();
+                return self.access.tenancy().end_clean_up();
             };
             let (topic, live) = (
                 topic.to_owned(),
@@ -106,7 +107,7 @@ impl Shard {
                     .into_iter()
                     .find(|marker| **marker > *topic)
                 else {
-                    return self.tenancy.end_clean_up();
+                    return self.access.tenancy().end_clean_up();
                 };
                 marker.clone_into(&mut from);
                 continue;
@@ -125,7 +126,7 @@ impl Shard {
             if let Some((message, stamp)) = live
                 && !self.retain_here(cleared(message), stamp)
             {
-                self.tenancy.ask_for_clean_up();
+                self.access.tenancy().ask_for_clean_up();
             }
             from = topic + "\0";
         }

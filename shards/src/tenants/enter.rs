@@ -4,8 +4,7 @@
 use corqtt_codec::{Connect, ReasonCode, namespace};
 use corqtt_port::store::CLIENT_ID_BYTES_MAX;
 
-use super::member::Member;
-use super::quotas::Reservation;
+use super::member::{Member, Reservation};
 use super::record::TenantState;
 use crate::mqtt::pending::Admitted;
 use crate::shard::Shard;
@@ -103,9 +102,9 @@ impl Shard {
             member.absorb(reserved.into_member());
         }
         if member.tenant().is(TenantState::Deleted) {
-            self.tenancy.ask_for_clean_up();
+            self.access.tenancy().ask_for_clean_up();
         }
-        self.tenancy.set_used();
+        self.access.tenancy().set_used();
         self.meter(session);
         self.prepare_queue_share(session);
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::record::Quota;
+use super::record::{Quota, TenantState};
 use super::tenant::Tenant;
 
 /// A session's part of its tenant's use, or what a CONNECT has reserved. Dropping it gives that back.
@@ -61,5 +61,37 @@ impl Drop for Member {
             self.tenant.give_back(quota, counted);
             self.tenant.change(quota, counted, 0);
         }
+    }
+}
+
+/// What a CONNECT holds in its tenant until it has its session.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    pub(super) client_id: Box<str>,
+    pub(super) member: Member,
+    /// The round that the CONNECT has waited for, or 0.
+    pub(super) round: u64,
+}
+
+impl Reservation {
+    pub(super) const fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
+        Self {
+            client_id,
+            member: Member::new(tenant),
+            round: 0,
+        }
+    }
+
+    /// The qualified client id.
+    pub(crate) const fn client_id(&self) -> &str {
+        &self.client_id
+    }
+
+    pub(crate) fn is_tenant_active(&self) -> bool {
+        self.member.tenant().is(TenantState::Active)
+    }
+
+    pub(super) fn into_member(self) -> Member {
+        self.member
     }
 }

@@ -12,12 +12,13 @@ pub(crate) mod member;
 mod qualify;
 pub(crate) mod quotas;
 mod record;
-mod share;
+mod round;
+mod shares;
 mod table;
 pub(crate) mod tenancy;
 mod tenant;
 
 pub use record::{Quota, TenantRecord, TenantState};
-pub use share::{Holding, Round, Wants};
+pub use round::{Holding, Round, Wants};
 pub use table::{Peers, Tenants};
 pub use tenant::Tenant;

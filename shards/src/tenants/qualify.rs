@@ -29,7 +29,10 @@ impl Shard {
             && let Some(below) = topic.as_str().strip_prefix(ALL_TENANTS)
         {
             let (name, rest) = below.split_once('/').filter(|(_, rest)| !rest.is_empty())?;
-            let tenant = self.tenancy.find(self.limits.admission().tenants(), name)?;
+            let tenant = self
+                .access
+                .tenancy()
+                .find(self.limits.admission().tenants(), name)?;
             namespace::push_topic(buffer, tenant.namespace(), rest);
         } else {
             return Some(topic);
@@ -67,7 +70,7 @@ impl Shard {
             None if entry.session.view() == View::AllTenants => namespace::qualify_across(filter),
             None => None,
         };
-        Some(qualified.map_or(filter.into(), Cow::Owned))
+        Some(qualified.map_or(Cow::Borrowed(filter), Cow::Owned))
             .filter(|filter| filter.len() <= TOPIC_BYTES_MAX)
     }
 

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, namespace};
+use corqtt_codec::{Message, TopicFilter, namespace};
+use corqtt_session::View;
 use corqtt_topics::Stamp;
 
-use super::member::Member;
+use super::member::Reservation;
 use super::record::{Quota, TenantState};
 use super::table::Tenants;
 use super::tenant::Tenant;
@@ -21,37 +22,6 @@ pub(crate) enum Room {
     /// The peers are being asked. The packet waits, and is then tried again.
     Asked,
     Full,
-}
-
-/// What a CONNECT holds in its tenant until it has its session.
-#[derive(Debug)]
-pub(crate) struct Reservation {
-    client_id: Box<str>,
-    member: Member,
-    round: u64,
-}
-
-impl Reservation {
-    pub(super) const fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
-        Self {
-            client_id,
-            member: Member::new(tenant),
-            round: 0,
-        }
-    }
-
-    /// The qualified client id.
-    pub(crate) const fn client_id(&self) -> &str {
-        &self.client_id
-    }
-
-    pub(crate) fn is_tenant_active(&self) -> bool {
-        self.member.tenant().is(TenantState::Active)
-    }
-
-    pub(super) fn into_member(self) -> Member {
-        self.member
-    }
 }
 
 /// Decides about a packet that this node's share has no room for. `round` is the one that the packet has waited for, or 0.
@@ -182,20 +152,17 @@ impl Shard {
 
     /// Tries the packets again that have waited for a round.
     pub(crate) fn resume_after_round(&mut self) {
-        for connection in self.tenancy.take_waiting() {
+        for connection in self.access.tenancy().take_waiting() {
             self.jobs.push(Job::Packet(connection));
         }
     }
 
-    /// Gets this node a share of the queued bytes before the first message comes, which cannot wait for a round.
     pub(super) fn prepare_queue_share(&self, session: SessionSlot) {
-        if let Some(member) = &self.sessions[session].member
-            && member.tenant().ceiling(Quota::QueuedBytes) == 0
-        {
+        if let Some(member) = &self.sessions[session].member {
             self.limits
                 .admission()
                 .tenants()
-                .want(member.tenant(), Quota::QueuedBytes, 1);
+                .prepare_queue_share(member.tenant());
         }
     }
 
@@ -224,10 +191,8 @@ impl Shard {
         is_accepted: bool,
     ) -> bool {
         let (quota, state) = (Quota::QueuedBytes, &self.sessions[session].session);
-        // a subscriber that keeps up adds nothing for long
-        if state.is_connected() && state.message_bytes() == 0 {
-            return true;
-        }
+        // a subscriber that keeps up has the quota's last tenth, beside the queues that have filled it
+        let keeps_up = state.is_connected() && state.message_bytes() == 0;
         let (used, ceiling, free) = (
             tenant.used(quota),
             tenant.ceiling(quota),
@@ -238,24 +203,42 @@ impl Shard {
         if used + bytes + overdraft.min(free / 32) > ceiling {
             self.limits.admission().tenants().want(tenant, quota, bytes);
         }
+        let (total, limit) = (tenant.total(quota) + bytes, tenant.limit(quota));
         let fits = used + bytes <= ceiling
-            || bytes <= free && used <= ceiling + overdraft
-            || is_accepted && tenant.total(quota) + bytes <= tenant.limit(quota).saturating_mul(2);
+            || bytes <= free && used + bytes <= ceiling + overdraft
+            || keeps_up && total <= limit + limit / 10
+            || is_accepted && total <= limit.saturating_mul(2);
         if !fits {
             self.quota_reached(tenant, quota);
         }
         fits
     }
 
-    /// Whether a session's tenant has more queued than its quota, as after that was lowered.
+    /// Whether a session's tenant has more queued than its quota, as after that was lowered. For this, the queue of a back
+    /// end or bridge that subscribes within one tenant counts as that tenant's.
     pub(crate) fn is_over_quota(&self, session: SessionSlot) -> bool {
-        self.sessions[session]
-            .member
-            .as_ref()
-            .is_some_and(|member| {
-                let (tenant, quota) = (member.tenant(), Quota::QueuedBytes);
-                (1..tenant.total(quota)).contains(&tenant.limit(quota))
-            })
+        let (entry, quota) = (&self.sessions[session], Quota::QueuedBytes);
+        let is_over = |tenant: &Tenant, more: u64| {
+            (1..tenant.total(quota) + more).contains(&tenant.limit(quota))
+        };
+        if entry.session.view() != View::AllTenants {
+            return entry
+                .member
+                .as_ref()
+                .is_some_and(|member| is_over(member.tenant(), 0));
+        }
+        let filters = self.router.topics().subscriptions(session.key());
+        let mut names = filters.map(|(filter, _)| {
+            namespace::split_topic(TopicFilter::trusted(filter).filter())
+                .0
+                .map(namespace::tenant)
+        });
+        let only = names
+            .next()
+            .flatten()
+            .filter(|first| names.all(|other| other == Some(first)));
+        let tenant = only.and_then(|name| self.limits.admission().tenants().named(name));
+        tenant.is_some_and(|tenant| is_over(&tenant, entry.session.message_bytes() as u64))
     }
 
     #[inline]
@@ -286,12 +269,12 @@ impl Shard {
     /// The tenant that a retained topic belongs to.
     #[inline]
     pub(crate) fn tenant_of_topic(&mut self, topic: &str) -> Option<Arc<Tenant>> {
-        let tenant = self.tenancy.find(
+        let tenant = self.access.tenancy().find(
             self.limits.admission().tenants(),
             namespace::split_topic(topic).0?,
         )?;
         if tenant.is(TenantState::Deleted) {
-            self.tenancy.ask_for_clean_up();
+            self.access.tenancy().ask_for_clean_up();
         }
         Some(tenant)
     }
@@ -324,7 +307,7 @@ impl Shard {
     #[cold]
     fn quota_reached(&mut self, tenant: &Tenant, quota: Quota) {
         tenant.count_reached(quota);
-        if self.tenancy.should_warn(self.now.mono_ms) {
+        if self.access.tenancy().should_warn(self.now.mono_ms) {
             log::warn!(tenant = tenant.name(), quota = quota.name(), limit = tenant.limit(quota); "a tenant is at its quota");
         }
     }

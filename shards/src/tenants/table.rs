@@ -82,6 +82,10 @@ impl Tenants {
     /// Only the first call counts.
     pub fn connect(&self, peers: Box<dyn Peers>) {
         let _ = self.peers.set(peers);
+        self.read()
+            .values()
+            .flat_map(|named| &named.generations)
+            .for_each(|tenant| self.prepare_queue_share(tenant));
     }
 
     pub(super) fn peers(&self) -> Option<&dyn Peers> {
@@ -96,6 +100,13 @@ impl Tenants {
             peers.ask_for_round(tenant.clone());
         }
         round
+    }
+
+    /// Gets this node a share of the queued bytes before the first message comes, which cannot wait for a round.
+    pub(super) fn prepare_queue_share(&self, tenant: &Arc<Tenant>) {
+        if tenant.ceiling(Quota::QueuedBytes) == 0 && tenant.used(Quota::Sessions) > 0 {
+            self.want(tenant, Quota::QueuedBytes, 1);
+        }
     }
 
     /// Takes a change of the list of bans, if that entry is a tenant's record.
@@ -115,10 +126,10 @@ impl Tenants {
             named.records.push(record.clone());
         }
         if let Some(current) = named.current() {
-            named
-                .generations
-                .iter()
-                .for_each(|tenant| tenant.follow(current));
+            for tenant in &named.generations {
+                tenant.follow(current);
+                self.prepare_queue_share(tenant);
+            }
         }
         let is_over = |tenant: &Arc<Tenant>| {
             tenant.is(TenantState::Deleted)

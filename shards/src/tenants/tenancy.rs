@@ -98,6 +98,14 @@ impl Tenancy {
         self.buffer = buffer;
     }
 
+    pub(crate) fn assert_invariants(&self) {
+        assert!(
+            self.cached
+                .iter()
+                .all(|(key, tenant)| tenant.namespace().starts_with(&**key))
+        );
+    }
+
     pub(super) fn should_warn(&mut self, now_ms: u64) -> bool {
         let warns = self
             .warned_ms

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 use corqtt_codec::namespace;
 
 use super::record::{Quota, TenantRecord, TenantState};
-use super::share::Shares;
+use super::shares::Shares;
 
 /// A tenant may publish this far ahead of its rates: two ticks of the timer that resumes its clients.
 const BURST_NS: u64 = 200_000_000;
@@ -50,8 +50,11 @@ impl Tenant {
             std::cmp::Ordering::Greater => self.state.store(TenantState::Deleted as u8, SeqCst),
             std::cmp::Ordering::Equal => {
                 for (quota, limit) in Quota::ALL.into_iter().zip(record.quotas) {
-                    if self.limits[quota as usize].swap(limit, SeqCst) != limit {
+                    let before = self.limits[quota as usize].swap(limit, SeqCst);
+                    if !(1..=limit).contains(&before) {
                         self.reset_share(quota);
+                    }
+                    if before != limit {
                         self.due_ns.iter().for_each(|due| due.store(0, Relaxed));
                     }
                 }

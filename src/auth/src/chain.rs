@@ -8,15 +8,17 @@ use std::sync::Arc;
 
 use corqtt_cluster::Proposer;
 use corqtt_codec::namespace;
-use corqtt_port::auth::{Action, Grant, Identity, Proof, Question, Verdict};
+use corqtt_port::auth::{Action, Identity, Proof, Question, Verdict};
 use corqtt_settings::CertificateTenant;
 use corqtt_settings::sources::DEFAULT_SOURCE;
 
 use super::certificate;
-use super::config::SourceFile;
+use super::config::{Config, SourceFile};
 use super::directory::Purpose;
 use super::list::List;
-use super::policy::{Listeners, Policy};
+use super::metrics::Metrics;
+use super::policy::{Listeners, Policy, in_tenant};
+use super::pool::Pool;
 use super::refusal::Refusal;
 
 /// One version of all sources. A reload makes a new one.
@@ -30,6 +32,20 @@ pub(super) struct Chain {
 }
 
 impl Chain {
+    pub(super) fn new(
+        config: Config,
+        listeners: Listeners,
+        pool: Pool,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            primary: config.primary,
+            certificate_tenant: config.certificate_tenant,
+            sources: Policy::of_sources(config, listeners.clone(), pool, metrics),
+            listeners,
+        }
+    }
+
     pub(super) fn primary(&self) -> &Rc<Policy> {
         &self.sources[self.primary].1
     }
@@ -165,6 +181,7 @@ impl Chain {
                     self.listeners.tenant(client.listener) == tenant
                         || client.listener.is_none()
                         || self.certificate_tenant != CertificateTenant::Off
+                            && self.listeners.asks_for_certificate(client.listener)
                 }
             };
             if !is_same {
@@ -205,12 +222,4 @@ impl Chain {
             .find(|(known, _)| **known == *name)
             .map(|(_, policy)| policy)
     }
-}
-
-/// The last step of making a grant, since the tenant travels in its user name.
-pub(super) fn in_tenant(mut grant: Box<Grant>, tenant: Option<&str>) -> Box<Grant> {
-    if let Some(tenant) = tenant {
-        grant.set_tenant(tenant);
-    }
-    grant
 }

@@ -15,11 +15,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::auth::{Action, Identity, LoginKey, Question, Verdict};
+use corqtt_port::auth::{Action, Grant, Identity, LoginKey, Question, Verdict};
 use corqtt_settings::{AuthWay, CertificateUser};
 use corqtt_topics::acl::{Acl, Names, Rules};
 
-use super::chain::Chain;
 use super::config::{Config, SourceFile};
 use super::directory::{Directory, Purpose};
 use super::interner::Interner;
@@ -60,15 +59,15 @@ struct Common {
 }
 
 impl Policy {
-    /// A policy for each source.
-    pub(super) fn chain(
+    /// A policy for each source, with the source's name.
+    pub(super) fn of_sources(
         config: Config,
         listeners: Listeners,
         pool: Pool,
         metrics: Arc<Metrics>,
-    ) -> Chain {
+    ) -> Vec<(Rc<str>, Rc<Self>)> {
         let common = Common {
-            listeners: listeners.clone(),
+            listeners,
             certificate_user: config.certificate_user,
             pool,
             verified: Verified::default(),
@@ -93,12 +92,7 @@ impl Policy {
                     )),
                 )
             });
-        Chain {
-            sources: sources.collect(),
-            primary: config.primary,
-            listeners,
-            certificate_tenant: config.certificate_tenant,
-        }
+        sources.collect()
     }
 
     /// The next version, with an empty cache. `None` keeps a file as it is.
@@ -206,4 +200,12 @@ fn with_user(client: &Identity, user: Arc<str>) -> Identity {
         username: Some(user),
         ..client.clone()
     }
+}
+
+/// The last step of making a grant, since the tenant travels in its user name.
+pub(super) fn in_tenant(mut grant: Box<Grant>, tenant: Option<&str>) -> Box<Grant> {
+    if let Some(tenant) = tenant {
+        grant.set_tenant(tenant);
+    }
+    grant
 }

@@ -7,7 +7,7 @@ use corqtt_port::auth::Verdict;
 /// A refusal. Its cause holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
-    reason: ReasonCode,
+    pub(super) reason: ReasonCode,
     cause: Box<str>,
 }
 

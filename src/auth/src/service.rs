@@ -111,7 +111,7 @@ impl Thread {
         let pool = Pool::start()?;
         let run = move || {
             let service = Rc::new(Service {
-                chain: RefCell::new(Rc::new(Policy::chain(
+                chain: RefCell::new(Rc::new(Chain::new(
                     config,
                     listeners,
                     pool,
@@ -213,7 +213,8 @@ impl Service {
 
     /// Has the log name a source that is down before the first client comes.
     fn probe(&self) {
-        for policy in self.chain().policies().cloned() {
+        for policy in self.chain().policies() {
+            let policy = policy.clone();
             spawn_local(async move { policy.probe().await });
         }
     }

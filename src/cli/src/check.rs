@@ -180,6 +180,9 @@ fn would_run(
             let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
             text.push_str(&format!(", X-Forwarded-For from {}", ranges.join(" ")));
         }
+        if let Some(tenant) = settings.sources.tenants.get(&listener.id) {
+            text += &format!(", tenant {tenant}");
+        }
         item("listener", format_args!("{text}"));
     }
     for of in &settings.mqtt_bridges {

@@ -50,11 +50,11 @@ fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json
                 .is_none()
                 .then(|| derived(settings, path))
                 .flatten();
-            put(
-                &mut found,
-                key,
-                derived.unwrap_or_else(|| of_row(values, row)),
-            );
+            let value = derived.unwrap_or_else(|| of_row(values, row));
+            // a settings file with an empty tenant is refused
+            if !(value.is_null() && key == "tenant") {
+                put(&mut found, key, value);
+            }
             continue;
         };
         if std::mem::replace(&mut last_list, list) != list {

@@ -189,6 +189,15 @@ fn full() -> Tree {
     .fold(Tree::default(), |tree, (key, value)| tree.with(key, value))
 }
 
+/// As [`full`], with `auth.sources`, which excludes `auth.datasource`.
+fn full_with_sources() -> Tree {
+    full()
+        .without("auth.datasource")
+        .without("auth.conf-path")
+        .with("auth.sources[].datasource", "file")
+        .with("auth.sources[].conf-path", "users.yml")
+}
+
 /// A value for a setting that differs from `now`, or from the default if `now` is `None`.
 fn other_value(row: &Row, now: Option<&str>) -> String {
     let now = now.or(match row.default {
@@ -199,6 +208,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
     match row.key {
         Some("mqtt.bridges[].address") => return "wss://hub.example".into(),
         Some("events.webhooks[].events") => return "message.publish".into(),
+        Some("mqtt.listeners[].sources") => return "file".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),
@@ -393,16 +403,21 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         ..settings
     };
     let base_flags = [("tls", ":8883"), ("wss", ":8085")];
-    let base =
-        resolve_extended(&base_flags, &[], &full().yaml()).expect("the full settings are good");
     for row in ROWS
         .iter()
         .filter(|row| row.unused.is_none() && row.flag != Some("conf"))
     {
         let name = row.name();
         let key = row.key.unwrap_or("");
-        let value = other_value(row, full().0.get(key).map(String::as_str));
-        let rest = full().without(key);
+        let full = if key.contains("sources") {
+            full_with_sources()
+        } else {
+            full()
+        };
+        let base =
+            resolve_extended(&base_flags, &[], &full.yaml()).expect("the full settings are good");
+        let value = other_value(row, full.0.get(key).map(String::as_str));
+        let rest = full.without(key);
         let mut seen = Vec::new();
         for key in [row.key, row.also].into_iter().flatten() {
             let yaml = rest.clone().with(key, &value).yaml();
@@ -543,12 +558,14 @@ fn the_documented_defaults_are_the_defaults() {
                 Some(rest) if rest.starts_with(' ') || rest.is_empty() => String::new(),
                 // the listener needs a port that differs from that of `mqtt.tcp`
                 Some("address:") => format!("{indent}address: \":1884\"\n"),
+                Some("tenant:") => String::new(),
                 Some(rest) => format!("{indent}{rest}\n"),
             }
         })
         .collect();
-    // a bridge and a webhook have keys without a default
+    // a source, a bridge and a webhook have keys without a default
     let uncommented = uncommented
+        .replace("    - name:\n      datasource:\n      conf-path:\n", "")
         .replacen(
             "- name:\n      address: \":1884\"",
             "- name: a\n      address: mqtt://a",

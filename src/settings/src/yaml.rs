@@ -112,6 +112,20 @@ impl Walk<'_> {
 
     fn entry(&mut self, key: &str, index: usize, node: Node, entries: &mut Vec<Entry>) {
         let line = node.line;
+        let is_blank = match &node.content {
+            Content::Scalar(text) => text.trim().is_empty(),
+            other => other.is_empty(),
+        };
+        // a template without its value must not mean no tenant
+        if is_blank && key.ends_with("].tenant") {
+            return self.refuse(
+                line,
+                format!(
+                    "{} is empty; name a tenant, or remove the line",
+                    key.replace("[]", "")
+                ),
+            );
+        }
         let raw = match node.content {
             // comqtt's own files leave values out to mean the default
             Content::Null => return,

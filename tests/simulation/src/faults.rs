@@ -77,11 +77,21 @@ pub(super) struct Faults {
     /// How many have happened; see [`Fault::is_counted`].
     pub(super) fired: usize,
     pub(super) crowd: Crowd,
+    /// Until the healing.
+    neighbours: Option<Neighbours>,
     /// The node whose store was damaged, and whether in all copies.
     pub(super) damaged: Option<(usize, bool)>,
 }
 
 impl Faults {
+    /// `client_ids` are of the scenario's clients.
+    pub(super) fn new(world: &World, client_ids: Vec<&'static str>) -> Self {
+        Self {
+            neighbours: world.has_tenants.then(|| Neighbours::new(client_ids)),
+            ..Self::default()
+        }
+    }
+
     /// Draws the faults that happen before `end_ms`.
     pub(super) fn plan(&mut self, world: &mut World, end_ms: u64) {
         // up to 4 faults among 3 nodes, and up to 13 among 32
@@ -137,7 +147,9 @@ impl Faults {
         let since_ms = world.now_ms;
         world.turn();
         self.crowd.turn(world);
-        Neighbours::turn(world)?;
+        if let Some(neighbours) = &mut self.neighbours {
+            neighbours.turn(world)?;
+        }
         let now_ms = world.now_ms;
         for node in 0..world.nodes.len() {
             let gone_ms = if world.nodes[node].has_crashed() {
@@ -242,7 +254,7 @@ impl Faults {
     pub(super) fn heal(&mut self, world: &mut World) -> anyhow::Result<()> {
         log::info!("all is healed");
         self.planned.retain(|(at_ms, _)| *at_ms <= world.now_ms);
-        world.neighbours = None;
+        self.neighbours = None;
         world.network.mend();
         world.log.end_stalls();
         for number in 0..world.nodes.len() {

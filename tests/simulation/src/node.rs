@@ -19,8 +19,7 @@ use super::consensus::Reach;
 use super::disk::Crash;
 use super::drive::{Drive, STORAGE_PATH};
 use super::process::{Backing, Process, Start};
-use super::surroundings::Shared;
-use super::tenants::TENANTS;
+use super::surroundings::{Shared, TENANTS};
 
 /// Simulated clocks start far in the future, so that the kernel timers that a shard sets never fire.
 const BEGAN_NS: u64 = 1 << 60;

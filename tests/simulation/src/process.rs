@@ -29,8 +29,7 @@ use super::clock::{catch_up, run_until};
 use super::consensus::Reach;
 use super::lock;
 use super::network::address;
-use super::surroundings::{GOSSIP_PORT, LINKS_PORT, Shared, SimulatedSurroundings};
-use super::tenants::TENANTS;
+use super::surroundings::{GOSSIP_PORT, LINKS_PORT, Shared, SimulatedSurroundings, TENANTS};
 use super::threads::Threads;
 
 /// The most turns that a shard takes in one step.

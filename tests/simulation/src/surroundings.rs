@@ -21,6 +21,8 @@ use super::{BoxFuture, lock};
 
 pub(super) const GOSSIP_PORT: u16 = 7946;
 pub(super) const LINKS_PORT: u16 = 8946;
+/// The tenants of the scenario's clients and of their neighbours. Each is also the name of its listener's socket.
+pub(super) const TENANTS: [&str; 2] = ["clients", "neighbours"];
 
 /// What all nodes of a world share.
 #[derive(Clone)]

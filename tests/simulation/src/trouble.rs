@@ -50,8 +50,8 @@ impl Trouble {
         Self {
             acts_every_ms: ACTS_EVERY_MS[world.dice.roll() as usize % ACTS_EVERY_MS.len()],
             stays: STAYS[world.dice.roll() as usize % STAYS.len()],
+            faults: Faults::new(&world, vec!["c0", "c3", "c5", "c7"]),
             world,
-            faults: Faults::default(),
             devices: Devices::default(),
             clients: vec![None; CLIENTS],
         }

@@ -9,6 +9,7 @@ use corqtt_cluster::{Identity, NodeId};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 use corqtt_settings::Settings;
+use corqtt_shards::tenants::TenantRecord;
 
 use super::client::{self, Connect, Packet, Wire};
 use super::consensus::Log;
@@ -18,8 +19,7 @@ use super::history::{Connection, History, Publish, Received, STATUS, Subscriptio
 use super::network::Network;
 use super::node::Node;
 use super::presence::Gossip;
-use super::surroundings::Shared;
-use super::tenants::{self, Neighbours};
+use super::surroundings::{Shared, TENANTS};
 
 /// The default number of nodes, which the scripted scenarios are written for.
 pub(super) const NODES: usize = 3;
@@ -109,9 +109,7 @@ pub(super) struct World {
     gossip: Gossip,
     pub(super) open: BTreeMap<usize, Open>,
     pub(super) history: History,
-    /// From the tenants' creation to the healing.
-    pub(super) neighbours: Option<Neighbours>,
-    has_tenants: bool,
+    pub(super) has_tenants: bool,
     directory: PathBuf,
 }
 
@@ -195,7 +193,6 @@ impl World {
             gossip,
             open: BTreeMap::new(),
             history,
-            neighbours: None,
             has_tenants: size.has_tenants,
             directory,
         })
@@ -215,9 +212,27 @@ impl World {
             "no cluster was founded within {FOUNDED_MS} ms"
         );
         if self.has_tenants {
-            tenants::create(self)?;
+            self.create_tenants()?;
         }
         Ok(())
+    }
+
+    /// Creates the tenants, and waits until every node has them.
+    fn create_tenants(&mut self) -> anyhow::Result<()> {
+        let entries =
+            TENANTS.map(|name| TenantRecord::new(name, None, 1000, self.dice.roll()).entry());
+        let has_all = |node: &Node| {
+            node.proposer()
+                .is_some_and(|of| entries.iter().all(|entry| of.is_banned(entry)))
+        };
+        for _ in 0..FOUNDED_MS / 500 {
+            entries.iter().for_each(|entry| self.nodes[0].ban(entry));
+            self.turn_until(500, |_| false);
+            if self.nodes.iter().all(has_all) {
+                return Ok(());
+            }
+        }
+        anyhow::bail!("the tenants were not created")
     }
 
     pub(super) fn between(&mut self, (from, to): (u64, u64)) -> u64 {

@@ -15,7 +15,7 @@ use utoipa_axum::routes;
 
 use super::error::Failure;
 use super::extract::{JsonBody, Params, PathParts};
-use super::scope::{Scoped, check_name, enter};
+use super::scoped::{Scoped, check_name, enter};
 use super::sources::Sources;
 
 type Shared = State<Arc<Sources>>;

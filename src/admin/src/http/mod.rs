@@ -26,6 +26,7 @@ pub(crate) mod problems;
 mod rebalancer;
 mod scan_cache;
 mod scope;
+mod scoped;
 mod serve;
 mod sources;
 mod trace_table;

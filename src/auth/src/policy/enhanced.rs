@@ -12,8 +12,7 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Identity, LoginKey, Proof, Verdict};
 use lru::LruCache;
 
-use super::{Policy, name, with_user};
-use crate::chain::in_tenant;
+use super::{Policy, in_tenant, name, with_user};
 use crate::directory::Purpose;
 use crate::fingerprint::{self, Fingerprint};
 use crate::password::{Salted, Scheme, Stored};

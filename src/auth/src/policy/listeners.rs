@@ -12,6 +12,7 @@ struct Own {
     auth: Option<AuthWay>,
     sources: Option<Vec<usize>>,
     tenant: Option<String>,
+    asks_for_certificate: bool,
 }
 
 /// By a listener's place in the shards' configuration.
@@ -21,15 +22,12 @@ pub(crate) struct Listeners(Arc<[Own]>);
 impl Listeners {
     pub(crate) fn new(settings: &ExtendedSettings, bound: &[Listener]) -> Self {
         let default = Some(settings.auth.way).filter(|way| *way == AuthWay::Anonymous);
-        let auth = |bound: &Listener| {
-            let named = settings
-                .listeners
-                .iter()
-                .find(|named| named.id == bound.id)?;
-            named.auth.or(default)
-        };
+        let named = |bound: &Listener| settings.listeners.iter().find(|named| named.id == bound.id);
         let own = |bound: &Listener| Own {
-            auth: auth(bound),
+            auth: named(bound).and_then(|named| named.auth.or(default)),
+            asks_for_certificate: named(bound)
+                .and_then(|named| named.socket.tls())
+                .is_some_and(|tls| tls.ca_cert.is_some()),
             sources: settings.sources.of_listeners.get(&bound.id).cloned(),
             tenant: settings.sources.tenants.get(&bound.id).cloned(),
         };
@@ -43,6 +41,12 @@ impl Listeners {
 
     pub(crate) fn tenant(&self, listener: Option<u16>) -> Option<&str> {
         self.0.get(usize::from(listener?))?.tenant.as_deref()
+    }
+
+    pub(crate) fn asks_for_certificate(&self, listener: Option<u16>) -> bool {
+        listener
+            .and_then(|at| self.0.get(usize::from(at)))
+            .is_some_and(|own| own.asks_for_certificate)
     }
 
     /// Whether the listener allows everything.

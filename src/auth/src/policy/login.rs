@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use corqtt_codec::ReasonCode;
 use corqtt_port::auth::{Grant, Identity, LoginKey, Proof, Verdict};
 
-use super::{Policy, key_of, name, with_user};
+use super::{Policy, in_tenant, key_of, name, with_user};
 use crate::certificate;
-use crate::chain::in_tenant;
 use crate::directory::Purpose;
 use crate::pool::Flow;
 use crate::refusal::Refusal;
@@ -48,7 +48,7 @@ impl Policy {
             logins if key == LoginKey::None => {
                 self.admit_unchecked(client, logins, password).await?
             }
-            _ if self.is_whitelisted(client, Refusal::login)? => {
+            _ if self.is_whitelisted(client, Refusal::login)? && !self.tenant_needs_password() => {
                 let tenant = self.account_tenant(client, key, Purpose::Login).await?;
                 in_tenant(
                     self.grant(client, key, Proof::List, None).await?,
@@ -114,9 +114,15 @@ impl Policy {
     ) -> Result<Box<Grant>, Refusal> {
         if let Logins::Token(jwt) = logins
             && let key @ (LoginKey::Username | LoginKey::ClientId) = key_of(self.file.acl_mode)
-            && let Ok(grant) = self.admit_by_token(jwt, client, key, password).await
         {
-            return Ok(grant);
+            match self.admit_by_token(jwt, client, key, password).await {
+                Ok(grant) => return Ok(grant),
+                // a valid token with a malformed tenant
+                Err(refusal) if refusal.reason == ReasonCode::NOT_AUTHORIZED => {
+                    return Err(refusal);
+                }
+                Err(_) => {}
+            }
         }
         self.grant(client, LoginKey::None, Proof::Unchecked, None)
             .await

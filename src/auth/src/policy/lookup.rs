@@ -14,6 +14,15 @@ impl Policy {
         matches!(self.file.source.logins(), Logins::Stored(_))
     }
 
+    /// Whether only the check of a password tells the tenant, so that the white list cannot skip it.
+    pub(super) fn tenant_needs_password(&self) -> bool {
+        match self.file.source.logins() {
+            Logins::Stored(_) => false,
+            Logins::Service(service) => service.has_tenants(),
+            Logins::Token(jwt) => jwt.has_tenants(),
+        }
+    }
+
     /// Whether this source answers for a login, rather than the next one.
     ///
     /// # Errors

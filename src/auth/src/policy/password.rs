@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use corqtt_port::auth::{Grant, Identity, LoginKey, Proof};
 
-use super::{Policy, name};
+use super::{Policy, in_tenant, name};
 use crate::cache::Aged;
-use crate::chain::in_tenant;
 use crate::directory::Purpose;
 use crate::password::{Salted, Stored};
 use crate::pool::Flow;

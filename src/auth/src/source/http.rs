@@ -60,6 +60,9 @@ pub(crate) struct Attempt<'a> {
 type Fields = Vec<(&'static str, Vec<u8>)>;
 
 impl Http {
+    pub(crate) const fn has_tenants(&self) -> bool {
+        self.tenant_field.is_some()
+    }
     pub(crate) fn read(
         root: &mut Block<'_>,
         auth_mode: AuthWay,

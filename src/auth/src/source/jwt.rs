@@ -75,6 +75,10 @@ impl Jwt {
         })))
     }
 
+    pub(crate) fn has_tenants(&self) -> bool {
+        self.0.tenant_claim.is_some()
+    }
+
     /// Whether a password has the form of a token, valid or not: three parts, of which the first is a JSON object.
     pub(crate) fn is_token(password: &[u8]) -> bool {
         password.split(|byte| *byte == b'.').count() == 3

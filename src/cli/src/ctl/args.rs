@@ -293,7 +293,7 @@ pub(super) struct TenantOrder {
     pub(super) name: String,
     /// A limit, such as connections=1000 or queued_bytes=1GiB; 0 removes it; may be repeated. The others are sessions,
     /// subscriptions, retained_bytes, messages_per_second and bytes_per_second
-    #[arg(long, value_name = "QUOTA=LIMIT", value_parser = super::tenants::parse_quota)]
+    #[arg(long, value_name = "QUOTA=LIMIT", value_parser = parse_quota)]
     pub(super) quota: Vec<(String, u64)>,
 }
 
@@ -338,4 +338,13 @@ pub(super) struct LetterOrder {
     pub(super) delete: bool,
     #[command(flatten)]
     pub(super) limit: Limit,
+}
+
+fn parse_quota(text: &str) -> Result<(String, u64), String> {
+    let read = text.split_once('=').and_then(|(name, limit)| {
+        Some((name.replace('-', "_"), corqtt_settings::read_size(limit)?))
+    });
+    read.ok_or_else(|| {
+        "expected a quota and a limit, as in connections=1000 or queued_bytes=1GiB".to_owned()
+    })
 }

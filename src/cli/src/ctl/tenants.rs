@@ -27,15 +27,6 @@ const QUOTAS: &[Column] = &[
     ("REACHED", "/reached", plain),
 ];
 
-pub(super) fn parse_quota(text: &str) -> Result<(String, u64), String> {
-    let read = text.split_once('=').and_then(|(name, limit)| {
-        Some((name.replace('-', "_"), corqtt_settings::read_size(limit)?))
-    });
-    read.ok_or_else(|| {
-        "expected a quota and a limit, as in connections=1000 or queued_bytes=1GiB".to_owned()
-    })
-}
-
 pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Result<()> {
     match command {
         None => list(ctl, &[], 100),

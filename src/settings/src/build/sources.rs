@@ -126,7 +126,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Reads a `tenant` key. An empty one is refused, since a template without its value must not mean no tenant.
+    /// Reads a `tenant` key.
     pub(super) fn tenant(
         &mut self,
         values: &Values,

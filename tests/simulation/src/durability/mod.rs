@@ -161,11 +161,12 @@ impl Durability {
             clients,
             publishes_every_ms,
             leaves_every_ms: world.pick(&LEAVES_EVERY_MS),
+            faults: Faults::new(&world, ROLES.iter().map(|role| role.client_id).collect()),
             world,
             kind,
             stores,
             targeted: Targeted::default(),
-            faults: Faults::default(),
+
             hop_kills: Vec::new(),
             record: Record {
                 holder_timeout_ms,

@@ -19,7 +19,7 @@ use super::peers::{Unanswered, gather};
 use super::values::network;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params};
-use crate::http::scope::{Scoped, enter};
+use crate::http::scoped::{Scoped, enter};
 use crate::http::sources::Sources;
 
 const NAME_BYTES_MAX: usize = 60_000;

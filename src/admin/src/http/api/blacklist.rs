@@ -14,7 +14,7 @@ use super::local::{NodeRequest, bans};
 use super::peers::{Envelope, ask_all, envelopes, gather};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {

@@ -23,7 +23,7 @@ use super::local::topics::Fit;
 use super::peers::{gather, members};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 /// The most filters of a client that are checked for typing errors.

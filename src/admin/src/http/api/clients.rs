@@ -21,7 +21,7 @@ use super::peers::{self, Envelope, Missing, ask_all, envelopes, gather};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::{Params, PathParts};
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {

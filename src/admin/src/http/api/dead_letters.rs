@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -17,11 +17,10 @@ use super::peers::{ask_named, gather, list_headers};
 use super::resend::{Resent, run};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 const PAGE_SIZE_MAX: u64 = 1000;
-
-type Shared = State<Arc<Sources>>;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
@@ -37,22 +36,32 @@ struct PageSize {
     page_size: Option<u64>,
 }
 
+fn check_scope(sources: &Sources, of: &Selection) -> Result<(), Failure> {
+    let foreign = || Failure::not_found(format!("{} does not belong to this tenant", of.source));
+    sources
+        .has_receiver(&of.source)
+        .then_some(())
+        .ok_or_else(foreign)
+}
+
 /// Each bridge and webhook that has dead letters, by node.
-#[utoipa::path(get, path = "/api/v1/dead-letters", tag = "dead letters", responses((status = OK, body = Vec<LetterSource>)))]
-async fn list(State(sources): Shared) -> Response {
+#[utoipa::path(get, path = "/api/v1/dead-letters", tag = "dead letters", params(Scoped), responses((status = OK, body = Vec<LetterSource>)))]
+async fn list(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<LetterSource>>(&sources, &NodeRequest::DeadLetters).await;
     let mut all: Vec<_> = gathered.items().collect();
+    all.retain(|of| sources.has_receiver(&of.source));
     all.sort_by(|one, other| one.source.cmp(&other.source));
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
 }
 
 /// The dead letters of one source on one node, oldest first.
-#[utoipa::path(get, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Selection, PageSize), responses((status = OK, body = LetterPage)))]
+#[utoipa::path(get, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Scoped, Selection, PageSize), responses((status = OK, body = LetterPage)))]
 async fn read(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(of): Params<Selection>,
     Params(size): Params<PageSize>,
 ) -> Result<Json<LetterPage>, Failure> {
+    check_scope(&sources, &of)?;
     let request = NodeRequest::ReadLetters(
         of.clone(),
         size.page_size.unwrap_or(20).clamp(1, PAGE_SIZE_MAX),
@@ -63,11 +72,12 @@ async fn read(
 }
 
 /// Deletes dead letters for good.
-#[utoipa::path(delete, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Selection), responses((status = OK, body = Deleted)))]
+#[utoipa::path(delete, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Scoped, Selection), responses((status = OK, body = Deleted)))]
 async fn delete(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(of): Params<Selection>,
 ) -> Result<Json<Deleted>, Failure> {
+    check_scope(&sources, &of)?;
     ask_named(
         &sources,
         of.node.as_deref(),
@@ -78,11 +88,12 @@ async fn delete(
 }
 
 /// Sends dead letters again, oldest first, and deletes those that the receiver accepts.
-#[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Selection), responses((status = OK, body = Resent)))]
+#[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Scoped, Selection), responses((status = OK, body = Resent)))]
 async fn resend(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(of): Params<Selection>,
 ) -> Result<Json<Resent>, Failure> {
+    check_scope(&sources, &of)?;
     // a task of its own deletes what was sent, even if the caller leaves
     let ended = tokio::spawn(run(sources, of)).await;
     ended.expect("a panic ends the process").map(Json)

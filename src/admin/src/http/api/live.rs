@@ -29,7 +29,7 @@ use super::values::{Payload, check_filter};
 use crate::http::api_state::STREAMS_MAX;
 use crate::http::error::Failure;
 use crate::http::extract::Params;
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 const READ_PERIOD: Duration = Duration::from_millis(100);

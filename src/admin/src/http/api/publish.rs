@@ -19,7 +19,8 @@ use utoipa_axum::routes;
 use super::local::publish::{check_topic, submit};
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
-use crate::http::scope::{Scope, Scoped, enter};
+use crate::http::scope::Scope;
+use crate::http::scoped::{Scoped, enter};
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {

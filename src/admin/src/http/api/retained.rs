@@ -22,7 +22,7 @@ use super::peers::{self, ask_all};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {

@@ -18,7 +18,7 @@ use super::peers::{self, Envelope, ask_all, envelopes};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
-use crate::http::scope::Scoped;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {

@@ -29,7 +29,7 @@ use super::paging::{Found, Page, Paging};
 use super::peers::{Unanswered, gather, list_headers};
 use crate::http::error::Failure;
 use crate::http::extract::{Params, PathParts, parse_body};
-use crate::http::scope::{check_name, no_tenant};
+use crate::http::scoped::{check_name, no_tenant};
 use crate::http::sources::Sources;
 
 const TENANTS_MAX: usize = 50_000;

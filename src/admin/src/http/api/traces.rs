@@ -29,7 +29,7 @@ use super::values::check_filter;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params, PathParts};
 use crate::http::login::Identity;
-use crate::http::scope::{Scoped, enter};
+use crate::http::scoped::{Scoped, enter};
 use crate::http::sources::Sources;
 use crate::http::trace_table::{TraceOrder, TraceSpec};
 use crate::shard_queries::Phase;

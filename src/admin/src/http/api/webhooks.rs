@@ -16,6 +16,7 @@ use super::local::webhooks::{Webhook, WebhookTest};
 use super::peers::{gather, list_headers};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -25,10 +26,11 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 }
 
 /// The state, backlog and last error of each webhook on each node.
-#[utoipa::path(get, path = "/api/v1/webhooks", tag = "webhooks", responses((status = OK, body = Vec<Webhook>)))]
-async fn list(State(sources): State<Arc<Sources>>) -> Response {
+#[utoipa::path(get, path = "/api/v1/webhooks", tag = "webhooks", params(Scoped), responses((status = OK, body = Vec<Webhook>)))]
+async fn list(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<Webhook>>(&sources, &NodeRequest::Webhooks).await;
     let mut all: Vec<_> = gathered.items().collect();
+    all.retain(|webhook| sources.has_receiver(&format!("webhook/{}", webhook.name)));
     all.sort_by(|one, other| one.name.cmp(&other.name));
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
 }

@@ -13,34 +13,15 @@
 use std::array;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::record::Quota;
+use super::shares::Share;
 use super::tenant::Tenant;
 
 /// How much more a node needs of each shared quota.
 pub type Wants = [u64; Quota::SHARED];
 /// For each shared quota, what a node uses, and what it holds or claims.
 pub type Holding = [(u64, u64); Quota::SHARED];
-
-#[derive(Debug, Default)]
-struct Share {
-    ceiling: AtomicU64,
-    claim: AtomicU64,
-    wanted: AtomicU64,
-    /// What the peers used in the last round.
-    elsewhere: AtomicU64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Shares {
-    by_quota: [Share; Quota::SHARED],
-    /// The nodes that took part in the last round.
-    nodes: AtomicU64,
-    begun: AtomicU64,
-    finished: AtomicU64,
-    is_due: AtomicBool,
-}
 
 impl Tenant {
     #[inline]

@@ -1,0 +1,25 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A node's shares of a tenant's quotas, which its rounds change.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use super::record::Quota;
+
+#[derive(Debug, Default)]
+pub(super) struct Share {
+    pub(super) ceiling: AtomicU64,
+    pub(super) claim: AtomicU64,
+    pub(super) wanted: AtomicU64,
+    /// What the peers used in the last round.
+    pub(super) elsewhere: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Shares {
+    pub(super) by_quota: [Share; Quota::SHARED],
+    /// The nodes that took part in the last round.
+    pub(super) nodes: AtomicU64,
+    pub(super) begun: AtomicU64,
+    pub(super) finished: AtomicU64,
+    pub(super) is_due: AtomicBool,
+}

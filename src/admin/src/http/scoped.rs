@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the tenant that a request names.
+
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use corqtt_codec::namespace;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa::openapi::path::{Parameter, ParameterIn};
+
+use super::error::Failure;
+use super::extract::Params;
+use super::scope::Scope;
+use super::sources::Sources;
+
+impl Sources {
+    /// Whether `bridge/NAME` or `webhook/NAME` belongs to the request's tenant. A request without one has them all.
+    pub(crate) fn has_receiver(&self, receiver: &str) -> bool {
+        let Some(tenant) = self.scope.tenant() else {
+            return true;
+        };
+        let settings = self.settings.borrow();
+        let (blocks, name) = match receiver.split_once('/') {
+            Some(("bridge", name)) => (&settings["mqtt"]["bridges"], name),
+            Some(("webhook", name)) => (&settings["events"]["webhooks"], name),
+            _ => return false,
+        };
+        blocks
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|block| block["name"] == name && block["tenant"] == tenant)
+    }
+}
+
+pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
+    let wrong =
+        || Failure::bad_request(format!("the tenant is not valid: {}", namespace::NAME_RULE));
+    namespace::is_name(name).then_some(()).ok_or_else(wrong)
+}
+
+pub(crate) fn no_tenant(name: &str) -> Failure {
+    Failure::not_found(format!(
+        "there is no tenant {name}; GET /api/v1/tenants lists them"
+    ))
+}
+
+/// Enters the tenant that a query or a body names. An empty name is refused, since it may be a script's unset variable.
+pub(crate) fn enter(sources: Arc<Sources>, name: Option<&str>) -> Result<Arc<Sources>, Failure> {
+    let Some(name) = name else { return Ok(sources) };
+    check_name(name)?;
+    if sources.scope.tenant().is_some_and(|other| other != name) {
+        return Err(Failure::bad_request(
+            "the query and the body name different tenants",
+        ));
+    }
+    let tenant = sources
+        .api
+        .tenants()
+        .and_then(|all| all.named(name))
+        .ok_or_else(|| no_tenant(name))?;
+    Ok(sources.within(Scope::of(tenant.namespace())))
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Named {
+    /// The tenant whose clients and topics are meant; by default, those without a tenant.
+    tenant: Option<String>,
+}
+
+/// The sources, in the scope of the parameter `tenant`.
+pub(crate) struct Scoped(pub(crate) Arc<Sources>);
+
+impl FromRequestParts<Arc<Sources>> for Scoped {
+    type Rejection = Failure;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        sources: &Arc<Sources>,
+    ) -> Result<Self, Failure> {
+        let Params(Named { tenant }) = Params::from_request_parts(parts, sources).await?;
+        enter(sources.clone(), tenant.as_deref()).map(Self)
+    }
+}
+
+impl IntoParams for Scoped {
+    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
+        Named::into_params(|| Some(ParameterIn::Query))
+    }
+}
