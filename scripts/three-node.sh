@@ -120,7 +120,7 @@ start() {
   # the broker itself is the child, so that it gets the signal
   "${inside[@]}" "$CORQTT_BIN" "${flags[@]}" "${more[@]}" > >(exec sed -u "s/^/$name | /") 2>&1 &
   pids+=($!)
-  echo "$name: MQTT $tcp, WebSocket $ws, HTTP $http, data in $data/$name"
+  echo "$name: MQTT $tcp, WebSocket $ws, HTTP $http, data in $data/$name, process $!"
 }
 
 await_ready() {

@@ -2,7 +2,7 @@
 # A cluster of three nodes. In this folder:
 #   openssl rand -hex 32 > cluster-secret
 #   docker compose up --build --detach
-# docs/install.md says how to add a user.
+# docs/containers.md says how to add a user.
 name: corqtt
 
 x-node: &node

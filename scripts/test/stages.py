@@ -296,7 +296,7 @@ def bridges(full: bool) -> Iterator[Job]:
 
 @stage
 def docs(full: bool) -> Iterator[Job]:
-    """the commands of the README, of "Go to production" and of the runbooks; the links between the Markdown pages"""
+    """the commands of the README, of "Go to production" and of the runbooks; the manual's links and facts"""
     needs = [tools.CURL, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
     yield pytest("docs", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 

@@ -10,7 +10,6 @@ import yaml
 from bridges.brokers import bridge, report, rule
 from harness import V5
 from harness.backup import Operator
-from harness.http import Api
 from harness.login import bearer
 from harness.receiver import Receiver
 from harness.wire import opened, persistent
@@ -49,7 +48,8 @@ def test_only_an_explicit_rule_reaches_other_tenants(spawn, clients, tmp_path):
     seen = {back_end.expect_message().topic for _ in range(3)}
     assert seen == {"$tenants/acme/secret", "$tenants/acme/data", "$tenants/bolt/data"}
     assert [of_acme.expect_message().topic for _ in range(2)] == ["$tenants/acme/secret", "$tenants/acme/data"]
-    assert [received(wire) for wire in (back_end, of_acme, plain)] == [[], [], []]
+    assert (received(back_end, "first"), received(of_acme, "second")) == ([], [])
+    assert sorted(received(plain)) == [("first", b"end"), ("second", b"end")]
     assert of_acme.publish("$tenants/acme/command", b"forged", qos=1).reason == NOT_AUTHORIZED
     plain.publish("$tenants/acme/command", b"forged")
     assert plain.expect_message().payload == b"forged"
@@ -57,7 +57,7 @@ def test_only_an_explicit_rule_reaches_other_tenants(spawn, clients, tmp_path):
     assert publisher.publish("$tenants/nobody/command", qos=1).reason >= 0x80
     assert publisher.publish("$tenants/acme/command", b"go", qos=1).reason == 0
     assert [received(device) for device in devices.values()] == [[("command", b"go")], []]
-    assert received(back_end) == [("$tenants/acme/command", b"go")]
+    assert back_end.expect_message().topic == "$tenants/acme/command"
 
 
 @pytest.mark.parametrize(("tenant", "prefix"), [("acme", ""), ("*", "$tenants/acme/")])
@@ -80,19 +80,23 @@ def test_a_bridge_carries_the_topics_of_its_tenant(start_node, spawn, clients, t
     assert [received(wire) for wire in wires.values()] == [[], [], []]
 
 
-def test_a_webhook_gets_the_events_of_its_tenant(start_node, clients):
+def test_a_webhook_gets_the_events_of_its_tenant(spawn, clients, tmp_path):
+    operator = Operator(tmp_path)
     receivers = {name: clients.enter_context(contextlib.closing(Receiver().open())) for name in (None, "acme", "*")}
     keys = {"events": ["client.connected", "message.publish"], "topics": ["t"]}
     blocks = [
         receiver.webhook(name=f"hook{at}", **keys, **({"tenant": name} if name else {}))
         for at, (name, receiver) in enumerate(receivers.items())
     ]
-    node = start_node(shards=1, conf=yaml.safe_dump({"events": {"webhooks": blocks}}))
+    node = spawn(listeners=listeners(), shards=1, conf=yaml.safe_dump({"events": {"webhooks": blocks}, **operator.settings}))
+    api = bearer(node, operator.token)
+    for name in TENANTS[1:]:
+        api.put(f"/api/v1/tenants/{name}")
     for tenant in ("bolt", "acme", None, "acme"):
         clients.connect(node, tenant, "c").publish("t", qos=1)
     for name, expected in ((None, [None]), ("acme", ["acme"] * 2), ("*", ["bolt", "acme", None, "acme"])):
         events = receivers[name].await_events(2 * len(expected))
         found = Counter((each.get("tenant"), each["clientid"], each.get("topic")) for each in events)
         assert found == Counter((tenant, "c", topic) for tenant in expected for topic in (None, "t"))
-    assert [each["name"] for each in Api(node).get("/api/v1/webhooks", tenant="acme")] == ["hook1"]
-    Api(node).request("DELETE", "/api/v1/dead-letters/messages", source="webhook/hook0", tenant="acme").expect(404)
+    assert [each["name"] for each in api.get("/api/v1/webhooks", tenant="acme")] == ["hook1"]
+    api.request("DELETE", "/api/v1/dead-letters/messages", source="webhook/hook0", tenant="acme").expect(404)

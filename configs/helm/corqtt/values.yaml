@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-# The chart takes the values of comqtt's chart. docs/install.md lists what differs.
+# The chart takes the values of comqtt's chart. docs/containers.md lists what differs.
 
 # single: one broker in a Deployment. cluster: a StatefulSet.
 mode: single
-# The nodes of a cluster: an odd number up to 31. docs/install.md says how to scale.
+# The nodes of a cluster: an odd number up to 31. docs/containers.md says how to scale.
 replicaCount: 3
 # Lets every client in while config.auth.way is 0. Without it, only the users in the secret's file users.yml get in.
 allowAnonymous: false

@@ -259,7 +259,13 @@ fn default_of(row: &Row) -> Option<String> {
                     .read(&Raw::Scalar(default.to_owned()), Dialect::CommandLine)
                     .is_ok()
             );
-            Some(default.to_owned())
+            // an address that nobody has named is on loopback
+            let host = if matches!(row.kind, Kind::Listen) {
+                "127.0.0.1"
+            } else {
+                ""
+            };
+            Some(format!("{host}{default}"))
         }
         Preset::Derived(how) => Some(how.to_owned()),
         Preset::None => None,

@@ -39,23 +39,39 @@ impl Page {
     }
 }
 
-const NAVIGATION: &[(&str, &str)] = &[
-    ("overview", "Overview"),
-    ("nodes", "Nodes"),
-    ("bridges", "Bridges"),
-    ("tenants", "Tenants"),
-    ("clients", "Clients"),
-    ("traces", "Traces"),
-    ("topics", "Topics"),
-    ("subscriptions", "Subscriptions"),
-    ("retained", "Retained"),
-    ("publish", "Publish"),
-    ("webhooks", "Webhooks"),
-    ("dead-letters", "Dead letters"),
-    ("auth", "Users"),
-    ("acl", "Access rules"),
-    ("bans", "Bans"),
-    ("system", "System"),
+/// The pages with their labels, in the groups of the manual.
+const NAVIGATION: [(&str, &[(&str, &str)]); 3] = [
+    (
+        "Operate",
+        &[
+            ("overview", "Overview"),
+            ("nodes", "Nodes"),
+            ("clients", "Clients"),
+            ("traces", "Traces"),
+            ("topics", "Topics"),
+            ("subscriptions", "Subscriptions"),
+            ("retained", "Retained"),
+            ("publish", "Publish"),
+            ("system", "System"),
+        ],
+    ),
+    (
+        "Secure",
+        &[
+            ("auth", "Users"),
+            ("acl", "Access rules"),
+            ("bans", "Bans"),
+            ("tenants", "Tenants"),
+        ],
+    ),
+    (
+        "Connect",
+        &[
+            ("bridges", "Bridges"),
+            ("webhooks", "Webhooks"),
+            ("dead-letters", "Dead letters"),
+        ],
+    ),
 ];
 
 /// The pages that can show one tenant.
@@ -85,8 +101,13 @@ pub(super) fn frame(context: &Context, page: &Page) -> Markup {
                 div class="brand" { (brand()) @if let Some(node) = &context.node { span class="tag" { (node) } } }
                 @if !context.must_change {
                     nav aria-label="Main" {
-                        @for &(name, label) in NAVIGATION {
-                            a href={ "/dashboard/" (name) @if let Some(tenant) = tenant(name) { "?tenant=" (tenant) } } aria-current=[(name == page.name).then_some("page")] { (label) }
+                        @for (group, pages) in NAVIGATION {
+                            div role="group" aria-label=(group) {
+                                span aria-hidden="true" { (group) }
+                                @for &(name, label) in pages {
+                                    a href={ "/dashboard/" (name) @if let Some(tenant) = tenant(name) { "?tenant=" (tenant) } } aria-current=[(name == page.name).then_some("page")] { (label) }
+                                }
+                            }
                         }
                     }
                 }

@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The manual agrees with the code on levels, formats, routes and metrics, and stays short."""
+
+import re
+
+import pytest
+
+from docs.pages import Page, page_paths
+from harness.broker import ROOT
+from harness.http import Api
+
+INDEX = ROOT / "docs/README.md"
+TASK_GROUPS = ("Start", "Secure", "Connect to other systems", "Operate")
+MANUAL = [ROOT / "README.md", *page_paths(ROOT / "docs")]
+
+
+def text(path):
+    return (ROOT / path).read_text()
+
+
+def section(path, heading):
+    return re.split(r"\n#+ ", text(path).split(f"# {heading}\n")[1])[0]
+
+
+def test_the_protocol_level():
+    highest = max(map(int, re.findall(r": Self = Self\((\d+)\)", text("cluster/src/level.rs"))))
+    listed = re.findall(r"^\| (\d+) \|", section("docs/internals/links.md", "Protocol levels"), re.MULTILINE)
+    assert list(map(int, listed)) == list(range(1, highest + 1))
+    assert set(re.findall(r"\| \d+ to (\d+) \|", section("docs/operations.md", "Upgrade"))) == {str(highest)}
+    assert re.search(r"the protocol level becomes (\d+)", text("CHANGELOG.md"))[1] == str(highest)
+
+
+@pytest.mark.parametrize(
+    ("row", "source", "constant"),
+    [
+        ("Store rows", "src/store/src/rows.rs", "FORMAT"),
+        ("Raft log entries", "cluster/src/entry.rs", "VERSION"),
+        ("Raft snapshots", "cluster/src/machine/snapshot.rs", "SNAPSHOT_VERSION"),
+        ("placement", "cluster/src/machine/placement.rs", "VERSION"),
+        ("Backups", "src/store/src/backup/file.rs", "VERSION"),
+        ("HTTP logins", "src/admin/src/http/login/sync.rs", "STATE_FORMAT"),
+        ("Buffer of a", "src/events/src/buffer/disk.rs", "FORMAT_MAX"),
+        ("users-seen.json", "src/auth/src/shared_users/baseline.rs", "FORMAT"),
+        ("damage.json", "src/store/src/damage/record.rs", "FORMAT"),
+    ],
+)
+def test_the_newest_version_of_a_format(row, source, constant):
+    (cells,) = (line.split("|") for line in section("docs/reference/storage.md", "Formats").splitlines() if row in line)
+    versions = re.findall(r"\d+", cells[2].split(" from ")[0])
+    assert versions[-1] == re.search(rf"const {constant}: u\d+ = (\d+);", text(source))[1]
+
+
+def test_each_named_metric_is_in_the_code():
+    sources = [path for folder in ("src", "shards", "cluster", "quic") for path in (ROOT / folder).rglob("*.rs")]
+    words = {word.removeprefix("corqtt_") for path in sources for word in re.findall(r'"(\w+)"', path.read_text())}
+    named = {name for page in MANUAL if page.parent.name != "internals" for name in re.findall(r"`corqtt_(\w*[a-z])[`{]", page.read_text())}
+    assert len(named) > 50
+    assert named - words == set()
+
+
+def test_each_named_route_exists(broker):
+    routes = [re.sub(r"\{\w+\}", "[^/]+", path) for path in Api(broker).get("/openapi.json")["paths"]]
+    named = {path for page in MANUAL for path in re.findall(r"(/api/v1/[\w/-]*\w)", page.read_text())}
+    assert len(named) > 10
+    # a table of routes names the prefix that they share
+    missing = {path for path in named if not any(re.fullmatch(route, path) or route.startswith(f"{path}/") for route in routes)}
+    assert missing == set()
+
+
+def test_the_index_lists_every_page_outside_the_internals():
+    listed = {target for _, target, _ in Page(INDEX).local_links()}
+    assert {page for page in page_paths(ROOT / "docs") if page.parent.name != "internals"} - listed == {INDEX}
+
+
+def test_the_task_pages_are_short():
+    pages = [name for group in TASK_GROUPS for name in re.findall(r"\]\((.*?)\)", section(INDEX, group))]
+    assert sum(len(text(INDEX.parent / name).split()) for name in pages) <= 25_000
+    assert len(text("README.md").split()) <= 1000
