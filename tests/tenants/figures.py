@@ -52,18 +52,21 @@ def noise(nodes, rounds):
     with Clients() as clients:
         for number in range(20):
             clients.connect(node, "acme", f"sleeper{number}", **persistent(V5)).subscribe("#", 1)
-    loud = f"--target=acme={door(node, 'acme').url_host} --protocol=5 --stall=30"
+    loud = f"--target=acme={door(node, 'acme').url_host},pid={node.process.pid} --protocol=5"
     loads = [
-        "p2p --qos=0 --pairs=50 --duration=20",
-        "p2p --qos=1 --pairs=20 --payload=1024 --duration=20",
+        "p2p --qos=0 --pairs=50 --duration=20 --stall=30",
+        "p2p --qos=1 --pairs=20 --payload=1024 --duration=20 --stall=30",
         "connect --connects=100000 --connect-rate=2000",
-        "idle --connections=1000",
+        "idle --connections=1000 --opening=50",
     ]
-    # each load is repeated, since it ends when it is refused
-    load = "".join(f"(while :; do {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads) + "wait"
+    # each load is repeated, since it ends when it is refused; it yields its core to the probe
+    load = "".join(f"(while :; do chrt --idle 0 {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads) + "wait"
     quiet = f"--target=bolt={door(node, 'bolt').url_host},pid={node.process.pid}"
     subprocess.run([bench, "disturb", quiet, f"--load={load}", "--at-most=5", f"--rounds={rounds}"], check=False)
-    print("acme has reached its quotas so often:", Api(node).get("/api/v1/tenants/acme")["reached"])
+    reached = Api(node).get("/api/v1/tenants/acme")["reached"]
+    print("acme has reached its quotas so often:", reached)
+    if not all(reached[quota] for quota in ("connections", "queued_bytes", "messages_per_second")):
+        raise SystemExit("the load has not reached acme's quotas")
 
 
 def main():

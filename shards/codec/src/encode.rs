@@ -77,7 +77,7 @@ impl PublishHeader<'_> {
     }
 
     /// Appends everything but the payload.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
         debug_assert_eq!(self.packet_id.is_some(), self.qos != QoS::AtMostOnce);
         debug_assert!(!self.dup || self.qos != QoS::AtMostOnce);

@@ -18,7 +18,7 @@ use crate::drops::{DropReason, Drops};
 use crate::held::{Held, HeldIds};
 use crate::journal::Delivery;
 use crate::outgoing::{Frame, Outgoing, Receipt};
-use crate::{Limits, Now, Output, Session, View};
+use crate::{Limits, Now, Output, Session};
 
 /// A message below this size always fits the largest MQTT packet, even with the header's properties and subscription
 /// identifiers.
@@ -264,7 +264,7 @@ impl Session {
         clippy::too_many_arguments,
         reason = "the parts of one PUBLISH, passed on by the two callers below and above"
     )]
-    #[inline]
+    #[inline(always)]
     fn send(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -277,21 +277,32 @@ impl Session {
         limits: &Limits,
         drops: &mut Drops,
     ) -> Delivered {
-        if outgoing.message.topic.as_str().starts_with('$') {
-            return self.send_in_view(
-                outgoing,
-                grant,
-                qos,
-                packet_id,
-                dup,
-                expiry_secs,
-                out,
-                limits,
-                drops,
-            );
+        let mut topic = outgoing.message.topic;
+        if topic.as_str().starts_with('$') {
+            let Some(own) = self.view.of_tenant(topic.as_str()) else {
+                return self.send_in_view(
+                    outgoing,
+                    grant,
+                    qos,
+                    packet_id,
+                    dup,
+                    expiry_secs,
+                    out,
+                    limits,
+                    drops,
+                );
+            };
+            topic = TopicName::trusted(own);
+        }
+        let is_plain = !dup
+            && self.topic_alias_maximum == 0
+            && (!self.version.is_v5() || (grant.ids.is_empty() && expiry_secs.is_none()));
+        if is_plain && self.takes_any_size(outgoing) {
+            outgoing.write_plain(topic, self.version, qos, grant.retain, packet_id, out);
+            return Delivered::Sent;
         }
         self.send_as(
-            outgoing.message.topic,
+            topic,
             outgoing,
             grant,
             qos,
@@ -304,12 +315,17 @@ impl Session {
         )
     }
 
-    /// Sends a message under the name that its topic has for this client.
+    #[inline(always)]
+    fn takes_any_size(&self, outgoing: &Outgoing<'_>) -> bool {
+        self.packet_bytes_max == u32::MAX && outgoing.message.size() < ALWAYS_FITS_BYTES
+    }
+
+    /// Sends a message of a `$` topic to a client outside the tenants.
     #[expect(clippy::too_many_arguments, reason = "those of `send`")]
     #[inline(never)]
     fn send_in_view(
         &mut self,
-        outgoing: &mut Outgoing<'_>,
+        outgoing: &Outgoing<'_>,
         grant: &Grant<'_>,
         qos: QoS,
         packet_id: Option<PacketId>,
@@ -324,12 +340,8 @@ impl Session {
             drops.count(DropReason::NotAuthorized);
             return Delivered::Dropped(DropReason::NotAuthorized);
         };
-        // the shared encoding is for the tenant's own clients
-        let is_single = outgoing.single;
-        outgoing.single |= self.view == View::AllTenants;
-        let topic = TopicName::trusted(topic);
-        let sent = self.send_as(
-            topic,
+        self.send_as(
+            TopicName::trusted(topic),
             outgoing,
             grant,
             qos,
@@ -339,17 +351,16 @@ impl Session {
             out,
             limits,
             drops,
-        );
-        outgoing.single = is_single;
-        sent
+        )
     }
 
+    /// Encodes a PUBLISH for this client alone, with its alias, subscription identifiers and limit of size.
     #[expect(clippy::too_many_arguments, reason = "those of `send`, and the topic")]
-    #[inline(always)]
+    #[inline(never)]
     fn send_as(
         &mut self,
         topic: TopicName<'_>,
-        outgoing: &mut Outgoing<'_>,
+        outgoing: &Outgoing<'_>,
         grant: &Grant<'_>,
         qos: QoS,
         packet_id: Option<PacketId>,
@@ -359,24 +370,9 @@ impl Session {
         limits: &Limits,
         drops: &mut Drops,
     ) -> Delivered {
-        let message = corqtt_codec::MessageRef {
-            topic,
-            ..outgoing.message
-        };
+        let message = &outgoing.message;
         let is_v5 = self.version.is_v5();
-        let plain = !dup
-            && self.topic_alias_maximum == 0
-            && (!is_v5 || (grant.ids.is_empty() && expiry_secs.is_none()));
-        let is_any_size = self.packet_bytes_max == u32::MAX && message.size() < ALWAYS_FITS_BYTES;
-        if plain && is_any_size && !outgoing.single {
-            let key = (is_v5, qos, grant.retain);
-            if outgoing.frame.key != Some(key) {
-                outgoing.frame.encode(&message, key, self.version);
-            }
-            outgoing.frame.copy_to(packet_id, &message, out);
-            out.count_message();
-            return Delivered::Sent;
-        }
+        let is_any_size = self.takes_any_size(outgoing);
         let mut header = PublishHeader {
             version: self.version,
             // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] independent of the DUP flag of the publisher's packet
@@ -384,7 +380,7 @@ impl Session {
             qos,
             retain: grant.retain,
             // [MQTT-3.3.2-3] [MQTT5-3.3.2-3] the name that was matched
-            topic: Some(message.topic),
+            topic: Some(topic),
             packet_id,
             properties: if is_v5 { message.properties } else { &[] },
             message_expiry_secs: if is_v5 { expiry_secs } else { None },
@@ -405,7 +401,7 @@ impl Session {
             let aliases = self
                 .outbound_aliases
                 .get_or_insert_with(Box::<OutboundAliases>::default);
-            let topic = message.topic.as_str();
+            let topic = topic.as_str();
             if let Some(alias) = aliases.known(topic) {
                 header.topic_alias = Some(alias);
                 header.topic = None;

@@ -136,6 +136,31 @@ impl<'a> Outgoing<'a> {
         self.shared.get_or_insert_with(share).clone()
     }
 
+    /// Writes a PUBLISH that needs nothing of its client's own, such as an alias.
+    // not inlined: inside the shard's delivery, the compiler takes the encoding for cold code
+    #[inline(never)]
+    pub(crate) fn write_plain(
+        &mut self,
+        topic: TopicName<'_>,
+        version: Version,
+        qos: QoS,
+        retain: bool,
+        packet_id: Option<PacketId>,
+        out: &mut Output,
+    ) {
+        let (message, key) = (&self.message, (version.is_v5(), qos, retain));
+        if self.single {
+            plain_header(topic, message, key, version, packet_id).encode(out.bytes_mut());
+            out.push_payload(message.payload);
+        } else {
+            if self.frame.key != Some(key) {
+                self.frame.encode(topic, message, key, version);
+            }
+            self.frame.copy_to(packet_id, message, out);
+        }
+        out.count_message();
+    }
+
     /// A reference to the message for a session's queue or in-flight window. All sessions share one copy.
     #[inline]
     pub(crate) fn hold(&mut self) -> Held {
@@ -162,32 +187,43 @@ pub struct Frame {
     payload_inside: bool,
 }
 
+#[inline(always)]
+fn plain_header<'a>(
+    topic: TopicName<'a>,
+    message: &MessageRef<'a>,
+    (is_v5, qos, retain): (bool, QoS, bool),
+    version: Version,
+    packet_id: Option<PacketId>,
+) -> PublishHeader<'a> {
+    PublishHeader {
+        version,
+        // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] redeliveries do not use this encoding
+        dup: false,
+        qos,
+        retain,
+        topic: Some(topic),
+        packet_id,
+        properties: if is_v5 { message.properties } else { &[] },
+        message_expiry_secs: None,
+        topic_alias: None,
+        subscription_ids: &[],
+        payload_bytes: message.payload.bytes.len(),
+    }
+}
+
 impl Frame {
-    pub(crate) fn encode(
+    #[inline(never)]
+    fn encode(
         &mut self,
+        topic: TopicName<'_>,
         message: &MessageRef<'_>,
         key: (bool, QoS, bool),
         version: Version,
     ) {
-        let (is_v5, qos, retain) = key;
         self.bytes.clear();
-        let topic: TopicName<'_> = message.topic;
-        let with_id = qos > QoS::AtMostOnce;
-        PublishHeader {
-            version,
-            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] redeliveries do not use this shared encoding
-            dup: false,
-            qos,
-            retain,
-            topic: Some(topic),
-            packet_id: with_id.then_some(PacketId(std::num::NonZeroU16::MIN)),
-            properties: if is_v5 { message.properties } else { &[] },
-            message_expiry_secs: None,
-            topic_alias: None,
-            subscription_ids: &[],
-            payload_bytes: message.payload.bytes.len(),
-        }
-        .encode(&mut self.bytes);
+        let with_id = key.1 > QoS::AtMostOnce;
+        let packet_id = with_id.then_some(PacketId(std::num::NonZeroU16::MIN));
+        plain_header(topic, message, key, version, packet_id).encode(&mut self.bytes);
         self.packet_id_at = 0;
         if with_id {
             // the packet id follows the first byte, the Remaining Length (1 to 4 bytes), the topic's length and the topic
@@ -205,13 +241,8 @@ impl Frame {
         self.key = Some(key);
     }
 
-    #[inline]
-    pub(crate) fn copy_to(
-        &self,
-        packet_id: Option<PacketId>,
-        message: &MessageRef<'_>,
-        out: &mut Output,
-    ) {
+    #[inline(always)]
+    fn copy_to(&self, packet_id: Option<PacketId>, message: &MessageRef<'_>, out: &mut Output) {
         let bytes = out.bytes_mut();
         let start = bytes.len();
         bytes.extend_from_slice(&self.bytes);

@@ -47,7 +47,7 @@ impl Output {
     }
 
     /// Appends a payload. A large, reference-counted payload is shared; any other is copied.
-    #[inline]
+    #[inline(always)]
     pub fn push_payload(&mut self, payload: corqtt_codec::Payload<'_>) {
         match payload.shared {
             Some(shared) if shared.len() >= SHARED_PAYLOAD_BYTES_MIN => {

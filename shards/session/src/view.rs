@@ -25,11 +25,21 @@ impl View {
         })
     }
 
-    /// A topic that begins with `$`, as the client sees it; `None` if it does not. `buffer` is empty.
+    /// A qualified topic as a tenant's client sees it; `None` for other topics and clients.
+    #[inline(always)]
+    pub(crate) fn of_tenant(self, topic: &str) -> Option<&str> {
+        match (self, topic.as_bytes()) {
+            (Self::Tenant(prefix_bytes), [b'$', b'+' | b'#', ..]) => {
+                topic.get(prefix_bytes.into()..)
+            }
+            _ => None,
+        }
+    }
+
+    /// A topic that begins with `$`, as a client outside the tenants sees it; `None` if it does not. `buffer` is empty.
     #[inline]
     pub(crate) fn show<'a>(self, topic: &'a str, buffer: &'a mut String) -> Option<&'a str> {
         match (self, namespace::without_marker(topic).is_some()) {
-            (Self::Tenant(prefix_bytes), true) => topic.get(prefix_bytes.into()..),
             (Self::AllTenants, true) => {
                 *buffer = namespace::written(None, topic).into_owned();
                 Some(buffer)
@@ -39,7 +49,7 @@ impl View {
                 Some(topic).filter(|topic| !topic.starts_with(ALL_TENANTS))
             }
             (Self::Plain, false) => Some(topic),
-            (Self::Plain, true) | (Self::Tenant(_), false) => None,
+            (Self::Plain, true) | (Self::Tenant(_), _) => None,
         }
     }
 }

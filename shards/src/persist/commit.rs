@@ -20,7 +20,9 @@ impl Shard {
     /// Moves a session's journal into the open batch.
     #[inline]
     pub(crate) fn record_changes(&mut self, session: SessionSlot) {
-        self.meter_queue(session);
+        if self.access.has_tenants() {
+            self.meter_queue(session);
+        }
         if self.persistence.has_store() && self.sessions[session].session.has_changes() {
             self.take_changes(session);
         }

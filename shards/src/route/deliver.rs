@@ -95,6 +95,7 @@ impl Shard {
             }
         }
         if qos > QoS::AtMostOnce
+            && self.access.has_tenants()
             && !self.tenant_takes(session, outgoing.message().size(), outgoing.is_accepted())
         {
             routed.refused = true;
@@ -222,7 +223,10 @@ impl Shard {
             self.persistence.receipts_mut().expect(routed.move_receipt);
             routed.awaits_client_ack = true;
         }
-        self.record_changes(session);
+        // a QoS 0 message changes nothing in the session
+        if qos > QoS::AtMostOnce {
+            self.record_changes(session);
+        }
         // [MQTT5-3.3.4-5] a shared group's copy comes in addition to those of other filters, and does not replace them
         if let Some(stamp) = routed.retained
             && connection != ConnectionSlot::NONE

@@ -91,6 +91,7 @@ impl Flight {
     pub(crate) fn size(&self) -> usize {
         self.message.as_ref().map_or(0, Held::size)
     }
+
     pub(crate) fn to_transferred(&self, id: PacketId) -> TransferredMessage {
         TransferredMessage {
             seq: self.seq,
@@ -152,11 +153,12 @@ impl Flight {
 }
 
 impl Session {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_flight(&mut self, id: PacketId, flight: Flight) {
         self.inflight_bytes += flight.size();
         self.outbound.push(id, flight);
     }
+
     /// Whether one more PUBLISH stays within `inflight_max` and the client's Receive Maximum `[MQTT5-3.3.4-9]
     /// [MQTT5-4.9.0-2]`.
     #[inline]
@@ -271,7 +273,7 @@ impl Session {
 
     /// Adds a message to the in-flight window after its PUBLISH was written. It is unacknowledged from now on
     /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(&mut self, id: PacketId, flight: Flight) {
         self.push_flight(id, flight);
         self.unacked += 1;
