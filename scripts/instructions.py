@@ -57,6 +57,10 @@ def measure(command: str, load: str, bench: str, seconds: float, store: str, *, 
     with tempfile.TemporaryDirectory() as directory:
         conf = Path(directory, "corqtt.yml")
         conf.write_text(f"mqtt: {{listeners: [{{address: '127.0.0.1:{tcp}'{', tenant: acme' * is_in_tenant}}}]}}")
+        # with a user at hand, the broker hashes no first password while the count runs
+        users = Path(directory, "store/dashboard/users.json")
+        add_user = [shlex.split(command)[0], "dashboard", "passwd", users, "admin"]
+        subprocess.run(add_user, input=b"not-a-secret\n", check=True, capture_output=True)
         flags += [f"--conf={conf}", f"--http=127.0.0.1:{http}", f"--storage-path={directory}/store"]
         counts = Path(directory, "callgrind.out")
         with subprocess.Popen([*counting(counts), *shlex.split(command), *flags]) as broker:
