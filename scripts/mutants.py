@@ -98,8 +98,8 @@ MUTANTS = {
     ),
     "MQTT5-3.3.1-3": (
         SESSION + "outgoing.rs",
-        "redeliveries do not use this shared encoding\n            dup: false,",
-        "redeliveries do not use this shared encoding\n            dup: true,",
+        "redeliveries do not use this encoding\n        dup: false,",
+        "redeliveries do not use this encoding\n        dup: true,",
         "tests/wire/test_delivery.py::test_dup_of_the_publisher_is_not_passed_on",
     ),
     "MQTT5-3.3.4-5": (

@@ -53,7 +53,8 @@ def test_the_newest_version_of_a_format(row, source, constant):
 def test_each_named_metric_is_in_the_code():
     sources = [path for folder in ("src", "shards", "cluster", "quic") for path in (ROOT / folder).rglob("*.rs")]
     words = {word.removeprefix("corqtt_") for path in sources for word in re.findall(r'"(\w+)"', path.read_text())}
-    named = {name for page in MANUAL if page.parent.name != "internals" for name in re.findall(r"`corqtt_(\w*[a-z])[`{]", page.read_text())}
+    pages = [page for page in MANUAL if page.parent.name != "internals"]
+    named = {name for page in pages for name in re.findall(r"`corqtt_(\w*[a-z])[`{]", page.read_text())}
     assert len(named) > 50
     assert named - words == set()
 

@@ -60,9 +60,9 @@ def noise(nodes, rounds):
         "idle --connections=1000 --opening=50",
     ]
     # each load is repeated, since it ends when it is refused; it yields its core to the probe
-    load = "".join(f"(while :; do chrt --idle 0 {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads) + "wait"
+    load = "".join(f"(while :; do chrt --idle 0 {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads)
     quiet = f"--target=bolt={door(node, 'bolt').url_host},pid={node.process.pid}"
-    subprocess.run([bench, "disturb", quiet, f"--load={load}", "--at-most=5", f"--rounds={rounds}"], check=False)
+    subprocess.run([bench, "disturb", quiet, f"--load={load}wait", "--at-most=5", f"--rounds={rounds}"], check=False)
     reached = Api(node).get("/api/v1/tenants/acme")["reached"]
     print("acme has reached its quotas so often:", reached)
     if not all(reached[quota] for quota in ("connections", "queued_bytes", "messages_per_second")):
