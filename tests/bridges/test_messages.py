@@ -37,7 +37,9 @@ def test_a_ring_delivers_each_message_once(bed):
         sender.publish(f"from/{at}", qos=1)
         assert [until(client, f"from/{at}") for client in clients] == [[], [], []]
     for broker in ring:
-        assert skipped(broker, "out", "loop", 2)["out"]["messages"] == 4
+        # the report follows the traffic, and a broker may forward its last messages after both skips
+        found = report(broker, lambda found: found["out"]["skipped"]["loop"] >= 2 and found["out"]["messages"] >= 4)
+        assert (found["out"]["skipped"]["loop"], found["out"]["messages"], found["queued"]) == (2, 4, 0)
 
 
 def test_prefixes_are_exchanged_and_properties_stay(bed):
