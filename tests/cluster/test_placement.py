@@ -5,6 +5,8 @@ import itertools
 import random
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from harness import V5, unique
 from harness.client import Will, World
 from harness.cluster import Cluster
@@ -101,6 +103,7 @@ def test_every_two_circumstances_meet(worlds):
         deliver(worlds, case)
 
 
+@pytest.mark.full
 def test_nodes_join_meanwhile(tmp_path):
     draw = random.Random(SEED)
     cluster = Cluster(3, places=5, directory=tmp_path)

@@ -151,6 +151,7 @@ def test_a_paused_node(scene, seconds, timeouts):
     assert scene.agreed() == names(range(20, 50))
 
 
+@pytest.mark.full
 def test_a_rolling_restart(scene):
     cluster = scene.start_cluster()
     scene.devices.spread(scene.nodes, range(60))
