@@ -16,7 +16,7 @@ from inputs.process import ANY_PORTS, check, running
 from inputs.test_certificates import openssl, serve, shake_hands
 from kafka.bridge import publish_numbered
 
-MANUAL = Path(__file__).parents[2] / "docs" / "migrating-from-mosquitto.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "reference/mosquitto.md"
 CA_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 
 

@@ -98,7 +98,9 @@ def test_a_full_node_trims_the_tenant_that_is_above_its_quota(start_node, client
     put(node, "acme", queued_bytes=1024)
     for _ in range(300):
         assert publishers["bolt"].publish("t", KIB, qos=1).reason == 0
-    assert Api(node).get("/api/v1/mqtt/clients/sleeper", tenant="acme")["dropped"] > 0
+    deadline = Deadline("acme's queue is trimmed")
+    while not Api(node).get("/api/v1/mqtt/clients/sleeper", tenant="acme")["dropped"]:
+        deadline.pause()
     untouched = Api(node).get("/api/v1/mqtt/clients/sleeper", tenant="bolt")
     assert (untouched["queue"], untouched["dropped"]) == (750, 0)
 
