@@ -94,6 +94,7 @@ def test_the_oldest_dead_letters_make_room_and_are_counted(start, client, receiv
     broker = start(more=more)
     publish_numbered(client(broker, "c"), "t", range(40), 1000)
     await_counter(broker, "sent", 20)
+    await_counter(broker, "rejected", 20)
     kept = broker.metric("corqtt_dead_letters")
     assert 0 < kept == 20 - broker.metric("corqtt_dead_letters_dropped_total") < 10
     found = numbers(json.loads(letter["bytes"]) for letter in letters(first_login(broker), "webhook/backend"))

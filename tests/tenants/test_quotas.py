@@ -10,6 +10,7 @@ import yaml
 from cluster.sessions import leave
 from harness import V5, Deadline
 from harness.http import Api
+from harness.redis import store_flags
 from harness.wire import SUBACK, persistent, publish, subscribe
 from tenants.site import QUOTA_EXCEEDED, await_usage, put
 
@@ -85,8 +86,22 @@ def test_a_tenant_above_its_rate_is_slowed_and_loses_nothing(node, clients, quot
     assert time.monotonic() - began > 0.7
 
 
-def test_a_full_node_trims_the_tenant_that_is_above_its_quota(start_node, clients):
-    node = start_node(shards=1, conf=yaml.safe_dump({"mqtt": {"limits": {"queued-bytes": 1 << 20}}}))
+def test_a_flood_leaves_room_for_the_other_clients_of_its_tenant(node, clients):
+    put(node, "acme", messages_per_second=100)
+    subscriber = clients.connect(node, "acme", "subscriber")
+    subscriber.subscribe("t/+")
+    for number in range(8):
+        clients.connect(node, "acme", f"p{number}").send(publish(V5, f"t/{number}", b"x") * 5000)
+    heard, deadline = set(), Deadline("each publisher has had its turn")
+    while len(heard) < 8:
+        deadline.left()
+        heard.add(subscriber.expect_message().topic)
+
+
+def test_a_full_node_trims_the_tenant_that_is_above_its_quota(start_node, clients, tmp_path):
+    # `queued-bytes` counts stored queues only
+    store = store_flags("fjall", tmp_path / "store")
+    node = start_node(shards=1, arguments=store, conf=yaml.safe_dump({"mqtt": {"limits": {"queued-bytes": 1 << 20}}}))
     publishers = {}
     for tenant, count in (("bolt", 450), ("acme", 250)):
         sleeper = clients.connect(node, tenant, "sleeper", **persistent(V5))
