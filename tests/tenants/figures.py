@@ -62,7 +62,9 @@ def noise(nodes, rounds):
     # each load is repeated, since it ends when it is refused; it yields its core to the probe
     load = "".join(f"(while :; do chrt --idle 0 {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads)
     quiet = f"--target=bolt={door(node, 'bolt').url_host},pid={node.process.pid}"
-    subprocess.run([bench, "disturb", quiet, f"--load={load}wait", "--at-most=5", f"--rounds={rounds}"], check=False)
+    # fails if the probe loses a message
+    disturb = [bench, "disturb", quiet, f"--load={load}wait", "--at-most=5", f"--rounds={rounds}"]
+    subprocess.run(["taskset", "-c", "1", *disturb], check=True)
     reached = Api(node).get("/api/v1/tenants/acme")["reached"]
     print("acme has reached its quotas so often:", reached)
     if not all(reached[quota] for quota in ("connections", "queued_bytes", "messages_per_second")):

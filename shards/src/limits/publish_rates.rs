@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Each session's allowance of `publish-rate`, and the connections that wait for it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use corqtt_port::ConnectionKey;
 
@@ -21,8 +21,10 @@ pub(crate) struct PublishRates {
     left: HashMap<u64, u64>,
     /// The size of `left` at which its expired entries are swept out.
     left_max: usize,
-    /// Throttled connections, by the timer wheel's tick at which they continue.
-    waiting: BTreeMap<u64, Vec<ConnectionKey>>,
+    /// Throttled connections, by the timer wheel's tick at which they continue, each with whether it has just been served.
+    waiting: BTreeMap<u64, Vec<(bool, ConnectionKey)>>,
+    /// Throttled connections whose wait is over, in the order in which they are served.
+    due: VecDeque<ConnectionKey>,
 }
 
 impl PublishRates {
@@ -84,19 +86,37 @@ impl PublishRates {
         Ok(())
     }
 
+    /// Undoes the last [`Self::take`] of a session.
+    pub(super) fn give_back(&mut self, session: SessionSlot) {
+        if let Some(rate) = self.rate {
+            let due_ns = self.due_ns_of(session);
+            *due_ns = rate.give_back(*due_ns);
+        }
+    }
+
     /// Throttles a connection until `tick`. Returns true if it is the first that waits for that tick.
-    pub(super) fn pause(&mut self, connection: ConnectionKey, tick: u64) -> bool {
+    pub(super) fn pause(&mut self, connection: ConnectionKey, tick: u64, was_served: bool) -> bool {
         let waiting = self.waiting.entry(tick).or_default();
-        waiting.push(connection);
+        waiting.push((was_served, connection));
         waiting.len() == 1
     }
 
-    /// The connections of the earliest tick, if that is not after `tick`.
-    pub(super) fn pop_due(&mut self, tick: u64) -> Option<Vec<ConnectionKey>> {
-        let first = self
-            .waiting
-            .first_entry()
-            .filter(|first| *first.key() <= tick)?;
-        Some(first.remove())
+    /// Makes the connections due that wait for `tick` or an earlier one. Those that got nothing last time go first, so that the
+    /// clients of a tenant take turns at its rate.
+    pub(crate) fn end_waits(&mut self, tick: u64) {
+        let later = self.waiting.split_off(&(tick + 1));
+        let over = std::mem::replace(&mut self.waiting, later);
+        let mut over: Vec<_> = over.into_values().flatten().collect();
+        over.sort_by_key(|(was_served, _)| *was_served);
+        self.due.extend(over.into_iter().map(|(_, key)| key));
+    }
+
+    #[inline]
+    pub(crate) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) const fn due_mut(&mut self) -> &mut VecDeque<ConnectionKey> {
+        &mut self.due
     }
 }

@@ -21,6 +21,11 @@ impl Rate {
         })
     }
 
+    /// Undoes the [`Rate::take`] that has returned `due_ns`.
+    pub(crate) const fn give_back(self, due_ns: u64) -> u64 {
+        due_ns.saturating_sub(self.interval_ns)
+    }
+
     /// Counts an event at `now_ns`. Returns the new `due_ns`, or as `Err` how long the event has to wait (ns).
     #[inline]
     pub(crate) fn take(self, due_ns: u64, now_ns: u64) -> Result<u64, u64> {

@@ -1,53 +1,92 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Pauses connections that exceed `publish-rate`, or a rate of their tenant.
+//! Pauses connections that exceed `publish-rate`, or a rate of their tenant, and serves them behind all others.
+
+use corqtt_port::kernel::boottime_ns;
 
 use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
 use crate::shard::Shard;
+use crate::shard::budget::WORK_PER_LOOK;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::ConnectionSlot;
 
 impl Shard {
     /// Counts the current PUBLISH of `bytes` against the rates. If one is exceeded, returns false and stops decoding the
-    /// connection for a while. Acknowledgements and pings behind the PUBLISH wait too.
+    /// connection for a while. Acknowledgements and pings behind the PUBLISH wait too. `was_served`: this read has handled
+    /// other packets.
     #[inline]
-    pub(crate) fn may_publish(&mut self, slot: ConnectionSlot, bytes: usize) -> bool {
+    pub(crate) fn may_publish(
+        &mut self,
+        slot: ConnectionSlot,
+        bytes: usize,
+        was_served: bool,
+    ) -> bool {
         let connection = &self.connections[slot];
         if connection.stage != Stage::Live || !connection.privileges.is_limited() {
             return true;
         }
         let session = connection.session;
-        let paced = self.limits.rates_mut().take(session, self.now.mono_ms);
-        let paced = paced.inspect_err(|_| self.limited_client(Limited::PublishRate, slot));
-        let Err(wait_ns) = paced.and_then(|()| self.pace_tenant(session, bytes)) else {
+        let wait_ns = if let Err(wait_ns) = self.limits.rates_mut().take(session, self.now.mono_ms)
+        {
+            self.limited_client(Limited::PublishRate, slot);
+            wait_ns
+        } else if let Err(wait_ns) = self.pace_tenant(session, bytes) {
+            self.limits.rates_mut().give_back(session);
+            wait_ns
+        } else {
             return true;
         };
-        self.throttle(slot, wait_ns);
+        self.throttle(slot, wait_ns, was_served);
         false
     }
 
     #[cold]
-    fn throttle(&mut self, slot: ConnectionSlot, wait_ns: u64) {
+    fn throttle(&mut self, slot: ConnectionSlot, wait_ns: u64, was_served: bool) {
         self.connections[slot].throttled = true;
         let at_ms = self.now.mono_ms + wait_ns.div_ceil(1_000_000);
         let key = self.connections.key(slot);
-        if self.limits.rates_mut().pause(key, Wheel::tick_of(at_ms)) {
+        if self
+            .limits
+            .rates_mut()
+            .pause(key, Wheel::tick_of(at_ms), was_served)
+        {
             self.timers.schedule(at_ms, Timer::Publish);
         }
     }
 
-    /// Resumes the throttled connections whose wait is over.
-    pub(crate) fn resume_publishers(&mut self) {
-        let now = self.now.mono_ms;
-        while let Some(due) = self.limits.rates_mut().pop_due(Wheel::tick_now(now)) {
-            for key in due {
-                if let Some(slot) = self.connections.find(key)
-                    && std::mem::take(&mut self.connections[slot].throttled)
-                {
-                    // restarts the keep-alive, because the client's packets were not read
-                    self.connections[slot].note_activity(now);
-                    self.connections.make_ready(slot);
-                }
+    pub(crate) fn end_throttling(&mut self) {
+        self.limits
+            .rates_mut()
+            .end_waits(Wheel::tick_now(self.now.mono_ms));
+    }
+
+    /// Serves the throttled connections whose wait is over, a few packets at a time. They all become due at one tick, and on
+    /// the ready list would stand ahead of every other client.
+    pub(crate) fn serve_throttled(&mut self) {
+        let ends_ns = self.budget.slice_ends_ns();
+        let mut left = self.limits.rates_mut().due_mut().len();
+        while left > 0
+            && let Some(key) = self.limits.rates_mut().due_mut().pop_front()
+        {
+            left -= 1;
+            let Some(slot) = self.connections.find(key) else {
+                continue;
+            };
+            let connection = &mut self.connections[slot];
+            connection.throttled = false;
+            // restarts the keep-alive, because the client's packets were not read
+            connection.note_activity(self.now.mono_ms);
+            let lent = WORK_PER_LOOK - self.budget.left();
+            self.budget.lend(lent);
+            self.serve(slot);
+            self.budget.spend(lent);
+            let connection = &mut self.connections[slot];
+            if connection.stage == Stage::Live && connection.ready && !connection.decoding_waits() {
+                connection.throttled = true;
+                self.limits.rates_mut().due_mut().push_back(key);
+            }
+            if self.is_routing_full() || boottime_ns() >= ends_ns {
+                return;
             }
         }
     }

@@ -12,10 +12,13 @@ use crate::limits::limited::Limited;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
 use crate::shard::Shard;
-use crate::shard::budget::STEPS_PER_LOOK;
+
 use crate::shard::poller::Accepted;
 use crate::shard::wheel::Timer;
 use crate::slot::ConnectionSlot;
+
+/// A turn accepts this many connections of each listener even if that takes longer than its slice.
+const ACCEPTS_MIN: usize = 4;
 
 impl Shard {
     /// Opens this shard's listening sockets.
@@ -35,6 +38,7 @@ impl Shard {
         if self.lifecycle.is_draining() {
             return;
         }
+        let ends_ns = self.budget.slice_ends_ns();
         for attempts in 1_usize.. {
             match self.poller.accept(index, self.now.mono_ms) {
                 Accepted::Socket { fd, listener, peer } => self.open_connection(fd, listener, peer),
@@ -45,7 +49,7 @@ impl Shard {
                     return self.timers.schedule(until_ms, Timer::Accept);
                 }
             }
-            if attempts.is_multiple_of(STEPS_PER_LOOK) && self.budget.is_late() {
+            if attempts >= ACCEPTS_MIN && boottime_ns() >= ends_ns {
                 return;
             }
         }

@@ -15,8 +15,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Each call of `close_connections` closes this many connections even if its time is used up, unless its work budget is too.
 const CLOSES_MIN: usize = 2;
-/// The most time for one call of `close_connections` (ns). While thousands end at once, each close(2) is slow.
-const CLOSES_NS: u64 = 200_000;
+
 /// How long a connection lingers after its last packet, so that the client can close first (ms).
 const LINGER_MS: u64 = 2000;
 /// Freeing this many bytes costs one unit of the turn's work budget: 4 KiB take the kernel some 200 ns.
@@ -41,7 +40,7 @@ impl Shard {
         if !self.connections.has_closing() {
             return;
         }
-        let ends_ns = self.budget.half_ends_ns().min(boottime_ns() + CLOSES_NS);
+        let ends_ns = self.budget.half_ends_ns().min(self.budget.slice_ends_ns());
         let has_time = |closed| closed < CLOSES_MIN || boottime_ns() < ends_ns;
         let mut closed = 0;
         while closed == 0 || (!self.budget.is_spent() && has_time(closed)) {

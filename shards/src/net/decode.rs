@@ -172,7 +172,7 @@ impl Shard {
                 }
             }
             let is_paced = self.limits.rates().are_limited() || self.access.has_tenants();
-            if is_publish && is_paced && !self.may_publish(slot, size) {
+            if is_publish && is_paced && !self.may_publish(slot, size, used > 0) {
                 return Decoded::Stopped(used);
             }
             self.metrics.count_packets(1);

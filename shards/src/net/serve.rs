@@ -8,7 +8,7 @@ use crate::net::layers::HANDSHAKES_PART;
 use crate::shard::Shard;
 use crate::shard::budget::{BULK_NS, BULK_WORK, SERVED_WORK};
 
-/// The time that connected clients, and then new connections, get even in a turn that is late.
+/// The time that connected clients get even in a turn that is late.
 const SERVED_NS: u64 = 200_000;
 /// The new connections that a turn reads while connected clients wait: still a few thousand a second.
 const BACKLOGGED_CONNECTS: usize = 4;
@@ -33,6 +33,9 @@ impl Shard {
                 return self.connections.put_last(queue);
             }
         }
+        if self.limits.rates().has_due() {
+            self.serve_throttled();
+        }
     }
 
     fn serve_queue(&mut self, queue: Queue) {
@@ -41,10 +44,11 @@ impl Shard {
         if matches!(queue, Queue::Opening) && self.connections.is_backlogged() {
             count = count.min(BACKLOGGED_CONNECTS);
         }
-        let mut ends_ns = self.budget.half_ends_ns();
-        if count > 1 {
-            ends_ns = ends_ns.max(boottime_ns() + SERVED_NS);
-        }
+        let ends_ns = match queue {
+            Queue::Opening => self.budget.slice_ends_ns(),
+            _ if count > 1 => self.budget.half_ends_ns().max(boottime_ns() + SERVED_NS),
+            _ => self.budget.half_ends_ns(),
+        };
         for _ in 0..count {
             if self.stops_serving() {
                 break;
@@ -101,7 +105,7 @@ impl Shard {
         self.budget.is_spent() || self.is_routing_full()
     }
 
-    fn is_routing_full(&self) -> bool {
+    pub(crate) fn is_routing_full(&self) -> bool {
         self.outbound.is_local_stream_full() || self.fan_outs.is_full()
     }
 }

@@ -127,7 +127,10 @@ impl Shard {
             return false;
         }
         let tenant = self.tenant_of_topic(&message.topic);
-        if tenant.is_some_and(|tenant| !self.tenant_retains(&tenant, &message, stamp)) {
+        if tenant
+            .as_ref()
+            .is_some_and(|tenant| !self.tenant_retains(tenant, &message, stamp))
+        {
             return false;
         }
         // `$SYS` messages are not stored, because they are published again after a restart
@@ -150,7 +153,9 @@ impl Shard {
         }
         let before = self.retained.bytes();
         let is_latest = self.retained.set(message.clone(), stamp);
-        self.meter_retained(&message.topic, before, self.retained.bytes());
+        if let Some(tenant) = tenant {
+            tenant.meter_retained(before, self.retained.bytes());
+        }
         // the store does not compare timestamps, so it gets only what the table here has accepted as the latest
         if is_latest && is_stored {
             self.persistence.push_retained(message, stamp);

@@ -17,6 +17,11 @@ pub(crate) const BULK_NS: u64 = 100_000;
 /// The time budget of each half of a turn, reading and writing. A unit of work takes several times as long on a slow
 /// machine, or when the kernel has to wake the receiver.
 const HALF_TURN_NS: u64 = 500_000;
+/// The time in a turn for each kind of work that can wait: accepting, CONNECTs, closing, and throttled publishers. A burst of
+/// it is spread over many short turns, so that connected clients do not wait for all of it.
+const SLICE_NS: u64 = 50_000;
+/// The same on a saturated shard, whose turns are long anyway.
+const SATURATED_SLICE_NS: u64 = 200_000;
 /// Socket calls or timers between two reads of the clock.
 pub(crate) const STEPS_PER_LOOK: usize = 8;
 /// Small steps, such as stream items or retained messages, between two reads of the clock.
@@ -34,6 +39,8 @@ pub(crate) struct Budget {
     work: i64,
     /// When the current half of the turn ends ([`boottime_ns`]).
     half_ends_ns: u64,
+    /// The last turn's reading half has used up its budget.
+    is_saturated: bool,
 }
 
 impl Budget {
@@ -47,9 +54,12 @@ impl Budget {
     /// queues.
     #[inline]
     pub(crate) fn begin_output(&mut self, has_output: bool) {
+        self.is_saturated = self.is_half_spent();
         self.work = WORK_MAX / 2;
         if has_output {
-            self.half_ends_ns = boottime_ns() + HALF_TURN_NS;
+            let now_ns = boottime_ns();
+            self.is_saturated |= now_ns >= self.half_ends_ns;
+            self.half_ends_ns = now_ns + HALF_TURN_NS;
         }
     }
 
@@ -83,6 +93,16 @@ impl Budget {
 
     pub(crate) const fn half_ends_ns(&self) -> u64 {
         self.half_ends_ns
+    }
+
+    /// When a piece of work that can wait, and begins now, has to stop ([`boottime_ns`]).
+    pub(crate) fn slice_ends_ns(&self) -> u64 {
+        boottime_ns()
+            + if self.is_saturated {
+                SATURATED_SLICE_NS
+            } else {
+                SLICE_NS
+            }
     }
 
     /// Whether this half of the turn has used its time.

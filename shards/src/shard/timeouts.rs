@@ -56,7 +56,7 @@ impl Shard {
                 Timer::SlowStart(session) => self.slow_start_timer(session),
                 Timer::Accept => self.resume_listeners(),
                 Timer::SendAway => self.send_clients_away(),
-                Timer::Publish => self.resume_publishers(),
+                Timer::Publish => self.end_throttling(),
                 Timer::Lease => self.lease_timer(),
                 Timer::Sweep => self.sweep(),
             }

@@ -43,7 +43,9 @@ impl Shard {
     }
 
     fn has_work(&self) -> bool {
-        let may_read = self.connections.has_ready() || self.has_due_publishers();
+        let may_read = self.connections.has_ready()
+            || self.has_due_publishers()
+            || self.limits.rates().has_due();
         (may_read && !self.outbound.is_local_stream_full())
             || self.inbox.has_messages()
             || self.operators.has_probes()

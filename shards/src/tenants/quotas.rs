@@ -300,7 +300,7 @@ impl Shard {
     /// Counts that the retained message of a topic has changed its size, or that all of this shard's have by as much.
     pub(crate) fn meter_retained(&mut self, topic: &str, before: usize, after: usize) {
         if let Some(tenant) = self.tenant_of_topic(topic) {
-            tenant.change(Quota::RetainedBytes, before as u64, after as u64);
+            tenant.meter_retained(before, after);
         }
     }
 

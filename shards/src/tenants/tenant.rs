@@ -110,6 +110,10 @@ impl Tenant {
         }
     }
 
+    pub(crate) fn meter_retained(&self, before: usize, after: usize) {
+        self.change(Quota::RetainedBytes, before as u64, after as u64);
+    }
+
     /// Counts one more, unless that exceeds this node's share.
     pub(super) fn take(&self, quota: Quota) -> bool {
         // counted first: a round that lowers the share meanwhile then sees either this use, or has lowered it in time
