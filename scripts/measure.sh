@@ -26,6 +26,7 @@ kafka            | kafka.figures    | release kafka memory   | the Kafka bridge 
 login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
 restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages
 soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
+library          | library.figures  |                        | the CPU time of a fresh build of the small form, against the whole broker
 tenants          | tenants.figures  | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 

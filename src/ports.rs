@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses what answers the shards' requests: the real store and auth source, or test doubles.
 
+#[cfg(feature = "full")]
 use corqtt_port::admin::Reply;
 use corqtt_port::auth::{Anonymous, Auth};
 use corqtt_port::mailbox::Sender;
@@ -35,6 +36,7 @@ impl Edges {
     }
 
     /// The sender for the shards' replies to admin queries. Doubles add delays to it.
+    #[cfg(feature = "full")]
     pub(crate) fn replies(self, to: Sender<Reply>) -> Sender<Reply> {
         match self {
             Self::Real => to,

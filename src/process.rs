@@ -4,25 +4,37 @@
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use corqtt_auth as auth;
 use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
 use corqtt_platform::notify::{Notifier, SERVING};
 pub use corqtt_platform::signals::Signals;
-use corqtt_platform::{logging, memory, restart, signals};
+use corqtt_platform::{ending, logging, memory, signals};
 use corqtt_settings::args::{self, Args};
-use corqtt_settings::reload::{self, Outcome, watch};
-use corqtt_settings::{self as settings, ExtendedSettings, Settings};
+use corqtt_settings::reload::{self, watch};
+use corqtt_settings::{self as settings, Program, Settings};
 use corqtt_store as store;
-use corqtt_tls as tls;
+
 use nix::sys::signal::Signal;
 
-use crate::wiring::{Broker, Edges, Watcher};
+use crate::library::{Builder, Hooks};
+use crate::wiring::{Broker, Edges, Process, Watcher};
 
 /// Runs the broker until a signal stops it. The exit code is 0 after a drain or a signal during the start, 1 if the start or
 /// the drain failed, and 2 for an invalid command line.
 pub fn main(edges: Edges) -> ExitCode {
+    main_of(Builder::new(), edges)
+}
+
+/// The `main` of a binary of your own: corqtt with all its flags, commands and exit codes, and with these hooks.
+///
+/// Call it first, before any other thread starts. It takes the process's signals, its logger and its panic hook.
+pub fn main_with(hooks: impl Hooks) -> ExitCode {
+    main_of(Builder::new().hooks(hooks), Edges::Real)
+}
+
+fn main_of(builder: Builder, edges: Edges) -> ExitCode {
     let mut words = std::env::args_os().skip(1);
     match words.next() {
         Some(word) if word == "passwd" => return auth::passwd::main(words),
@@ -54,7 +66,7 @@ pub fn main(edges: Edges) -> ExitCode {
     if args.version {
         return print(&version(), 0);
     }
-    let read = ExtendedSettings::load(&args, std::env::vars_os());
+    let read = builder.load(&args);
     if args.check {
         let (text, code) = check::report_extended(&read);
         return print(&text, code);
@@ -95,12 +107,14 @@ pub fn main(edges: Edges) -> ExitCode {
         }
     };
     logging::log_panics(&log);
-    restart::set_log(&log);
-    // half a broker is worse than none: whichever thread panics, the process ends
+    ending::set_log(&log);
+    // half a broker is worse than none: whichever thread panics, the process ends, unless a hook's panic is caught
     let log_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        log_panic(panic);
-        std::process::abort();
+        if !corqtt_shards::hooks::is_in_hook() {
+            log_panic(panic);
+            std::process::abort();
+        }
     }));
     log::info!(version = env!("CARGO_PKG_VERSION"), node = settings.node_name; "server initializing");
     settings.log_notices();
@@ -119,9 +133,18 @@ pub fn main(edges: Edges) -> ExitCode {
         }
     };
     let started = SystemTime::now();
-    let code = match Broker::start_extended(&settings, edges, &notifier, &signals, &log) {
+    let (program, process) = (
+        builder.program().clone(),
+        Process {
+            notifier: &notifier,
+            signals: &signals,
+            log: &log,
+        },
+    );
+    let code = match builder.launch(&settings, edges, Some(process)) {
         Ok(broker) => {
             let context = Context {
+                program: &program,
                 args: &args,
                 settings: &settings,
                 notifier: &notifier,
@@ -159,6 +182,7 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
 
 /// What the main loop needs besides the broker.
 struct Context<'a> {
+    program: &'a Program,
     args: &'a Args,
     settings: &'a Settings,
     notifier: &'a Notifier,
@@ -167,14 +191,7 @@ struct Context<'a> {
 
 fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context<'_>) -> ExitCode {
     let mut watcher = Watcher::new(&broker, started);
-    let mut warned_at = Instant::now();
-    while let Some(signal) = signals.next(watch::POLL_INTERVAL, || {
-        watcher.reload_changed().iter().for_each(Outcome::log);
-        if warned_at.elapsed() >= tls::expiry::WARNING_INTERVAL {
-            warned_at = Instant::now();
-            tls::expiry::log_warnings();
-        }
-    }) {
+    while let Some(signal) = signals.next(watch::POLL_INTERVAL, || watcher.poll()) {
         if signal != Signal::SIGHUP {
             // a node that its cluster has excluded sends SIGTERM to itself
             match broker.exclusion() {
@@ -209,9 +226,10 @@ fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) {
     log::info!("reading files again (SIGHUP)");
     context.log.reopen();
     let outcomes = watcher.reload_all();
-    let of_settings = reload::settings_with(context.args, context.settings, |now| {
-        broker.apply_settings(now)
-    });
+    let of_settings =
+        reload::settings_with(context.program, context.args, context.settings, |now| {
+            broker.apply_settings(now)
+        });
     for outcome in outcomes.iter().chain(&of_settings) {
         outcome.log();
     }

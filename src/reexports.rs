@@ -9,6 +9,7 @@ pub mod args {
 }
 
 /// `--check`: validates the settings, and prints what would run with them.
+#[cfg(feature = "full")]
 pub mod check {
     pub use corqtt_cli::check::{report, report_extended};
 }
@@ -56,6 +57,7 @@ pub mod simulation {
 }
 
 /// Reads certificates and keys.
+#[cfg(feature = "full")]
 pub mod tls {
     pub use corqtt_tls::{identity, terms};
 }

@@ -17,6 +17,7 @@ PARTS = {
     "simulation": ("simulation",),
     "soak-fjall": ("soak/soak-2", "soak/*-fjall"),
     "soak-redb": ("soak/*-redb",),
+    "library": ("library",),
     "release": ("release",),
     "package": ("package",),
     **{name: (f"mutants/{name}",) for name in MUTANT_JOBS},

@@ -74,6 +74,8 @@ def lint(full: bool) -> Iterator[Job]:
         # Without the features that only tests have, so many dependencies are checked a second time.
         as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
         yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
+        small = [*as_shipped, "--no-default-features"]
+        yield Job("clippy-small-form", ["cargo", "clippy", *small, *no_warnings], Load.COMPILER)
         yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
     skip = None if tools.has_program("cargo-deny") else "cargo-deny is not installed, so licences and bans are not checked"
     yield Job("cargo-deny", ["cargo", "deny", "--all-features", "check", "licenses", "bans", "sources"], Load.BACKGROUND, skip=skip)
@@ -226,6 +228,12 @@ def events(full: bool) -> Iterator[Job]:
 def tenants(full: bool) -> Iterator[Job]:
     """isolation, quotas and the life of tenants, on one node and on three"""
     yield pytest("tenants", Variant(2, "epoll"), without=full_only(full), workers=3)
+
+
+@stage
+def library(full: bool) -> Iterator[Job]:
+    """hooks and the examples; with --full, a crate outside the checkout that uses the small form"""
+    yield pytest("library", Variant(2, "epoll"), needs=[tools.MOSQUITTO_CLIENTS], without=full_only(full), workers=3)
 
 
 @stage

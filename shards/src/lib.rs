@@ -18,6 +18,8 @@ mod access;
 mod cluster;
 mod compat;
 mod config;
+#[doc(hidden)]
+pub mod hooks;
 mod limits;
 mod mqtt;
 mod net;
@@ -38,6 +40,8 @@ pub use config::{
 pub use limits::admission::Admission;
 pub use limits::limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
+#[doc(hidden)]
+pub use mqtt::bridge_port::LOCAL_ID_PREFIX;
 pub use mqtt::bridge_port::{
     ALL_TENANTS_PROPERTY, BRIDGE_ID_PREFIX, BridgeRequest, BridgeSession, VIA_PROPERTY,
 };

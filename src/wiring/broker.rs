@@ -1,13 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The running broker: the threads that it owns.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+#[cfg(feature = "full")]
 use corqtt_admin::AdminThread;
 use corqtt_auth::Authority;
 use corqtt_bridges::MqttBridges;
 use corqtt_events::Events;
+#[cfg(feature = "full")]
 use corqtt_events::kafka::KafkaSink;
+#[cfg(feature = "full")]
 use corqtt_node::cluster::Cluster;
 use corqtt_node::quic_listener::QuicListeners;
 use corqtt_port::mailbox::Sender;
@@ -25,8 +29,11 @@ pub struct Broker {
     pub(super) clients: Arc<Clients>,
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
+    #[cfg(feature = "full")]
     pub(super) admin: AdminThread,
-    pub(super) mqtt_bridges: Arc<MqttBridges>,
+    /// Each listener's id and IP address.
+    pub(crate) addresses: Vec<(String, SocketAddr)>,
+    pub(crate) mqtt_bridges: Arc<MqttBridges>,
     /// The QUIC listeners. A complete drain drops them after the shards have ended, so that the last packets reach the
     /// clients.
     pub(super) _quic: Option<QuicListeners>,
@@ -35,8 +42,10 @@ pub struct Broker {
     /// `None`: the memory store, whose sessions end with the process.
     pub(super) store_thread: Option<StoreThread>,
     /// `None` on a single node.
+    #[cfg(feature = "full")]
     pub(super) cluster: Option<Cluster>,
     /// `None`: nothing is sent to Kafka.
+    #[cfg(feature = "full")]
     pub(super) bridge: Option<KafkaSink>,
     /// `None` once the drain has taken them.
     pub(super) events: Mutex<Option<Events>>,
@@ -48,6 +57,7 @@ impl Broker {
     /// Whether clients can connect. In a cluster, that is only after this node has joined, or has started cut off with
     /// `minority-start`.
     #[must_use]
+    #[cfg(feature = "full")]
     pub fn is_serving(&self) -> bool {
         self.admin.is_serving()
     }
@@ -57,6 +67,7 @@ impl Broker {
     }
 
     /// Why this node cannot stay in its cluster, if that is what stops the broker.
+    #[cfg(feature = "full")]
     pub(crate) fn exclusion(&self) -> Option<&str> {
         self.cluster.as_ref()?.exclusion()
     }

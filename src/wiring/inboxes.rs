@@ -2,12 +2,15 @@
 //! Sends one request to every shard and waits for all answers.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use corqtt_port::mailbox;
 use corqtt_port::mailbox::{Receiver, Sender};
+use corqtt_port::{mailbox, threads};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
+
+/// How often a wait looks whether the shards of an embedded broker can still answer.
+const BROKEN_POLL: Duration = Duration::from_millis(100);
 
 /// Asks every shard and waits for all answers; false if the deadline passed first.
 pub(super) fn ask_all(
@@ -41,10 +44,13 @@ impl Asked {
         let mut batch = Vec::new();
         while !self.left.is_empty() {
             let time = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            if time.is_some_and(|time| time.is_zero()) {
+            if time.is_some_and(|time| time.is_zero()) || threads::is_broken() {
                 return false;
             }
-            self.replies.wait(&mut batch, time);
+            self.replies.wait(
+                &mut batch,
+                Some(time.unwrap_or(BROKEN_POLL).min(BROKEN_POLL)),
+            );
             for shard in batch.drain(..) {
                 self.left.remove(&usize::from(shard.0));
             }

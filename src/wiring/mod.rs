@@ -1,14 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds the broker's components from the settings, connects them, and shuts them down.
 
+#![cfg_attr(
+    not(feature = "full"),
+    allow(unused, reason = "what only the parts that are left out use")
+)]
+
 mod broker;
+#[cfg(feature = "full")]
+mod departure;
+mod hook_set;
 mod inboxes;
+#[cfg(not(feature = "full"))]
+mod left_out;
+mod node;
 mod reload;
+#[cfg(feature = "full")]
+mod services;
 mod shutdown;
 mod start;
 
 pub use broker::Broker;
+#[cfg(feature = "full")]
 pub use corqtt_node::missing_here;
+pub(crate) use hook_set::HookSet;
 pub(crate) use reload::Watcher;
+pub(crate) use start::Process;
 
 pub use crate::ports::Edges;

@@ -7,17 +7,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+#[cfg(feature = "full")]
 use corqtt_admin::http::Login;
 use corqtt_auth::Authority;
 use corqtt_events as events;
 use corqtt_node::client_limits;
+#[cfg(feature = "full")]
 use corqtt_node::cluster::Cluster;
 use corqtt_platform::logging;
 use corqtt_settings::ExtendedSettings;
 use corqtt_settings::reload::Outcome;
 use corqtt_settings::reload::watch::FileSet;
 use corqtt_shards::Probe;
-use corqtt_tls::ListenerCertificates;
+use corqtt_tls::{ListenerCertificates, expiry};
 
 use super::broker::Broker;
 use super::inboxes::Asked;
@@ -29,9 +31,12 @@ const SHARDS_ANSWER_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 enum Part<'a> {
     Listener(&'a ListenerCertificates),
+    #[cfg(feature = "full")]
     Links(&'a Cluster),
     Auth(&'a Authority),
+    #[cfg(feature = "full")]
     DashboardUsers(&'a Login),
+    #[cfg(feature = "full")]
     DashboardSecrets(&'a Login),
 }
 
@@ -39,9 +44,12 @@ impl Part<'_> {
     fn files(self) -> Vec<PathBuf> {
         match self {
             Self::Listener(certificates) => certificates.files(),
+            #[cfg(feature = "full")]
             Self::Links(cluster) => cluster.certificate_files(),
             Self::Auth(authority) => authority.files(),
+            #[cfg(feature = "full")]
             Self::DashboardUsers(login) => vec![login.users_file().to_owned()],
+            #[cfg(feature = "full")]
             Self::DashboardSecrets(login) => login.secret_files(),
         }
     }
@@ -49,9 +57,12 @@ impl Part<'_> {
     fn reload_changed(self) -> Vec<Outcome> {
         match self {
             Self::Listener(certificates) => vec![certificates.reload()],
+            #[cfg(feature = "full")]
             Self::Links(cluster) => Vec::from_iter(cluster.reload_certificates()),
             Self::Auth(authority) => authority.reload(),
+            #[cfg(feature = "full")]
             Self::DashboardUsers(login) => Vec::from_iter(login.reload_changed_users()),
+            #[cfg(feature = "full")]
             Self::DashboardSecrets(login) => Vec::from_iter(login.reload_secrets()),
         }
     }
@@ -60,6 +71,7 @@ impl Part<'_> {
 impl Broker {
     /// Reads every reloadable file again. An invalid file changes nothing, and the listeners keep their connections.
     #[must_use]
+    #[cfg(feature = "full")]
     pub fn reload(&self) -> Vec<Outcome> {
         let certificates = self.certificates.iter().map(ListenerCertificates::reload);
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
@@ -73,6 +85,7 @@ impl Broker {
     }
 
     /// Takes over the settings that can change at SIGHUP.
+    #[cfg(feature = "full")]
     pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         let parts = [
             ("mqtt", self.mqtt_bridges.reload(&settings.mqtt_bridges)),
@@ -137,17 +150,19 @@ impl Broker {
 pub(crate) struct Watcher<'a> {
     broker: &'a Broker,
     parts: Vec<(Part<'a>, FileSet)>,
+    warned_at: Instant,
 }
 
 impl<'a> Watcher<'a> {
     /// `started` is a time before the broker read its first file.
     pub(crate) fn new(broker: &'a Broker, started: SystemTime) -> Self {
-        let login = broker.admin.login();
         let parts = (broker.certificates.iter().map(Part::Listener))
+            .chain(broker.authority.as_ref().map(Part::Auth));
+        #[cfg(feature = "full")]
+        let parts = parts
             .chain(broker.cluster.as_ref().map(Part::Links))
-            .chain(broker.authority.as_ref().map(Part::Auth))
-            .chain(login.map(Part::DashboardUsers))
-            .chain(login.map(Part::DashboardSecrets));
+            .chain(broker.admin.login().map(Part::DashboardUsers))
+            .chain(broker.admin.login().map(Part::DashboardSecrets));
         let parts = parts.map(|part| {
             let mut files = FileSet::default();
             files.follow(part.files(), started);
@@ -156,12 +171,22 @@ impl<'a> Watcher<'a> {
         Self {
             broker,
             parts: parts.collect(),
+            warned_at: Instant::now(),
+        }
+    }
+
+    /// Reloads what has changed, and repeats the warnings about certificates. Call it at each `POLL_INTERVAL`.
+    pub(crate) fn poll(&mut self) {
+        self.reload_changed().iter().for_each(Outcome::log);
+        if self.warned_at.elapsed() >= expiry::WARNING_INTERVAL {
+            self.warned_at = Instant::now();
+            expiry::log_warnings();
         }
     }
 
     /// Reloads each part whose files have changed and then stayed the same for a moment, unless one of them is a pipe. A bad
     /// file is reported once per change.
-    pub(crate) fn reload_changed(&mut self) -> Vec<Outcome> {
+    fn reload_changed(&mut self) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for (part, files) in &mut self.parts {
             if !files.poll_changed(Instant::now()) {
@@ -179,6 +204,7 @@ impl<'a> Watcher<'a> {
     }
 
     /// Calls [`Broker::reload`], and forgets the pending changes so that the files are not read a second time.
+    #[cfg(feature = "full")]
     pub(crate) fn reload_all(&mut self) -> Vec<Outcome> {
         let began = SystemTime::now();
         for (_, files) in &mut self.parts {

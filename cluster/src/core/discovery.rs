@@ -50,7 +50,7 @@ impl Shared {
             heard: self.heard.clone(),
             totals: self.totals.clone(),
             raft: self.raft.clone(),
-            carrier: self.carrier.clone(),
+            carrier: self.carrier(),
             gate: self.stream_gate(),
             may_repair: self.may_repair.subscribe(),
         });
@@ -74,7 +74,7 @@ impl Shared {
                             members.contains(&node) || self.silence(node, began, now) < dead_node
                         };
                         dialling.retain(is_there);
-                        self.carrier.retain(&is_there);
+                        self.carrier().retain(&is_there);
                     }
                     continue;
                 }

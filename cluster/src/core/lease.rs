@@ -155,7 +155,7 @@ impl Shared {
             loop {
                 if let Some(sent) = requests::ask_applied(&self.peers, node, index).await {
                     // also wait for the member's earlier messages, so that a new subscription misses no retained message
-                    return self.carrier.received(node, sent).await;
+                    return self.carrier().received(node, sent).await;
                 }
                 sleep(RETRY).await;
             }

@@ -71,6 +71,7 @@ pub enum StopMode {
 /// A node whose sockets are bound and whose Raft is open, ready for [`Self::run`].
 pub struct Opened {
     shared: Arc<Shared>,
+    carrier: Arc<dyn Carrier>,
     endpoint: Arc<Endpoint>,
     gossip: Arc<dyn Presence>,
     events: mpsc::Receiver<Event>,
@@ -214,7 +215,7 @@ pub async fn begin_with(
         seen: Mutex::default(),
         lease,
         on_event,
-        carrier,
+        carrier: Arc::downgrade(&carrier),
         leaves: AtomicBool::new(false),
         step_down: Mutex::default(),
         changing_members: tokio::sync::Mutex::default(),
@@ -227,6 +228,7 @@ pub async fn begin_with(
     let (pushed, deltas) = mpsc::unbounded_channel();
     Ok(Opened {
         shared,
+        carrier,
         endpoint: Arc::new(endpoint),
         gossip,
         events,
@@ -275,6 +277,7 @@ impl Opened {
     pub async fn run(self, stopped: oneshot::Receiver<StopMode>) {
         let Self {
             shared,
+            carrier,
             endpoint,
             gossip,
             events,
@@ -300,7 +303,7 @@ impl Opened {
                 raft: shared.raft.clone(),
                 applied: shared.shards_applied.subscribe(),
                 heard: shared.heard.clone(),
-                carrier: shared.carrier.clone(),
+                carrier: carrier.clone(),
                 statistics: shared.statistics.clone(),
                 shared: shared.clone(),
                 strangers,
@@ -386,5 +389,7 @@ impl Opened {
         };
         // close the endpoint first, or the tasks would drop their links without telling the peers that this node stops
         let _ = tokio::join!(biased; timeout(GOODBYE_MAX, endpoint.close()), stop);
+        // the handler may hold a proposer, and would keep this node's memory and files in a process that goes on
+        *lock(&shared.on_event) = Box::new(drop);
     }
 }

@@ -74,7 +74,8 @@ pub(super) struct Shared {
     pub(super) seen: Mutex<BTreeMap<NodeId, Seen>>,
     pub(super) lease: Arc<Mutex<Lease>>,
     pub(super) on_event: Arc<Mutex<OnEvent>>,
-    pub(super) carrier: Arc<dyn Carrier>,
+    /// The running node owns it, since it may hold a [`Proposer`](super::Proposer), and so this.
+    pub(super) carrier: Weak<dyn Carrier>,
     /// This node is leaving for good, so as leader it must not keep its own vote.
     pub(super) leaves: AtomicBool,
     /// Set before the stop of a node with a roster.
@@ -111,6 +112,11 @@ pub(super) struct Reception {
 }
 
 impl Shared {
+    pub(super) fn carrier(&self) -> Arc<dyn Carrier> {
+        self.carrier
+            .upgrade()
+            .expect("only the tasks of a running node ask")
+    }
     pub(super) fn emit(&self, event: CoreEvent) {
         lock(&self.on_event)(event);
     }

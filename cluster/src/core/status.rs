@@ -184,7 +184,11 @@ impl Shared {
             if row.node != self.me {
                 metrics.peers.push(PeerMetrics {
                     name: row.name,
-                    streams: self.carrier.numbers(row.node),
+                    streams: self
+                        .carrier
+                        .upgrade()
+                        .map(|carrier| carrier.numbers(row.node))
+                        .unwrap_or_default(),
                     ..self.totals.of(row.node)
                 });
             }

@@ -77,10 +77,7 @@ impl MainRaft for Links {
                 .expect("only the driver for sockets can fail")
                 .block_on(task);
         };
-        std::thread::Builder::new()
-            .name("replica".to_owned())
-            .spawn(run)
-            .map(drop)
+        corqtt_port::threads::spawn("replica", run).map(drop)
     }
 }
 

@@ -143,9 +143,7 @@ impl Core {
                 }
             }
         };
-        let thread = std::thread::Builder::new()
-            .name("cluster".to_owned())
-            .spawn(run)
+        let thread = corqtt_port::threads::spawn("cluster", run)
             .map_err(|error| CoreError(format!("cannot start the cluster thread: {error}")))?;
         match beginning.recv() {
             Ok(Ok((proposer, ends))) => Ok(Self {

@@ -253,9 +253,7 @@ impl LogStore {
         };
         let (ops, todo) = mpsc::channel();
         let writing = shared.clone();
-        let thread = std::thread::Builder::new()
-            .name("raft-log".to_owned())
-            .spawn(move || write(&writing, &todo))
+        let thread = corqtt_port::threads::spawn("raft-log", move || write(&writing, &todo))
             .map_err(|error| failed(error.to_string()))?;
         let writer = Writer {
             ops: Some(ops),

@@ -52,6 +52,8 @@ pub mod store;
 #[cfg(feature = "doubles")]
 pub mod suite;
 pub mod superseded;
+#[doc(hidden)]
+pub mod threads;
 
 #[expect(deprecated, reason = "the module names of release 0.2.0")]
 pub use compat::{copies, estate, lane};

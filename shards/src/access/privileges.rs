@@ -5,7 +5,7 @@
 use corqtt_codec::Connect;
 use corqtt_topics::bridge_of_state_topic;
 
-use crate::mqtt::bridge_port::BRIDGE_ID_PREFIX;
+use crate::mqtt::bridge_port::{BRIDGE_ID_PREFIX, LOCAL_ID_PREFIX};
 
 /// A connection has its privileges from CONNECT on, and a session those of its client id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub(crate) enum Privileges {
     RemoteBridge,
     /// A bridge of this broker.
     OwnBridge,
+    /// A client in the program that embeds this broker.
+    Local,
 }
 
 impl Privileges {
@@ -22,6 +24,7 @@ impl Privileges {
     #[inline]
     pub(crate) fn of_client_id(client_id: &str) -> Self {
         match client_id.starts_with(BRIDGE_ID_PREFIX) {
+            true if client_id.starts_with(LOCAL_ID_PREFIX) => Self::Local,
             true => Self::OwnBridge,
             false => Self::Client,
         }
@@ -31,8 +34,9 @@ impl Privileges {
     #[inline]
     pub(crate) fn at_connect(self, connect: &Connect<'_>) -> Option<Self> {
         match (self, Self::of_client_id(connect.client_id)) {
+            (Self::OwnBridge, Self::Local) => Some(Self::Local),
             (Self::OwnBridge, _) => Some(self),
-            (_, Self::OwnBridge) => None,
+            (_, Self::OwnBridge | Self::Local) => None,
             _ if connect.bridge => Some(Self::RemoteBridge),
             _ => Some(Self::Client),
         }
@@ -40,14 +44,14 @@ impl Privileges {
 
     /// Whether the limits for clients apply: to connections, rates, filters, keep-alive, expiry and a full queue.
     #[inline]
-    pub(crate) fn is_limited(self) -> bool {
-        self != Self::OwnBridge
+    pub(crate) const fn is_limited(self) -> bool {
+        matches!(self, Self::Client | Self::RemoteBridge)
     }
 
     /// Whether the client logs in, and access rules judge its will.
     #[inline]
-    pub(crate) fn needs_login(self) -> bool {
-        self != Self::OwnBridge
+    pub(crate) const fn needs_login(self) -> bool {
+        matches!(self, Self::Client | Self::RemoteBridge)
     }
 
     /// Whether webhooks hear of the client's subscriptions.

@@ -11,6 +11,7 @@ use corqtt_port::auth::{Auth, Identity, Login, Permissions, Question, Verdict};
 use corqtt_topics::acl::{Acl, Action, Names};
 
 use crate::access::ban_list::Bans;
+use crate::hooks::calls::HookCalls;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::tenants::tenancy::Tenancy;
@@ -120,6 +121,7 @@ pub(crate) struct Access {
     renewals: Renewals,
     bans: Bans,
     tenancy: Tenancy,
+    hooks: Option<Box<HookCalls>>,
     /// Caches the last allowed publish, because a client mostly sends many in a row to one topic.
     last_publisher: Option<SessionSlot>,
     last_topic: String,
@@ -140,6 +142,7 @@ impl Access {
             renewals: Renewals::default(),
             bans: Bans::default(),
             tenancy: Tenancy::new(),
+            hooks: None,
             last_publisher: None,
             last_topic: String::new(),
             decisions: Default::default(),
@@ -149,6 +152,23 @@ impl Access {
     #[inline]
     pub(crate) const fn tenancy(&mut self) -> &mut Tenancy {
         &mut self.tenancy
+    }
+
+    #[inline]
+    pub(crate) const fn has_hooks(&self) -> bool {
+        self.hooks.is_some()
+    }
+
+    pub(crate) fn hooks(&mut self) -> Option<&mut HookCalls> {
+        self.hooks.as_deref_mut()
+    }
+
+    /// A run of PUBLISH packets takes the hooks out, and puts them back.
+    pub(crate) const fn replace_hooks(
+        &mut self,
+        hooks: Option<Box<HookCalls>>,
+    ) -> Option<Box<HookCalls>> {
+        std::mem::replace(&mut self.hooks, hooks)
     }
 
     /// Whether this shard has had a tenant's session.

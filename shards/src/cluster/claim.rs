@@ -11,7 +11,7 @@ use corqtt_session::DropReason;
 
 use crate::limits::limited::Limited;
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
-use crate::mqtt::will::WillOwner;
+use crate::mqtt::will_owner::WillOwner;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::persist::restore::will_of;

@@ -16,4 +16,5 @@ pub(crate) mod session;
 pub(crate) mod sessions;
 pub(crate) mod subscribe;
 pub(crate) mod will;
+pub(crate) mod will_owner;
 pub(crate) mod wills_in_transit;

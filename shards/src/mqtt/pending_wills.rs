@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use corqtt_codec::QoS;
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::Identity;
+
 use corqtt_port::claims::ToCluster;
 use corqtt_session::Will;
 
+use crate::mqtt::will_owner::WillOwner;
 use crate::mqtt::wills_in_transit::{Unconfirmed, WillsInTransit};
 use crate::route::waiter::Waiter;
 use crate::slot::ConnectionSlot;
@@ -22,7 +23,7 @@ use crate::slot::ConnectionSlot;
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
     /// The wills that wait for the auth provider's verdict, by the number in their question.
-    waiting: HashMap<u32, (Identity, Will)>,
+    waiting: HashMap<u32, (WillOwner, Will)>,
     next: u32,
     /// (client id, Raft index of the match) of the published replicated wills that wait for a commit, oldest first.
     undurable: VecDeque<(Arc<str>, u64)>,
@@ -89,11 +90,11 @@ impl Wills {
         ConnectionSlot::NONE.key(number)
     }
 
-    pub(super) fn await_verdict(&mut self, key: ConnectionKey, owner: Identity, will: Will) {
+    pub(super) fn await_verdict(&mut self, key: ConnectionKey, owner: WillOwner, will: Will) {
         self.waiting.insert(key.generation, (owner, will));
     }
 
-    pub(super) fn take_answered(&mut self, key: ConnectionKey) -> Option<(Identity, Will)> {
+    pub(super) fn take_answered(&mut self, key: ConnectionKey) -> Option<(WillOwner, Will)> {
         self.waiting.remove(&key.generation)
     }
 

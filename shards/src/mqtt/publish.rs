@@ -149,6 +149,9 @@ impl Shard {
                 return self.ask_publish(slot, publish, topic, received);
             }
         }
+        if self.access.has_hooks() && !self.hooks_pass_publish(slot, publish, topic) {
+            return;
+        }
         self.accept_publish(slot, publish, topic, received, run);
     }
 
@@ -193,7 +196,12 @@ impl Shard {
     /// Refuses a PUBLISH that the client's rules forbid, or whose client's rules have lapsed because the auth source is
     /// failing.
     #[cold]
-    fn deny_publish(&mut self, slot: ConnectionSlot, publish: &Publish<'_>, topic: TopicName<'_>) {
+    pub(crate) fn deny_publish(
+        &mut self,
+        slot: ConnectionSlot,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+    ) {
         let connection = &self.connections[slot];
         let has_lapsed = matches!(self.access.rules(connection.session), Rules::Lapsed(_));
         if has_lapsed && publish.qos > QoS::AtMostOnce && !connection.version.is_v5() {
@@ -206,7 +214,7 @@ impl Shard {
 
     /// Drops the message. Before 5.0 the client cannot be told, and gets a normal acknowledgement `[MQTT-3.3.5-2]`. In 5.0,
     /// PUBACK or PUBREC has the reason `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
-    fn refuse_publish(
+    pub(crate) fn refuse_publish(
         &mut self,
         slot: ConnectionSlot,
         publish: &Publish<'_>,
@@ -324,7 +332,11 @@ impl Shard {
         self.trace_routed(session, topic, &routed);
         match run {
             Some(run) if self.may_run(&message, &routed) => {
-                self.continue_run(slot, publish, &message, publisher, routed, run);
+                if self.access.has_hooks() {
+                    self.continue_hooked_run(slot, publish, &message, publisher, routed, run);
+                } else {
+                    self.continue_run(slot, publish, &message, publisher, routed, run, |_| true);
+                }
             }
             _ => self.acknowledge(slot, qos, id, routed),
         }

@@ -4,9 +4,14 @@
 //! Every check that depends only on the header has passed for the first packet. The fast path stops in front of a packet
 //! that has to wait or breaks a protocol rule, and leaves that packet to [`Shard::handle_publishes`].
 
-use corqtt_codec::{MessageRef, Payload, Publish, PublishRun, QoS, ReasonCode};
+use compact_str::CompactString;
+use corqtt_codec::{
+    MessageRef, PacketId, Payload, Publish, PublishRun, QoS, ReasonCode, namespace,
+};
+use corqtt_port::kernel::boottime_ns;
 use corqtt_topics::Publisher;
 
+use crate::hooks::{self, ClientInfo, Hook};
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
@@ -27,10 +32,9 @@ impl Shard {
             }
     }
 
-    /// Acknowledges `first`, whose `message` was just routed. Then routes and acknowledges the `packets` behind it, until
-    /// about [`WORK_PER_LOOK`] units of work are spent.
+    /// As [`Self::continue_run`], and passes each message through the hooks. The first that they refuse or replace ends the run.
     #[inline(never)]
-    pub(super) fn continue_run(
+    pub(super) fn continue_hooked_run(
         &mut self,
         slot: ConnectionSlot,
         first: &Publish<'_>,
@@ -39,6 +43,75 @@ impl Shard {
         routed: Routed,
         packets: &mut PublishRun<'_>,
     ) {
+        let now_ms = self.now.mono_ms;
+        let allows_runs = self
+            .access
+            .hooks()
+            .is_some_and(|calls| calls.allows_runs(now_ms));
+        let Some(mut calls) = allows_runs
+            .then(|| self.access.replace_hooks(None))
+            .flatten()
+        else {
+            return self.acknowledge(slot, message.qos, first.packet_id, routed);
+        };
+        let state = &self.sessions[self.connections[slot].session].session;
+        let (client_id, username) = (
+            CompactString::new(state.client_id()),
+            state.username().map(CompactString::new),
+        );
+        let (own, topic) = namespace::split_topic(message.topic.as_str());
+        let mut offered = hooks::Publish {
+            client: ClientInfo::new(&client_id, username.as_deref(), own),
+            topic,
+            payload: &[],
+            qos: message.qos,
+            retain: false,
+        };
+        let (began_ns, mut decision) = (boottime_ns(), None);
+        let stopped_at = self.continue_run(
+            slot,
+            first,
+            message,
+            publisher,
+            routed,
+            packets,
+            |payload| {
+                offered.payload = payload;
+                calls
+                    .screen_in_run(&offered)
+                    .map(|own| decision = Some(own))
+                    .is_none()
+            },
+        );
+        calls.note_end(Hook::OnPublish, began_ns);
+        let screened =
+            decision.map(|decision| calls.follow(*decision, &offered, own, &self.config));
+        self.access.replace_hooks(Some(calls));
+        if let Some((packet_id, screened)) = stopped_at.zip(screened) {
+            let publish = Publish {
+                packet_id,
+                payload: offered.payload,
+                ..*first
+            };
+            self.follow_hooks(slot, &publish, message.topic, screened);
+        }
+    }
+
+    /// Acknowledges `first`, whose `message` was just routed. Then routes and acknowledges the `packets` behind it, until
+    /// about [`WORK_PER_LOOK`] units of work are spent. A packet whose payload `passes` rejects is left to the caller, who gets its
+    /// packet id.
+    #[inline(never)]
+    #[expect(clippy::too_many_arguments, reason = "they stay in registers")]
+    pub(super) fn continue_run<'a>(
+        &mut self,
+        slot: ConnectionSlot,
+        first: &Publish<'_>,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        routed: Routed,
+        packets: &mut PublishRun<'a>,
+        mut passes: impl FnMut(&'a [u8]) -> bool,
+    ) -> Option<Option<PacketId>> {
         let (qos, topic) = (message.qos, message.topic);
         let is_acknowledged = qos == QoS::AtLeastOnce;
         let (matched, index) = (routed.matched, routed.index);
@@ -52,7 +125,7 @@ impl Shard {
         let announcement = self.connections[slot].announcement;
         let work = 1 + (topic.as_str().len() / NAME_BYTES_PER_WORK) as i64;
         let work_left_min = (self.budget.left() - WORK_PER_LOOK).max(0);
-        let mut count = 0;
+        let (mut count, mut stopped_at) = (0, None);
         while self.budget.left() > work_left_min
             && !self.connections[slot].closing
             && let Some(packet) = packets.peek()
@@ -83,6 +156,10 @@ impl Shard {
                 self.rules_allow_publish(session, topic.as_str());
             }
             self.budget.spend(work);
+            if !passes(payload) {
+                stopped_at = Some(packet_id);
+                break;
+            }
             let message = MessageRef {
                 payload: Payload::borrowed(payload),
                 ..*message
@@ -114,5 +191,6 @@ impl Shard {
         self.count_published(session, topic.as_str(), first.payload.len(), count);
         self.meter_published(session, count.into(), first.payload.len() as u64);
         self.end_run(run);
+        stopped_at
     }
 }

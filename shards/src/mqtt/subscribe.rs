@@ -269,9 +269,9 @@ impl Shard {
                 (None, Some(parsed)) if !self.rules_allow_subscription(session, parsed) => {
                     Err(ReasonCode::NOT_AUTHORIZED)
                 }
-                (None, Some(parsed)) => {
-                    self.check_filter(slot, TopicFilter::trusted(filter), parsed)
-                }
+                (None, Some(parsed)) => self
+                    .hooks_allow_subscription(session, parsed)
+                    .and_then(|()| self.check_filter(slot, TopicFilter::trusted(filter), parsed)),
             };
             if let Ok(parsed) = checked {
                 let left = under_way.checked.filters - under_way.codes.len();

@@ -11,7 +11,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use corqtt_port::auth::{self, Answer, Identity, Owner, Question, Verdict};
+use corqtt_port::auth::{self, Answer, Identity, Question, Verdict};
 use corqtt_port::claims::ToCluster;
 use corqtt_port::kernel::{boottime_ns, wall_ns};
 use corqtt_port::{store, superseded};
@@ -23,43 +23,17 @@ use crate::access::judge::Ruling;
 use crate::access::privileges::Privileges;
 use crate::access::table::{Judged, Rules};
 use crate::mqtt::connect::stored_will;
-use crate::net::listener::Peer;
+
+use crate::mqtt::will_owner::WillOwner;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
-
-/// The identity under which a will is authorized.
-#[derive(Debug)]
-pub(crate) struct WillOwner {
-    identity: Identity,
-    /// The rules of the will's connection, if that is still open or has only just ended.
-    rules: Rules,
-}
-
-impl WillOwner {
-    pub(crate) fn new(client_id: Arc<str>, owner: Owner<'_>) -> Self {
-        let remote = owner
-            .login
-            .map(|login| login.remote.map_or(Peer::Unix, Peer::Ip));
-        let identity = Identity {
-            client_id,
-            username: owner.username.map(Into::into),
-            remote: remote.map_or_else(Arc::default, |peer| peer.to_string().into()),
-            listener: None,
-            certificate: None,
-            login: owner.login,
-        };
-        let rules = Rules::Unknown;
-        Self { identity, rules }
-    }
-}
 
 /// Whether the will is small enough for a row in the cluster state.
 fn is_replicated(will: &Will, bytes_max: usize) -> bool {
     let message = &will.message;
     message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
 }
-
 impl Shard {
     pub(crate) fn will_owner(&self, session: SessionSlot) -> WillOwner {
         let client_id = self.sessions[session].session.client_id();
@@ -72,26 +46,44 @@ impl Shard {
     /// Publishes a will if its client may still publish to the topic. The connection's rules decide that, or else the auth
     /// provider.
     pub(crate) fn send_will(&mut self, will: Will, owner: WillOwner) {
-        let WillOwner { identity, rules } = owner;
         if will.name != 0 {
-            self.wills.begin(identity.client_id.clone());
+            self.wills.begin(owner.identity.client_id.clone());
         }
+        self.authorize_will(will, owner);
+    }
+
+    fn authorize_will(&mut self, will: Will, owner: WillOwner) {
+        let WillOwner {
+            identity, rules, ..
+        } = &owner;
         if !self.access.is_on()
-            || rules == Rules::Unrestricted
+            || *rules == Rules::Unrestricted
             || !Privileges::of_client_id(&identity.client_id).needs_login()
         {
-            self.trace_will(&identity, &will, None);
-            return self.release_will(identity.client_id, will);
+            self.trace_will(identity, &will, None);
+            return self.pass_will_to_hooks(will, owner);
         }
         let topic = will.message.topic.as_str();
-        if let Rules::Acl(acl) = &rules {
+        if let Rules::Acl(acl) = rules.clone() {
             let names = Names {
                 client_id: &identity.client_id,
                 username: identity.username.as_deref().unwrap_or_default(),
             };
             let decision = acl.judge(Action::Write, topic, names);
             let ruling = Ruling::Of(decision);
-            return self.decide_will(identity, will, (!decision.allowed).then_some(&ruling));
+            return self.decide_will(owner, will, (!decision.allowed).then_some(&ruling));
+        }
+        // the rules that came with a login are gone with its connection, and have allowed only the topic of CONNECT
+        if owner.is_screened
+            && identity
+                .login
+                .is_some_and(|login| login.proof == auth::Proof::Token)
+        {
+            return self.decide_will(
+                owner,
+                will,
+                Some(&"no rules are left to judge its replaced topic"),
+            );
         }
         let key = self.wills.next_key();
         let question = Question {
@@ -100,8 +92,8 @@ impl Shard {
             wish: auth::Action::Publish(topic.into()),
         };
         match self.access.ask(question) {
-            Some(verdict) => self.will_verdict(identity, will, &verdict),
-            None => self.wills.await_verdict(key, identity, will),
+            Some(verdict) => self.will_verdict(owner, will, &verdict),
+            None => self.wills.await_verdict(key, owner, will),
         }
     }
 
@@ -112,7 +104,7 @@ impl Shard {
         }
     }
 
-    fn will_verdict(&mut self, owner: Identity, will: Will, verdict: &Verdict) {
+    fn will_verdict(&mut self, owner: WillOwner, will: Will, verdict: &Verdict) {
         let refusal: Option<&dyn Display> = match verdict {
             Verdict::Deny(reason) => Some(reason),
             Verdict::Refuse { cause, .. } => Some(cause),
@@ -121,13 +113,35 @@ impl Shard {
         self.decide_will(owner, will, refusal);
     }
 
-    fn decide_will(&mut self, owner: Identity, will: Will, refusal: Option<&dyn Display>) {
-        self.trace_will(&owner, &will, refusal);
+    fn decide_will(&mut self, owner: WillOwner, will: Will, refusal: Option<&dyn Display>) {
+        self.trace_will(&owner.identity, &will, refusal);
         self.access.count(Judged::Will, refusal.is_none());
-        let Some(rule) = refusal else {
-            return self.release_will(owner.client_id, will);
-        };
-        self.will_refused(&owner, will.message.topic.as_str(), rule);
+        match refusal {
+            None => self.pass_will_to_hooks(will, owner),
+            Some(rule) => self.refuse_will(&owner.identity, &will, rule),
+        }
+    }
+
+    /// Continues a will that the rules allow. One that the hooks give another topic is authorized again.
+    fn pass_will_to_hooks(&mut self, mut will: Will, mut owner: WillOwner) {
+        if !std::mem::replace(&mut owner.is_screened, true) {
+            match self.screen_will(&owner.identity, &will.message) {
+                Ok(None) => {}
+                Ok(Some(new)) => {
+                    will.message.payload = new.payload;
+                    if will.message.topic != new.topic {
+                        will.message.topic = new.topic.into();
+                        return self.authorize_will(will, owner);
+                    }
+                }
+                Err(refusal) => return self.refuse_will(&owner.identity, &will, &refusal),
+            }
+        }
+        self.release_will(owner.identity.client_id, will);
+    }
+
+    fn refuse_will(&mut self, owner: &Identity, will: &Will, rule: &dyn Display) {
+        self.will_refused(owner, will.message.topic.as_str(), rule);
         if will.name != 0 {
             self.finish_will(&owner.client_id);
         }

@@ -15,6 +15,7 @@ use futures_channel::oneshot;
 
 use crate::access::ban_table::Ban;
 use crate::config::{ClientLimits, Network};
+use crate::hooks::{HookMonitor, Refusal, ShardHooks};
 use crate::mqtt::bridge_port::BridgeRequest;
 use crate::observe::problems::Problem;
 use crate::observe::topic_rates::TopicRate;
@@ -60,6 +61,15 @@ pub enum Probe {
     Dispatch(Arc<dyn Dispatch>),
     /// Publishes presence events, and answers when every persistent subscriber has them.
     Publish(Arc<[Message]>, ReplyTo<Response>),
+    /// Sent before the shard starts, by a program that has hooks.
+    #[doc(hidden)]
+    Hooks(Box<dyn ShardHooks>, Arc<HookMonitor>),
+    /// Passes an operator's message through the hooks.
+    #[doc(hidden)]
+    Screen(Arc<Message>, ReplyTo<Result<Arc<Message>, Refusal>>),
+    /// Ends the shard after this turn, as the end of the process would.
+    #[doc(hidden)]
+    Halt,
     /// Replaces the limits per client. Sent at SIGHUP; the shard answers once they apply.
     Limits(Arc<ClientLimits>, Sender<ShardId>),
     /// Sends the next clients of a rebalancing to other nodes. The answer is their number; `None` once no client is left to send.

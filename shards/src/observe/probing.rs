@@ -4,6 +4,7 @@
 use corqtt_codec::TopicName;
 use corqtt_port::mailbox::Receiver;
 
+use crate::hooks::calls::HookCalls;
 use crate::observe::listing::{COPY_COST, Cost};
 use crate::observe::operators::Caller;
 use crate::observe::probe::{Probe, ReplyTo};
@@ -79,6 +80,12 @@ impl Shard {
             }
             Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
             Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
+            Probe::Hooks(hooks, monitor) => {
+                self.access
+                    .replace_hooks(Some(Box::new(HookCalls::new(hooks, monitor))));
+            }
+            Probe::Screen(message, to) => reply(to, self.screen_order(message)),
+            Probe::Halt => self.lifecycle.halt(),
             Probe::Quotas => self.resume_after_round(),
             Probe::Bridge(request) => self.handle_bridge_request(request),
             Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),

@@ -164,9 +164,7 @@ pub fn start_with_probes(
         Runtime::Epoll => run_epoll(new, cpu, &ready),
         Runtime::Glommio => run_glommio(new, cpu, &ready),
     };
-    let thread = std::thread::Builder::new()
-        .name(format!("shard-{}", me.0))
-        .spawn(run)
+    let thread = corqtt_port::threads::spawn(&format!("shard-{}", me.0), run)
         .map_err(|cause| error(cause.to_string()))?;
     Ok(Starting {
         shard: me.0,

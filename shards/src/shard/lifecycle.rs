@@ -35,6 +35,7 @@ pub(crate) struct Lifecycle {
     bytes_sent: u64,
     progress_ms: u64,
     is_finished: bool,
+    is_halted: bool,
 }
 
 impl Lifecycle {
@@ -94,8 +95,12 @@ impl Lifecycle {
         }
     }
 
+    pub(crate) const fn halt(&mut self) {
+        self.is_halted = true;
+    }
+
     pub(crate) const fn is_finished(&self) -> bool {
-        self.is_finished
+        self.is_finished | self.is_halted
     }
 
     /// Whether PUBLISH packets are still accepted. They stop soon after a drain begins, or busy publishers would keep it

@@ -65,7 +65,8 @@ pub struct Parts {
     /// The admin API's handle to authentication; `None` if it is off.
     pub auth_admin: Option<Arc<corqtt_auth::Admin>>,
     pub notifier: Arc<Notifier>,
-    pub log: LogHandle,
+    /// `None` in an embedded broker.
+    pub log: Option<LogHandle>,
     /// The broker's phase when the thread starts.
     pub phase: Phase,
     /// The handle to the cluster; `None` on a single node.
@@ -172,9 +173,7 @@ impl Http {
             // drop the open connections without waiting for them
             runtime.shutdown_background();
         };
-        let thread = std::thread::Builder::new()
-            .name("meanwhile".to_owned())
-            .spawn(answer)?;
+        let thread = corqtt_port::threads::spawn("meanwhile", answer)?;
         Ok(StartupServer {
             started: Some(started),
             thread: Some(thread),
@@ -251,14 +250,12 @@ impl AdminThread {
         let is_open = parts.http.as_ref().is_some_and(|http| !http.is_loopback());
         let guard = parts.http.as_ref().map(|http| http.guard.clone());
         let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
-        let thread = std::thread::Builder::new()
-            .name("admin".to_owned())
-            .spawn(move || {
-                run(parts, phases, &ready, &counting);
-                // the main thread may have stopped waiting
-                let _ = ending.send(());
-            })
-            .context("the admin thread cannot be started")?;
+        let thread = corqtt_port::threads::spawn("admin", move || {
+            run(parts, phases, &ready, &counting);
+            // the main thread may have stopped waiting
+            let _ = ending.send(());
+        })
+        .context("the admin thread cannot be started")?;
         started
             .recv()
             .unwrap_or_else(|_| Err(io::Error::other("it ended")))
@@ -394,7 +391,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     let sources = Sources::new(NodeSources {
         queries: queries.clone(),
         history: http::History::start(queries.clone(), parts.store.clone()),
-        log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
+        log_lines_dropped: Box::new(move || parts.log.as_ref().map_or(0, LogHandle::lines_dropped)),
         store: parts.store,
         backup: http::BackupSource::new(parts.snapshots),
         bridge: parts.bridge,

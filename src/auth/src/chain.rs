@@ -6,7 +6,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corqtt_cluster::Proposer;
 use corqtt_codec::namespace;
 use corqtt_port::auth::{Action, Identity, Proof, Question, Verdict};
 use corqtt_settings::CertificateTenant;
@@ -96,8 +95,8 @@ impl Chain {
 
     async fn log_in(&self, shard: u8, question: &Question) -> Result<Verdict, Refusal> {
         let client = &question.identity;
-        let (source, policy) = self.choose(shard, question).await?;
-        let mut grant = match policy.decide(shard, question).await? {
+        let (source, verdict) = self.ask_sources(shard, question).await?;
+        let mut grant = match verdict {
             Verdict::Grant(grant) => grant,
             other => return Ok(other),
         };
@@ -113,36 +112,37 @@ impl Chain {
             }
             (of_login, of_certificate) => of_login.or(of_certificate),
         };
-        if **source != *DEFAULT_SOURCE {
+        if source != DEFAULT_SOURCE {
             let name = grant.username.as_deref().or(client.username.as_deref());
             grant.username = Some(namespace::qualify_user(source, name).into());
         }
         Ok(Verdict::Grant(in_tenant(grant, tenant.as_deref())))
     }
 
-    /// The first of the listener's sources that knows the client. If none does, one that stores passwords answers, so that
+    /// The verdict of the first of the listener's sources that knows the client, and its name. If none does, one that stores passwords answers, so that
     /// the refusal takes as long as that of a wrong password, and a certificate's holder gets its common rules.
-    async fn choose(
+    async fn ask_sources(
         &self,
         shard: u8,
         question: &Question,
-    ) -> Result<&(Rc<str>, Rc<Policy>), Refusal> {
+    ) -> Result<(&str, Verdict), Refusal> {
         let order: Vec<_> = match self.listeners.sources(question.identity.listener) {
             Some(own) => own.iter().map(|at| &self.sources[*at]).collect(),
             None => self.sources.iter().collect(),
         };
-        if let [only] = order[..] {
-            return Ok(only);
-        }
-        for source in &order {
-            if source.1.knows(shard, question).await? {
-                return Ok(source);
+        for (name, policy) in &order {
+            if policy.is_hook() {
+                if let Some(verdict) = policy.admit_by_hook(question).await? {
+                    return Ok((name, verdict));
+                }
+            } else if order.len() == 1 || policy.knows(shard, question).await? {
+                return Ok((name, policy.decide(shard, question).await?));
             }
         }
-        Ok(order
-            .iter()
-            .find(|(_, policy)| policy.stores_passwords())
-            .unwrap_or(&order[0]))
+        let others = order.iter().filter(|(_, policy)| !policy.is_hook());
+        let last_resort = others.min_by_key(|(_, policy)| !policy.stores_passwords());
+        let (name, policy) = last_resort.ok_or_else(|| Refusal::login("unknown user"))?;
+        Ok((name, policy.decide(shard, question).await?))
     }
 
     /// Answers about a client that was admitted by `source` into `tenant`: a renewal, or its will.
@@ -191,16 +191,16 @@ impl Chain {
         Ok(verdict)
     }
 
-    /// Answers [`corqtt_port::auth::Auth::ask_owner_deleted`].
+    /// Answers [`corqtt_port::auth::Auth::ask_owner_deleted`]. `absent_user` is as for [`Policy::key_of_owner`].
     pub(super) async fn judge_owner(
         &self,
         owner: &Identity,
-        cluster: Option<&Proposer>,
+        absent_user: impl FnOnce() -> Option<Arc<str>>,
     ) -> Result<Verdict, Refusal> {
         let exists = || Refusal::revoked("its client id belongs to another user");
         let (key, needs_account): (Arc<str>, _) = self
             .primary()
-            .key_of_owner(owner, cluster)
+            .key_of_owner(owner, absent_user)
             .ok_or_else(exists)?;
         let (source, name) = namespace::split_user(Some(&key));
         let name = name

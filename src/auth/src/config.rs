@@ -14,6 +14,7 @@ use corqtt_topics::acl::{Matching, Rules};
 
 use super::file_rules::{Warnings, read_rules};
 use super::list::List;
+use super::login_hook::LoginHook;
 use super::passwd::edit::Entries;
 use super::source::{self, Source};
 use super::{cache, one_line};
@@ -82,6 +83,15 @@ impl Config {
         }))
     }
 
+    /// Gives the source that stands for a program's hook that hook.
+    pub fn set_hook(&mut self, hook: Box<dyn LoginHook>) {
+        let is_hook =
+            |file: &&mut SourceFile| matches!(file.source.logins(), source::Logins::Hook(_));
+        if let Some(file) = self.sources.iter_mut().map(|(_, file)| file).find(is_hook) {
+            file.source = Box::new(source::Hook(Some(hook)));
+        }
+    }
+
     /// What an operator should know about these files.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         let warnings = self
@@ -143,6 +153,22 @@ impl SourceFile {
     }
 
     pub(super) fn read(settings: &AuthSettings) -> Result<Self, String> {
+        if settings.source == AuthSource::Free {
+            let mode = if settings.way == AuthWay::ClientId {
+                2
+            } else {
+                1
+            };
+            let of_hook = AuthSettings {
+                source_file: Some("the hook".into()),
+                ..settings.clone()
+            };
+            return Self::parse(
+                &of_hook,
+                format!("{{auth-mode: {mode}, acl-mode: {mode}}}"),
+                &Entries::new(),
+            );
+        }
         let path = Self::path(settings);
         let may_be_missing = settings.users_optional && settings.source == AuthSource::File;
         let text = match side_file::read_commented(path, Comments::Yaml) {
@@ -204,8 +230,11 @@ impl SourceFile {
             &mut located,
         );
         let source: Box<dyn Source> = match kind {
+            #[cfg(feature = "full")]
             AuthSource::Redis => Box::new(source::Redis::read(root, timeout)?),
+            #[cfg(feature = "full")]
             AuthSource::Mysql => Box::new(source::mysql(root, timeout, &mut warnings)),
+            #[cfg(feature = "full")]
             AuthSource::Postgresql => Box::new(source::postgres(root, timeout, &mut warnings)),
             AuthSource::Http => Box::new(source::Http::read(
                 root,
@@ -220,8 +249,10 @@ impl SourceFile {
                 Box::new(users)
             }
             AuthSource::Jwt => Box::new(source::Jwt::read(root, &mut warnings)?),
-            AuthSource::Free => {
-                unreachable!("the settings require a source when authentication is on")
+            AuthSource::Free => Box::new(source::Hook(None)),
+            #[cfg(not(feature = "full"))]
+            AuthSource::Redis | AuthSource::Mysql | AuthSource::Postgresql => {
+                unreachable!("the start has refused this source")
             }
         };
         warnings.extend(source.warning().map(str::to_owned));
@@ -279,8 +310,8 @@ fn mode_warnings(auth_mode: AuthWay, acl_mode: AuthWay, settings: &AuthSettings)
         .then_some("auth-mode is 0 or absent, so no password is checked; set it to 1 (user name) or 2 (client id)");
     let of_rules = match (auth_mode, acl_mode) {
         (_, Anonymous) => Some("acl-mode is 0 or absent, so every client may use every topic"),
-        // a token holds its own rules
-        _ if settings.source == AuthSource::Jwt => None,
+        // a token, or the answer of a hook, holds its own rules
+        _ if matches!(settings.source, AuthSource::Jwt | AuthSource::Free) => None,
         (Username, ClientId) | (ClientId, Username) => Some(
             "auth-mode and acl-mode differ, so a client chooses its rules by a name that no password proves; give both the same value",
         ),

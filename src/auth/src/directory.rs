@@ -214,7 +214,7 @@ impl Directory {
     }
 
     /// Bounds the time of a lookup, counts it, and logs when the source begins and ends to fail.
-    async fn watch<T>(
+    pub(super) async fn watch<T>(
         &self,
         lookup: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Refusal> {

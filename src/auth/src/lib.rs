@@ -10,6 +10,10 @@
 //! * Every question is answered exactly once.
 //! * No password, hash or token is part of an error, a log line or the cause of a refusal.
 
+// What only the parts that are left out use stays, and the linker drops it.
+#![cfg_attr(not(feature = "full"), allow(unused))]
+
+#[cfg(feature = "full")]
 mod admin;
 mod cache;
 mod certificate;
@@ -23,6 +27,7 @@ mod health;
 mod interner;
 mod list;
 mod loader;
+mod login_hook;
 mod metrics;
 pub mod passwd;
 mod password;
@@ -32,6 +37,7 @@ mod port;
 mod refusal;
 mod scram;
 mod service;
+#[cfg(feature = "full")]
 mod shared_users;
 mod source;
 mod verified;
@@ -48,9 +54,11 @@ use corqtt_settings::{ExtendedSettings, SettingsError};
 use corqtt_shards::{Listener, ToShard};
 use tokio::sync::watch;
 
+#[cfg(feature = "full")]
 pub use admin::Admin;
 pub use config::Config;
 pub use edit::{Edit, EditError, Listed};
+pub use login_hook::{Authentication, Grant, Login, LoginHook};
 pub use metrics::Metrics;
 pub use policy::Explanation;
 
@@ -65,6 +73,7 @@ use service::{ClusterView, Command, Thread};
 pub struct Authority {
     /// One for each source.
     loaders: Vec<Arc<Loader>>,
+    #[cfg(feature = "full")]
     admin: Arc<Admin>,
     listeners: Listeners,
     commands: Sender<Command>,
@@ -107,7 +116,9 @@ impl Authority {
                 ))
             });
         let loaders: Vec<_> = loaders.collect();
+        #[cfg(feature = "full")]
         let proposer = Arc::new(OnceLock::new());
+        #[cfg(feature = "full")]
         let admin = Admin::new(
             settings,
             loaders[config.primary].clone(),
@@ -115,6 +126,7 @@ impl Authority {
             proposer.clone(),
         );
         let cluster = ClusterView {
+            #[cfg(feature = "full")]
             proposer,
             has_users: awaits_users,
         };
@@ -129,6 +141,7 @@ impl Authority {
             .context(CANNOT_START)?;
         Ok(Self {
             loaders,
+            #[cfg(feature = "full")]
             admin: Arc::new(admin),
             listeners,
             commands,
@@ -147,6 +160,7 @@ impl Authority {
     }
 
     /// Through this, the HTTP API reads and changes users and rules.
+    #[cfg(feature = "full")]
     pub fn admin(&self) -> Arc<Admin> {
         self.admin.clone()
     }

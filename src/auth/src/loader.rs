@@ -14,6 +14,7 @@ use super::config::SourceFile;
 use super::list::List;
 use super::passwd::edit::{self as file, Entries};
 use super::service::Command;
+#[cfg(feature = "full")]
 use super::shared_users::{Outstanding, SharedUsers};
 
 pub(super) struct Loader {
@@ -38,6 +39,7 @@ struct InForce {
     /// The users for which the cluster's entry counts instead of the file's.
     overrides: Entries,
     /// `None` until this node's copy of the cluster state is current.
+    #[cfg(feature = "full")]
     shared: Option<SharedUsers>,
     is_clustered: bool,
     judges_rules: bool,
@@ -57,6 +59,7 @@ impl Loader {
             paths: source.paths.clone(),
             text: source.take_users_text().filter(|_| is_clustered),
             overrides: Entries::new(),
+            #[cfg(feature = "full")]
             shared: None,
             is_clustered,
             judges_rules: source.judges_rules(),
@@ -87,6 +90,11 @@ impl Loader {
     /// Reads the source's file again, and returns its warnings. `list` comes into force even if that file is bad.
     pub(super) fn reload(&self, list: Option<List>) -> Result<Vec<String>, String> {
         let mut in_force = self.lock();
+        if self.settings.source_file.is_none() {
+            // a hook has no file
+            self.send(None, list);
+            return Ok(Vec::new());
+        }
         let (source, result) = match self.read(&mut in_force) {
             Ok(source) => {
                 let warnings = source.warnings.clone();
@@ -105,12 +113,14 @@ impl Loader {
     }
 
     /// From now on the cluster's users count. This node's copy of the cluster state must be current.
+    #[cfg(feature = "full")]
     pub(super) fn share(&self, shared: SharedUsers) {
         self.lock().shared = Some(shared);
     }
 
     /// Puts the cluster's latest users in force, and returns what the cluster has yet to learn of this node's file. If that is
     /// nothing, brings the file up to date.
+    #[cfg(feature = "full")]
     pub(super) fn merge(&self) -> Result<Outstanding, String> {
         let in_force = &mut *self.lock();
         let (Some(text), Some(shared)) = (&mut in_force.text, &mut in_force.shared) else {
@@ -168,6 +178,7 @@ impl Loader {
         }
         let text = source.take_users_text().filter(|_| in_force.is_clustered);
         let mut overrides = Entries::new();
+        #[cfg(feature = "full")]
         if let (Some(text), Some(shared)) = (&text, &mut in_force.shared) {
             overrides = shared.merge(self.path(), text)?.overrides;
             if !overrides.is_empty() {

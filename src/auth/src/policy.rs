@@ -3,6 +3,7 @@
 
 mod admin;
 mod enhanced;
+mod hook;
 mod listeners;
 mod login;
 mod lookup;

@@ -46,9 +46,7 @@ impl Pool {
         }));
         for _ in 0..threads {
             let shared = pool.0.clone();
-            std::thread::Builder::new()
-                .name("auth-hash".to_owned())
-                .spawn(move || shared.work())?;
+            corqtt_port::threads::spawn("auth-hash", move || shared.work())?;
         }
         Ok(pool)
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
+#[cfg(feature = "full")]
 use corqtt_cluster::Proposer;
 use corqtt_platform::polled::Polled;
 use corqtt_port::ConnectionKey;
@@ -80,9 +81,29 @@ pub(super) struct Thread {
 /// What the thread knows of the node's cluster.
 pub(super) struct ClusterView {
     /// Empty on a single broker, and until the node has joined.
+    #[cfg(feature = "full")]
     pub(super) proposer: Arc<OnceLock<Proposer>>,
     /// False until the cluster's changes of users are in force.
     pub(super) has_users: watch::Receiver<bool>,
+}
+
+impl ClusterView {
+    /// The login key of a session on another node, unless its client is connected.
+    #[cfg(feature = "full")]
+    fn absent_user(&self, client_id: &str) -> Option<Arc<str>> {
+        let (row, _) = self.proposer.get()?.client(client_id);
+        Some(
+            row.filter(|row| row.connected.is_none())?
+                .user?
+                .as_str()
+                .into(),
+        )
+    }
+
+    #[cfg(not(feature = "full"))]
+    fn absent_user(&self, _client_id: &str) -> Option<Arc<str>> {
+        None
+    }
 }
 
 impl Thread {
@@ -127,9 +148,7 @@ impl Thread {
             LocalSet::new().block_on(&runtime, service.run(commands));
             runtime.shutdown_background();
         };
-        std::thread::Builder::new()
-            .name("auth".to_owned())
-            .spawn(run)?;
+        corqtt_port::threads::spawn("auth", run)?;
         Ok(())
     }
 }
@@ -260,8 +279,10 @@ impl Service {
     }
 
     async fn answer_owner(self: Rc<Self>, shard: u8, connection: ConnectionKey, owner: Identity) {
-        let (chain, cluster) = (self.chain(), self.cluster.proposer.get());
-        let judged = chain.judge_owner(&owner, cluster).await;
+        let judged = self
+            .chain()
+            .judge_owner(&owner, || self.cluster.absent_user(&owner.client_id))
+            .await;
         self.reply(shard, connection, judged.unwrap_or_else(Verdict::from));
     }
 

@@ -2,13 +2,18 @@
 //! Where users and rules come from. A source only fetches: caching, timeouts and hashing are the caller's.
 
 mod contents;
+mod hook;
 mod http;
 mod jwt;
 mod mosquitto;
+#[cfg(feature = "full")]
 mod mysql;
 mod patience;
+#[cfg(feature = "full")]
 mod postgres;
+#[cfg(feature = "full")]
 mod redis;
+#[cfg(feature = "full")]
 mod sql;
 mod stored_rules;
 mod users;
@@ -25,10 +30,14 @@ use futures_util::future::LocalBoxFuture;
 use super::edit::{Edit, Listed};
 use super::password::{Scheme, Stored};
 
+#[cfg(feature = "full")]
 pub(super) use self::redis::Redis;
+pub(super) use hook::Hook;
 pub(super) use http::{Attempt, Http};
 pub(super) use jwt::Jwt;
+#[cfg(feature = "full")]
 pub(super) use mysql::read as mysql;
+#[cfg(feature = "full")]
 pub(super) use postgres::read as postgres;
 pub(super) use users::Users;
 
@@ -76,6 +85,8 @@ pub(super) enum Logins<'a> {
     Service(&'a Http),
     /// The broker, by its signature: the password is a token.
     Token(&'a Jwt),
+    /// The program that embeds the broker.
+    Hook(&'a Hook),
 }
 
 /// A source that stores passwords.

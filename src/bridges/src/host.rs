@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
 
+#[cfg(feature = "full")]
 use corqtt_cluster::Proposer;
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_port::mailbox::Sender;
@@ -13,6 +14,7 @@ pub struct Host {
     pub probes: Vec<Sender<Probe>>,
     /// The index of the shard that owns a client id.
     pub owner: Box<dyn Fn(&str) -> usize + Send + Sync>,
+    #[cfg(feature = "full")]
     pub cluster: Option<Proposer>,
     pub admission: Arc<Admission>,
     /// 0: no limit.

@@ -5,7 +5,11 @@
 //!  shard: persistent session ◄── socket pair ──► relay ◄── TCP, TLS or WebSocket ──► remote: persistent session
 //! ```
 
+// What only the parts that are left out use stays, and the linker drops it.
+#![cfg_attr(not(feature = "full"), allow(unused))]
+
 mod ack_order;
+mod client;
 mod deadlines;
 mod dial;
 mod driver;
@@ -44,6 +48,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+pub use self::client::{ClientError, LocalClient};
 use self::driver::Order;
 pub use self::host::Host;
 use self::letters::Resend;
@@ -80,6 +85,7 @@ pub struct MqttBridges {
     /// Starts with the first bridge. The thread ends when the sender is dropped.
     thread: OnceLock<(Handle, oneshot::Sender<()>)>,
     by_name: Mutex<BTreeMap<String, Bridge>>,
+    is_stopping: watch::Sender<bool>,
 }
 
 impl MqttBridges {
@@ -89,12 +95,14 @@ impl MqttBridges {
             host: Arc::new(host),
             thread: OnceLock::new(),
             by_name: Mutex::default(),
+            is_stopping: watch::Sender::new(false),
         };
         bridges.apply(settings)?;
         Ok(bridges)
     }
 
     /// Names the broker after its cluster, which the node has joined.
+    #[cfg(feature = "full")]
     pub fn name_cluster(&self) {
         let cluster = self
             .host
@@ -131,6 +139,13 @@ impl MqttBridges {
         }
     }
 
+    /// A client for the program that embeds the broker. It runs on the bridges' thread.
+    pub fn local_client(&self) -> anyhow::Result<LocalClient> {
+        let (client, task) = LocalClient::new(self.host.clone(), self.is_stopping.subscribe());
+        self.runtime()?.spawn(task);
+        Ok(client)
+    }
+
     /// Takes over `topic-levels`, for each bridge's next local connection.
     pub fn limit_topic_levels(&self, max: Option<u16>) {
         let relaxed = std::sync::atomic::Ordering::Relaxed;
@@ -139,6 +154,7 @@ impl MqttBridges {
 
     /// Closes the connections to the remotes. The local ones end with those of all other clients.
     pub fn stop(&self) {
+        self.is_stopping.send_replace(true);
         let all = self.all();
         for bridge in &all {
             bridge.order(Order::Stop);
@@ -246,9 +262,7 @@ impl MqttBridges {
             .build()
             .context("no runtime for the bridges")?;
         let (handle, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
-        std::thread::Builder::new()
-            .name("mqtt-bridge".to_owned())
-            .spawn(move || runtime.block_on(dropped))
+        corqtt_port::threads::spawn("mqtt-bridge", move || runtime.block_on(dropped))
             .context("no thread for the bridges")?;
         Ok(&self.thread.get_or_init(|| (handle, alive)).0)
     }

@@ -31,6 +31,16 @@ pub(super) async fn describe_session(
     timeout(SHARD_MAX, session).await.ok()?.ok()?
 }
 
+/// A new connection to a shard, which closes it if it takes no clients now.
+pub(super) fn open_link(shard: &Sender<Probe>) -> std::io::Result<Link> {
+    let (ours, theirs) = UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    theirs.set_nonblocking(true)?;
+    shard.push(Probe::Bridge(BridgeRequest::Connect(theirs.into())));
+    let stream = Stream::Plain(Box::new(tokio::net::UnixStream::from_std(ours)?));
+    Ok(Link::new(stream, Version::V5, PACKET_BYTES_MAX))
+}
+
 pub(super) struct Local {
     pub(super) link: Link,
     pub(super) limits: Limits,
@@ -46,12 +56,7 @@ impl Local {
         settings: &MqttBridgeSettings,
         shard: Sender<Probe>,
     ) -> anyhow::Result<(Self, BridgeSession)> {
-        let (ours, theirs) = UnixStream::pair()?;
-        ours.set_nonblocking(true)?;
-        theirs.set_nonblocking(true)?;
-        shard.push(Probe::Bridge(BridgeRequest::Connect(theirs.into())));
-        let stream = Stream::Plain(Box::new(tokio::net::UnixStream::from_std(ours)?));
-        let mut link = Link::new(stream, Version::V5, PACKET_BYTES_MAX);
+        let mut link = open_link(&shard)?;
         let client_id = settings.local_id();
         let mut connect =
             handshake::connect(Version::V5, &client_id, settings.state_topic.as_deref());

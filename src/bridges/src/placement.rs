@@ -7,27 +7,42 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::Proposer;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::host::Host;
 
 const HOLDER_LEAD: Duration = Duration::from_secs(2);
 const STAGGER: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(super) struct Placement {
-    cluster: Option<Proposer>,
+    host: Arc<Host>,
     client_id: Arc<str>,
 }
 
 impl Placement {
-    pub(super) const fn new(cluster: Option<Proposer>, client_id: Arc<str>) -> Self {
-        Self { cluster, client_id }
+    pub(super) const fn new(host: Arc<Host>, client_id: Arc<str>) -> Self {
+        Self { host, client_id }
+    }
+}
+
+#[cfg(not(feature = "full"))]
+impl Placement {
+    pub(super) const fn delay(&self) -> Option<Duration> {
+        Some(Duration::ZERO)
     }
 
+    pub(super) const fn is_here(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(feature = "full")]
+impl Placement {
     /// How long the session must have been without a connection before this node connects. `None`: another node runs the
     /// bridge, or this node has no lease and cannot know.
     pub(super) fn delay(&self) -> Option<Duration> {
-        let Some(cluster) = &self.cluster else {
+        let Some(cluster) = &self.host.cluster else {
             return Some(Duration::ZERO);
         };
         let status = Some(cluster.status()).filter(|status| status.is_current())?;
@@ -58,7 +73,7 @@ impl Placement {
 
     /// Whether this node is known to hold the session.
     pub(super) fn is_here(&self) -> bool {
-        self.cluster.as_ref().is_none_or(|cluster| {
+        self.host.cluster.as_ref().is_none_or(|cluster| {
             cluster.status().is_current()
                 && cluster
                     .client(&self.client_id)

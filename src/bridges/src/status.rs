@@ -7,7 +7,6 @@ use std::time::{Duration, Instant, SystemTime};
 use corqtt_settings::bridges::MqttBridgeSettings;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use utoipa::ToSchema;
 
 /// How many different errors are remembered, so that none is logged twice.
 const LOGGED_MAX: usize = 32;
@@ -88,9 +87,8 @@ pub(super) struct Counts {
     pub(super) set_aside: [u64; SKIPS.len()],
 }
 
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum BridgeState {
     /// This node does not run the bridge.
@@ -102,7 +100,8 @@ pub enum BridgeState {
 }
 
 /// One direction of a bridge, since its node started.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BridgeTraffic {
     /// Messages that the receiving broker has accepted.
     pub messages: u64,
@@ -125,7 +124,8 @@ impl Default for BridgeTraffic {
 }
 
 /// A bridge, as one node sees it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BridgeReport {
     pub name: String,
     /// Empty on a single broker.

@@ -72,7 +72,7 @@ impl Task {
                 return self.status.settle();
             };
             self.status.describe(&settings);
-            let placement = Placement::new(self.host.cluster.clone(), settings.local_id());
+            let placement = Placement::new(self.host.clone(), settings.local_id());
             let mut pause = STANDBY_POLL;
             // the id is set when the node begins to serve
             match (

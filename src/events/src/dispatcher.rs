@@ -38,11 +38,10 @@ pub(super) fn start(intake: Arc<Intake>, inputs: UnboundedReceiver<Input>) -> io
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;
+    let to_stop = intake.clone();
+    corqtt_port::threads::at_halt(move || to_stop.send(Input::Stop(mpsc::channel().0)));
     let run = move || runtime.block_on(Dispatcher::new(intake).run(inputs));
-    std::thread::Builder::new()
-        .name("events".to_owned())
-        .spawn(run)
-        .map(drop)
+    corqtt_port::threads::spawn("events", run).map(drop)
 }
 
 #[derive(Debug)]

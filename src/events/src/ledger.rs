@@ -4,25 +4,35 @@
 //! A cluster has the ledger in its replicated tables, and a single broker in a file.
 
 mod file;
+#[cfg(not(feature = "full"))]
+mod row;
 
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use corqtt_cluster::{LedgerRow, OrphanCursor, Proposer};
+#[cfg(feature = "full")]
+pub(crate) use corqtt_cluster::LedgerRow;
+#[cfg(feature = "full")]
+use corqtt_cluster::{OrphanCursor, Proposer};
 use corqtt_platform::blocking::blocking;
-use futures_util::future::Either;
+use futures_util::future::BoxFuture;
 
 use super::checkpoints::RowId;
 use super::status::Status;
 use crate::buffer::Progress;
 use file::{Contents, LedgerFile};
+#[cfg(not(feature = "full"))]
+pub(crate) use row::LedgerRow;
 
 #[derive(Debug)]
 pub(super) struct Ledger(Place);
 
 #[derive(Debug)]
 enum Place {
+    /// For a hook in a broker without a store, which writes no file.
+    Nowhere,
+    #[cfg(feature = "full")]
     Cluster(Proposer, OrphanCursor),
     File {
         file: Arc<Mutex<LedgerFile>>,
@@ -41,8 +51,13 @@ pub(super) struct Update {
 }
 
 impl Ledger {
+    #[cfg(feature = "full")]
     pub(super) fn of_cluster(proposer: Proposer) -> Self {
         Self(Place::Cluster(proposer, OrphanCursor::default()))
+    }
+
+    pub(super) const fn nowhere() -> Self {
+        Self(Place::Nowhere)
     }
 
     pub(super) fn open(directory: &Path, node: &str, status: Arc<Status>) -> anyhow::Result<Self> {
@@ -58,16 +73,19 @@ impl Ledger {
     /// The highest sequence that other nodes or earlier processes have used.
     pub(super) fn highest_sequence(&self) -> u64 {
         match &self.0 {
+            #[cfg(feature = "full")]
             Place::Cluster(proposer, _) => proposer.highest_sequence(),
             Place::File { at_start, .. } => at_start.highest_sequence,
+            Place::Nowhere => 0,
         }
     }
 
     /// When a disconnect needs its row no more. A node's buffers may be lost for good while its cluster lives on.
     pub(super) const fn safe_at(&self) -> Progress {
         match self.0 {
+            #[cfg(feature = "full")]
             Place::Cluster(..) => Progress::Delivered,
-            Place::File { .. } => Progress::Durable,
+            Place::File { .. } | Place::Nowhere => Progress::Durable,
         }
     }
 
@@ -77,7 +95,9 @@ impl Ledger {
         count_max: usize,
     ) -> Vec<(Box<str>, Box<str>, LedgerRow)> {
         match &mut self.0 {
+            #[cfg(feature = "full")]
             Place::Cluster(proposer, cursor) => proposer.ledger_orphans(cursor, count_max),
+            Place::Nowhere => Vec::new(),
             Place::File { at_start, node, .. } => {
                 let rows = std::iter::from_fn(|| at_start.orphans.pop_first()).take(count_max);
                 rows.map(|((_, client_id), row)| (node.clone(), client_id, row))
@@ -87,9 +107,12 @@ impl Ledger {
     }
 
     pub(super) fn is_changed_by(&self, update: &Update) -> bool {
-        !update.added.is_empty()
-            || !update.removed.is_empty()
-            || matches!(&self.0, Place::Cluster(proposer, _) if proposer.ledger_has_sinks() == Some(!update.has_sinks))
+        #[cfg(feature = "full")]
+        if matches!(&self.0, Place::Cluster(proposer, _) if proposer.ledger_has_sinks() == Some(!update.has_sinks))
+        {
+            return true;
+        }
+        !update.added.is_empty() || !update.removed.is_empty()
     }
 
     /// Makes the update durable, and yields the final sequence of each added row.
@@ -100,11 +123,13 @@ impl Ledger {
             removed,
             has_sinks,
         }: Update,
-    ) -> impl Future<Output = Vec<RowId>> + use<> {
+    ) -> BoxFuture<'static, Vec<RowId>> {
         match &self.0 {
+            Place::Nowhere => Box::pin(std::future::ready(as_proposed(added))),
+            #[cfg(feature = "full")]
             Place::Cluster(proposer, _) => {
                 let proposer = proposer.clone();
-                Either::Left(async move {
+                Box::pin(async move {
                     let clients: Vec<_> = added
                         .iter()
                         .map(|(client_id, _)| client_id.clone())
@@ -115,7 +140,7 @@ impl Ledger {
             }
             Place::File { file, status, .. } => {
                 let (file, status) = (file.clone(), status.clone());
-                Either::Right(blocking(move || {
+                Box::pin(blocking(move || {
                     // a failing disk must not stop the events
                     if !file
                         .lock()
@@ -124,12 +149,16 @@ impl Ledger {
                     {
                         status.unrecorded.fetch_add(added.len() as u64, Relaxed);
                     }
-                    added
-                        .into_iter()
-                        .map(|(client_id, row)| (client_id, row.sequence))
-                        .collect()
+                    as_proposed(added)
                 }))
             }
         }
     }
+}
+
+fn as_proposed(added: Vec<(Box<str>, LedgerRow)>) -> Vec<RowId> {
+    added
+        .into_iter()
+        .map(|(client_id, row)| (client_id, row.sequence))
+        .collect()
 }

@@ -11,14 +11,19 @@
 //!
 //! Nothing runs, and the shards are not told, until the settings ask for events.
 
+// What only the parts that are left out use stays, and the linker drops it.
+#![cfg_attr(not(feature = "full"), allow(unused))]
+
 pub mod buffer;
 mod checkpoints;
 mod config;
 mod confirmations;
 pub mod dead_letters;
 mod dispatcher;
+mod hook;
 mod intake;
 mod json;
+#[cfg(feature = "full")]
 pub mod kafka;
 mod ledger;
 mod lists;
@@ -34,15 +39,18 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+#[cfg(feature = "full")]
 use corqtt_cluster::Proposer;
+use corqtt_port::bridge::Backlog;
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::ExtendedSettings;
+use corqtt_settings::{ExtendedSettings, StorageWay};
 use corqtt_shards::Probe;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::buffer::{Buffer, Writer};
 pub use config::Config;
 use dead_letters::DeadLetters;
+pub use hook::EventHook;
 use intake::{Input, Intake, ShardEnd};
 use ledger::Ledger;
 use outlets::{Outlet, Outlets};
@@ -69,6 +77,8 @@ pub struct Events {
     tracks_presence: bool,
     bridge: Option<Outlet>,
     topics: Option<Buffer>,
+    hook: Option<Buffer>,
+    has_store: bool,
     webhooks: BTreeMap<String, (Arc<Webhook>, Buffer)>,
 }
 
@@ -94,8 +104,26 @@ impl Events {
             tracks_presence: false,
             bridge: bridge.map(|(writer, has_sequence)| Outlet::bridge(writer, has_sequence)),
             topics: None,
+            hook: None,
+            has_store: settings.storage.way != StorageWay::Memory,
             webhooks: BTreeMap::new(),
         }
+    }
+
+    /// Before the first [`Self::apply`].
+    ///
+    /// # Errors
+    /// When the process has no thread left.
+    pub fn add_hook(
+        &mut self,
+        hook: Box<dyn EventHook>,
+        backlog: Arc<Backlog>,
+    ) -> anyhow::Result<()> {
+        self.hook = Some(hook::start(hook, backlog)?);
+        if self.ledger_directory.is_some() && !self.has_store {
+            self.intake.send(Input::Ledger(Ledger::nowhere()));
+        }
+        Ok(())
     }
 
     pub fn status(&self) -> Arc<Status> {
@@ -117,6 +145,8 @@ impl Events {
     pub fn apply(&mut self, config: Config) -> anyhow::Result<()> {
         let has_presence =
             config.has_presence() || self.bridge.as_ref().is_some_and(Outlet::has_presence);
+        let needs_ledger = has_presence || self.hook.is_some() && self.has_store;
+        let has_presence = has_presence || self.hook.is_some();
         if !has_presence && config.endpoints.is_empty() && !self.is_running() {
             return Ok(());
         }
@@ -135,7 +165,7 @@ impl Events {
                 )),
             }
         }
-        self.start_shared_parts(has_presence, config.has_topics)?;
+        self.start_shared_parts(needs_ledger, config.has_topics)?;
 
         // the buffers that stay in `former` end with it
         let mut former = std::mem::take(&mut self.webhooks);
@@ -143,6 +173,11 @@ impl Events {
         let topics = self.topics.as_ref().filter(|_| config.has_topics);
         let mut outlets = Vec::from_iter(self.bridge.clone());
         outlets.extend(topics.map(|buffer| Outlet::topics(buffer.writer().clone())));
+        outlets.extend(
+            self.hook
+                .iter()
+                .map(|buffer| Outlet::hook(buffer.writer().clone())),
+        );
         for endpoint in config.endpoints {
             let (name, (webhook, buffer)) = former
                 .remove_entry(&endpoint.settings().name)
@@ -158,14 +193,15 @@ impl Events {
     }
 
     /// Returns what to call once clients may connect. An event that was published earlier could miss a subscriber.
-    pub fn opener(&self, cluster: Option<Proposer>) -> impl FnOnce() + Send + use<> {
+    pub fn opener(&self) -> impl FnOnce() + Send + use<> {
         let intake = self.intake.clone();
-        move || {
-            if let Some(proposer) = cluster {
-                intake.send(Input::Ledger(Ledger::of_cluster(proposer)));
-            }
-            intake.send(Input::Open);
-        }
+        move || intake.send(Input::Open)
+    }
+
+    /// Keeps the ledger in the cluster, from the opening on.
+    #[cfg(feature = "full")]
+    pub fn join(&self, cluster: Proposer) {
+        self.intake.send(Input::Ledger(Ledger::of_cluster(cluster)));
     }
 
     /// After the last client has gone, and while the cluster still runs: lets the ledger catch up.
@@ -177,14 +213,15 @@ impl Events {
     pub fn stop(&mut self, deadline: Instant) {
         self.ask(Input::Stop);
         let soon = deadline.min(Instant::now() + LAST_REQUESTS_MAX);
+        self.hook.iter_mut().for_each(|buffer| buffer.stop(soon));
         for (webhook, buffer) in self.webhooks.values_mut() {
             let has_disk = webhook.endpoint().settings().disk_bytes > 0;
             buffer.stop(if has_disk { soon } else { deadline });
         }
     }
 
-    fn start_shared_parts(&mut self, has_presence: bool, has_topics: bool) -> anyhow::Result<()> {
-        if let Some(directory) = self.ledger_directory.as_ref().filter(|_| has_presence) {
+    fn start_shared_parts(&mut self, needs_ledger: bool, has_topics: bool) -> anyhow::Result<()> {
+        if let Some(directory) = self.ledger_directory.as_ref().filter(|_| needs_ledger) {
             let ledger = Ledger::open(directory, &self.node, self.status())?;
             self.intake.pass_sequence(ledger.highest_sequence());
             self.intake.send(Input::Ledger(ledger));

@@ -27,6 +27,7 @@ enum Role {
     Bridge,
     Topics,
     Webhook,
+    Hook,
 }
 
 const PRESENCE: &[EventName] = &[EventName::Connected, EventName::Disconnected];
@@ -43,6 +44,11 @@ impl Outlet {
 
     pub(super) fn topics(writer: Writer) -> Self {
         Self::new(writer, Role::Topics, PRESENCE)
+    }
+
+    pub(super) fn hook(writer: Writer) -> Self {
+        let subscriptions = [EventName::Subscribed, EventName::Unsubscribed];
+        Self::new(writer, Role::Hook, &[PRESENCE, &subscriptions].concat())
     }
 
     pub(super) fn webhook(writer: Writer, endpoint: &Endpoint) -> Self {

@@ -6,9 +6,10 @@
 
 use std::collections::VecDeque;
 
-use corqtt_cluster::LedgerRow;
 use corqtt_port::bridge::{Event, Kind};
 use foldhash::HashMap;
+
+use crate::ledger::LedgerRow;
 
 /// The least distance between the sequences of two connects.
 pub(super) const STEP: u64 = 2;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use corqtt_codec::{QoS, Version};
 use corqtt_platform::{memory, random};
 use corqtt_port::calendar::Calendar;
+use corqtt_port::threads::is_embedded;
 use corqtt_settings::{
     self as settings, ExtendedSettings, Limit, MinorityPublish, OutboxFull, Settings, StorageSync,
     StorageWay,
@@ -20,6 +21,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::listeners::listen;
 use super::placement::{placement, runtime};
+#[cfg(feature = "full")]
 use crate::cluster;
 
 /// The least number of file descriptors that are reserved for uses other than client connections.
@@ -60,8 +62,9 @@ pub fn config(
     Ok(Config {
         shards,
         nodes: match settings.cluster {
+            #[cfg(feature = "full")]
             Some(_) => cluster::NODES_MAX,
-            None => 0,
+            _ => 0,
         },
         runtime,
         cpus,
@@ -82,7 +85,8 @@ pub fn config(
         hash_seed: random::draw()?,
         start: 0,
         calendar: Calendar::begin(),
-        taken_bytes: (memory::taken() > 0).then(|| taken_bytes(settings)),
+        // the size of its process says nothing about an embedded broker
+        taken_bytes: (!is_embedded() && memory::taken() > 0).then(|| taken_bytes(settings)),
     })
 }
 
@@ -123,9 +127,12 @@ const fn strategy(of: settings::GroupStrategy) -> Strategy {
     }
 }
 
-/// Raises the soft limit of file descriptors to the hard limit, and returns the limit in force.
+/// Raises the soft limit of file descriptors to the hard limit, unless the process is a host's. Returns the limit in force.
 fn raise_descriptors() -> u64 {
     let limit = getrlimit(Resource::Nofile);
+    if is_embedded() {
+        return limit.current.unwrap_or(u64::MAX);
+    }
     let raised = Rlimit {
         current: limit.maximum,
         maximum: limit.maximum,

@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Turns the settings into a node: the shards' configuration, their listeners, and the cluster thread.
 
+// What only the parts that are left out use stays, and the linker drops it.
+#![cfg_attr(not(feature = "full"), allow(unused))]
+
+#[cfg(feature = "full")]
 pub mod cluster;
 mod config;
 mod listeners;
@@ -9,4 +13,5 @@ pub mod quic_listener;
 
 pub use config::{client_limits, config, nothing, owner};
 pub use listeners::{distinct, networks};
+#[cfg(feature = "full")]
 pub use placement::{missing_here, spare_cpu};

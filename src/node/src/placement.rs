@@ -7,11 +7,13 @@ use corqtt_shards::{Runtime, glommio_available, locked_memory_kib};
 use corqtt_topics::StreamSet;
 use rustix::thread::CpuSet;
 
+#[cfg(feature = "full")]
 use crate::cluster;
 
 /// The most shards of a node. An intent record lists shards in 64 bits, and peers accept that many streams on a link.
 const SHARDS_MAX: usize = 64;
 // a shard has a stream to each shard, to each peer, and to the cluster's replicated tables
+#[cfg(feature = "full")]
 const _: () = assert!(SHARDS_MAX + 1 + cluster::NODES_MAX as usize <= StreamSet::CAPACITY as usize);
 
 /// The number of shards, and the CPU of each. An empty list means that the shards are not pinned.
@@ -40,6 +42,8 @@ pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)>
                 .map(|shard| cpus[shard % cpus.len()])
                 .collect()
         }
+        // the CPUs are the host's, and other brokers in its process would take the same ones
+        None if corqtt_port::threads::is_embedded() => Vec::new(),
         None => default_cpus(shards, available, allowed_cpus()?),
     };
     Ok((shards, cpus))
@@ -71,6 +75,7 @@ fn allowed_cpus() -> anyhow::Result<Vec<usize>> {
 }
 
 /// A CPU without a shard. `None` if there is none, or if the shards are not pinned.
+#[cfg(feature = "full")]
 pub fn spare_cpu(pinned: &[usize]) -> Option<usize> {
     let allowed = allowed_cpus().ok().filter(|_| !pinned.is_empty())?;
     allowed.into_iter().find(|cpu| !pinned.contains(cpu))
@@ -91,6 +96,7 @@ fn unusable(cpus: &[usize]) -> Option<usize> {
 }
 
 /// An error for each thing that the settings need and this machine lacks: CPUs, io_uring, or the cluster's secret file.
+#[cfg(feature = "full")]
 #[must_use]
 pub fn missing_here(settings: &Settings) -> Vec<anyhow::Error> {
     let placed = placement(settings);

@@ -3,11 +3,12 @@
 
 pub mod backoff;
 pub mod blocking;
+pub mod ending;
 pub mod logging;
 pub mod memory;
 pub mod notify;
 pub mod page_cache;
 pub mod polled;
 pub mod random;
-pub mod restart;
+
 pub mod signals;

@@ -42,6 +42,10 @@ pub fn set_up_allocator() {
 /// Returns freed memory to the kernel. Other threads' allocations block meanwhile, so do not call this while serving
 /// clients.
 pub fn trim() {
+    // the heap of an embedded broker is its host's
+    if corqtt_port::threads::is_embedded() {
+        return;
+    }
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim has no preconditions.
     unsafe {

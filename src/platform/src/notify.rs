@@ -56,6 +56,16 @@ impl Notifier {
         Self { to, watchdog }
     }
 
+    /// Sends nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn silent() -> Self {
+        Self {
+            to: None,
+            watchdog: None,
+        }
+    }
+
     /// The timeout of systemd's watchdog, if the watchdog is enabled and `NOTIFY_SOCKET` is usable.
     #[must_use]
     pub fn watchdog(&self) -> Option<Duration> {

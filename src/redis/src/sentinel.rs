@@ -145,9 +145,7 @@ impl MasterWatch {
                 }
             }
         };
-        std::thread::Builder::new()
-            .name("store-sentinel".to_owned())
-            .spawn(watch)?;
+        corqtt_port::threads::spawn("store-sentinel", watch)?;
         Ok(Self {
             changes,
             _alive: alive,

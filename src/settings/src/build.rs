@@ -28,7 +28,7 @@ use super::in_force;
 use super::layers::{Named, Sources, Values};
 use super::value::Value;
 use super::{
-    BridgeSettings, DashboardSettings, ExtendedSettings, Notice, Settings, SettingsError,
+    BridgeSettings, DashboardSettings, ExtendedSettings, Notice, Program, Settings, SettingsError,
     StoredQueueLimits, shared_addresses,
 };
 
@@ -41,6 +41,7 @@ impl Sources<'_> {
     ) -> Result<ExtendedSettings, SettingsError> {
         let layered = self.layered(problems);
         Builder {
+            program: self.program,
             values: &layered.values,
             has_cluster_block: layered.has_cluster_block,
             host_name,
@@ -53,6 +54,7 @@ impl Sources<'_> {
 }
 
 pub(super) struct Builder<'a> {
+    pub(super) program: &'a Program,
     pub(super) values: &'a Values,
     pub(super) has_cluster_block: bool,
     pub(super) host_name: &'a str,

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::bridges::MqttBridgeSettings;
 use super::events::EventSettings;
 use super::sources::SourceSettings;
-use super::{Cidr, Limit, Settings, SettingsError, host_name, layers};
+use super::{Cidr, Limit, Program, Settings, SettingsError, host_name, layers};
 use crate::command_line::Args;
 
 /// [`Settings`], and the keys that it has no field for. `named`, `notices` and `in_force` in `base` cover those keys too.
@@ -93,10 +93,28 @@ impl ExtendedSettings {
         args: &Args,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, SettingsError> {
+        Self::load_for(&Program::default(), args, environment)
+    }
+
+    /// As [`Self::load`], for a program that is built on the broker.
+    #[doc(hidden)]
+    pub fn load_for(
+        program: &Program,
+        args: &Args,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
         let mut problems = Vec::new();
         let environment = layers::corqtt_variables(environment, &mut problems);
-        let file = layers::read_file(args, &environment, &mut problems);
+        let file = match program.yaml.clone() {
+            Some(text) => Some(layers::FileText {
+                name: "YAML".to_owned(),
+                text,
+                directory: None,
+            }),
+            None => layers::read_file(args, &environment, &mut problems),
+        };
         let sources = layers::Sources {
+            program,
             flags: &args.flags,
             environment: &environment,
             file: file.as_ref(),

@@ -16,7 +16,7 @@ use super::nearest::nearest;
 use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
 use super::yaml;
-use super::{NamedSetting, Notice, paths};
+use super::{NamedSetting, Notice, Program, paths};
 use crate::command_line::Args;
 
 /// The largest settings file that is read. A larger file is almost certainly something else.
@@ -109,8 +109,8 @@ fn read_text(path: &str) -> std::io::Result<(String, PathBuf)> {
 }
 
 /// The raw flags, environment variables and file.
-#[derive(Debug)]
 pub(super) struct Sources<'a> {
+    pub(super) program: &'a Program,
     pub(super) flags: &'a [(&'static str, String)],
     pub(super) environment: &'a BTreeMap<String, String>,
     pub(super) file: Option<&'a FileText>,
@@ -153,6 +153,7 @@ impl Sources<'_> {
                 &mut problems,
             );
         }
+        self.program.override_values(&mut values, &mut problems);
         values.expand_paths(self.conf_dir(), &mut notices, &mut problems);
         Layered {
             values,
@@ -374,7 +375,13 @@ impl Values {
 
     /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
     /// a later source overrides it.
-    fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
+    pub(super) fn take(
+        &mut self,
+        index: usize,
+        raw: &Raw,
+        origin: Origin,
+        problems: &mut Vec<Problem>,
+    ) {
         let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
             (Kind::Url, Raw::Scalar(text)) => without_secrets(text),

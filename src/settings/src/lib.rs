@@ -27,6 +27,7 @@ mod in_force;
 mod layers;
 mod nearest;
 mod paths;
+mod program;
 mod quantity;
 pub mod reload;
 mod reloaded;
@@ -67,8 +68,10 @@ pub use crate::compat::{Missing, Part, Parts};
 pub use choices::{BufferFull, CertificateTenant, EventName};
 pub use events::{EventSettings, Selection, WebhookSettings, without_secrets};
 pub(crate) use nearest::{nearest, typo_distance_max};
+pub use program::Program;
 pub use quantity::bytes as read_size;
 pub use reloaded::take_reloaded;
+pub use unusable::is_member_directory;
 pub(crate) use value::read_bool;
 
 /// The broker's validated settings, with defaults filled in.

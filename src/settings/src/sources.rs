@@ -8,6 +8,8 @@ use super::choices::CertificateTenant;
 
 /// The source that `auth.datasource` describes. Its sessions are stored without a source's name.
 pub const DEFAULT_SOURCE: &str = "default";
+/// The source that is a program's `authenticate` hook. It has no datasource.
+pub const HOOK_SOURCE: &str = "hook";
 pub const SOURCES_MAX: usize = 16;
 /// As the `tenant` of a bridge or a webhook.
 pub const EVERY_TENANT: &str = "*";

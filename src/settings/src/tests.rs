@@ -41,6 +41,7 @@ fn resolve_extended(
         text: yaml.into(),
     };
     Sources {
+        program: &Program::default(),
         flags: &flags,
         environment: &environment,
         file: Some(&file),

@@ -3,12 +3,19 @@
 
 use std::net::SocketAddr;
 
-use corqtt_cluster::is_member_directory;
+#[cfg(feature = "full")]
+pub use corqtt_cluster::is_member_directory;
 
 use super::{Address, ClusterSettings, Host, RaftBootstrap, Settings};
 
 /// The size of an MQTT 3.1.1 CONNECT with an empty client id.
 const CONNECT_BYTES_MIN: u32 = 14;
+
+/// Without the cluster's code, any Raft directory counts as a member's.
+#[cfg(not(feature = "full"))]
+pub fn is_member_directory(directory: &std::path::Path) -> bool {
+    directory.join("node").exists()
+}
 
 impl Settings {
     /// One message for each problem that would keep the node from serving clients. Each says what to change.

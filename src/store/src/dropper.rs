@@ -16,9 +16,8 @@ impl Dropper {
     pub(super) fn free(&mut self, batches: impl Send + 'static, operations: usize) {
         if operations >= OPERATIONS_MIN && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
         {
-            let thread = std::thread::Builder::new().name("store-free".to_owned());
             // a failed spawn drops the batches too
-            self.thread = thread.spawn(move || drop(batches)).ok();
+            self.thread = corqtt_port::threads::spawn("store-free", move || drop(batches)).ok();
         }
     }
 }

@@ -12,10 +12,15 @@
 //!   the store last fences the others.
 //! * Commits are atomic: a restore sees all rows of a commit or none.
 
+// What only the parts that are left out use stays, and the linker drops it.
+#![cfg_attr(not(feature = "full"), allow(unused))]
+
+#[cfg(feature = "full")]
 pub mod backup;
 mod budget;
 mod calendar;
 mod check;
+#[cfg(feature = "full")]
 mod clear;
 mod counters;
 mod damage;
@@ -23,20 +28,26 @@ mod dropper;
 mod engine;
 mod fjall;
 mod idle;
+#[cfg(feature = "full")]
 pub mod import;
 mod index;
 mod key;
 mod lock;
 mod metrics;
 mod migrate;
+#[cfg(feature = "full")]
 pub mod offline;
+#[cfg(feature = "full")]
 mod orphan;
+#[cfg(feature = "full")]
 mod orphan_queues;
 mod paging;
 mod peers;
+mod prepare;
 mod queues;
 mod reads;
 mod redb;
+#[cfg(feature = "full")]
 mod redis;
 mod renamed;
 mod replicated;
@@ -58,18 +69,16 @@ mod writer;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use corqtt_cluster::DEFAULT_REPLICAS;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::files::files;
 use corqtt_port::integrity::{DamageFlag, Scan, damaged};
 use corqtt_port::paging::PagingLimits;
-use corqtt_port::store::Op;
 
 use budget::{Budget, EngineOptions};
 use calendar::{ALIVE, BOOT_ID, ORIGIN};
+#[cfg(feature = "full")]
 pub use clear::clear;
 pub use counters::{PERSISTENT_COUNTERS, PersistentCounters};
 use damage::{Embedded, Record, aside};
@@ -78,17 +87,17 @@ use engine::{EachRow, Engine, EngineError, Salvaged, Table, note_damage};
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
 pub use metrics::StoreMetrics;
-use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
-use restore::{IdleStore, OpSink, RestoreCounts};
-use restore_queues::{LeftQueue, QueueRestore};
+use reserve::{RESERVE_BYTES, Reserve};
+use restore::{IdleStore, RestoreCounts};
+use restore_queues::LeftQueue;
 pub use snapshot::{Pause, Snapshots, StoreSnapshot};
 pub use threads::{StoreThread, channels};
 
+#[cfg(feature = "full")]
 use corqtt_redis::Cause;
-use corqtt_settings::{
-    Limit, RedisSettings, Settings, StorageSettings, StorageSync, StorageWay, StoredQueueLimits,
-};
+use corqtt_settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
 
+#[cfg(feature = "full")]
 pub use orphan::orphaned_stores;
 
 /// The subdirectory in which an embedded store is built before it is renamed into place.
@@ -137,6 +146,7 @@ impl Location<'_> {
     /// The store's directory or Redis address, for logs and errors.
     fn place(&self) -> String {
         match self.redis {
+            #[cfg(feature = "full")]
             Some((redis, _)) if self.storage.way == StorageWay::Redis => redis::place(redis),
             _ => self.storage.path.display().to_string(),
         }
@@ -165,6 +175,7 @@ impl Location<'_> {
         flag: &DamageFlag,
     ) -> anyhow::Result<Box<dyn Engine>> {
         match (self.storage.way, self.redis) {
+            #[cfg(feature = "full")]
             (StorageWay::Redis, Some((settings, node))) => {
                 let opened = redis::Redis::open_own(settings, node, writes, options.budget);
                 let opened = opened.map_err(|error| {
@@ -447,6 +458,7 @@ pub struct Opened {
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
+    #[cfg(feature = "full")]
     local: Option<Arc<replicated::Local>>,
     /// `None` for Redis.
     embedded: Option<Embedded>,
@@ -546,10 +558,16 @@ fn begin_at(
         &location.storage.path,
         location.place(),
     );
+    #[cfg(not(feature = "full"))]
+    ensure!(
+        !replicated::has_logs(path),
+        "the store in {place} is a cluster node's; open it with corqtt's feature full, or name another storage-path"
+    );
     if let Some(record) = &record {
         let has_copies = may_replicate && replicated::has_logs(path);
         let replace = || aside::replace_if_damaged(way, path, has_copies, record);
         replace()?;
+        #[cfg(feature = "full")]
         replicated::take_back(way, path, options).with_context(|| {
             format!("the store in {place} cannot be replaced by the copy from its adopter")
         })?;
@@ -559,8 +577,13 @@ fn begin_at(
         }
     }
     let flag = DamageFlag::of(path);
-    let (mut engine, mut local) = (location.engine(true, options, &flag)?, None);
+    let mut engine = location.engine(true, options, &flag)?;
     check_format(&*engine, location)?;
+    #[cfg(feature = "full")]
+    let mut local = None;
+    #[cfg(not(feature = "full"))]
+    engine.skip_damaged_messages(true);
+    #[cfg(feature = "full")]
     if let Some(record) = &record {
         (engine, local) = replicated::open(engine, location, may_replicate, options.checks, record)
             .with_context(|| {
@@ -584,6 +607,7 @@ fn begin_at(
         record,
     });
     Ok(Opened {
+        #[cfg(feature = "full")]
         local,
         embedded,
         ..begin(engine, &place, previous, limits)?
@@ -674,116 +698,8 @@ fn begin(
         memory_max: 0,
         limits,
         left: Vec::new(),
+        #[cfg(feature = "full")]
         local: None,
         embedded: None,
     })
-}
-
-impl Opened {
-    /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
-    /// node is in a cluster.
-    pub const fn serve(&mut self, config: &mut corqtt_shards::Config) {
-        config.hash_seed = self.hash_seed;
-        config.start = self.start;
-        config.calendar = self.calendar;
-        self.is_of_cluster = config.nodes > 0;
-        self.shards = config.shards;
-    }
-
-    /// Sets the limits of the sessions' queues. `replicas` is `cluster.replicas`, if it is set.
-    pub fn limit_queues(&mut self, limits: StoredQueueLimits, replicas: Option<u8>) {
-        // the cluster's own value is not known yet: only a store that has run without copies is likely to stay so
-        let stores = self.local.as_ref().map_or(1, |local| {
-            let is_single = !local.was_replicated() && self.start > 0;
-            replicas.unwrap_or(if is_single { 1 } else { DEFAULT_REPLICAS })
-        });
-        // the node holds the commits of all those stores in memory, and their queues on its disk
-        self.limits.unwritten_bytes_max = self
-            .limits
-            .unwritten_bytes_max
-            .min(self.limits.memory_bytes / 2 / usize::from(stores));
-        let size = |limit: Option<u64>| limit.map_or(0, |of| usize::try_from(of).unwrap_or(0));
-        self.limits.messages_max = size(limits.messages);
-        self.limits.bytes_max = size(limits.bytes);
-        let derived = match &self.reserve {
-            Some(reserve) => reserve.free_bytes().map_or(0, |free| {
-                (free / u64::from(stores) + self.engine.bytes()) / 2
-            }),
-            None => self.memory_max,
-        };
-        self.limits.queued_bytes_max = match limits.node_bytes {
-            Limit::Max(bytes) => bytes,
-            // a default never trims what is queued already
-            Limit::Derived if derived > 0 => derived.max(self.index.queues.bytes()),
-            Limit::Derived | Limit::None => 0,
-        };
-    }
-
-    /// The time of the newest stamp that any retained message in this store has had (ns).
-    #[must_use]
-    pub const fn newest_stamp(&self) -> u64 {
-        self.index.newest_stamp
-    }
-
-    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else
-    /// but the long queues.
-    /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
-    ///
-    /// # Errors
-    /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
-    pub(crate) fn restore(
-        &mut self,
-        now_ms: u64,
-        each: OpSink<'_>,
-        retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
-    ) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        let mut counts = RestoreCounts::default();
-        if self.is_of_cluster {
-            self.index.keep_tombstones(&*self.engine)?;
-        }
-        let mut idle = IdleStore {
-            engine: &mut *self.engine,
-            index: &mut self.index,
-        };
-        let shards = self.is_of_cluster.then_some(self.shards);
-        let wills = idle.replay_intents_but_wills(self.hash_seed, shards, &mut counts)?;
-        let (mut sessions, mut retained) = (0_u64, 0_u64);
-        let mut each = |op| {
-            sessions += u64::from(matches!(op, Op::Session { .. }));
-            each(op)
-        };
-        let mut retain = |op| {
-            let is_value =
-                matches!(&op, Op::Retained { message, .. } if !message.payload.is_empty());
-            retained += u64::from(is_value);
-            retain(op)
-        };
-        let mut queues = QueueRestore::new(&self.place, &self.limits, now_ms);
-        let restore_sessions = |idle: &mut IdleStore<'_>| {
-            idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
-            idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
-            idle.stream_rest(&mut each)?;
-            wills.into_iter().try_for_each(|will| {
-                each(Op::Owed {
-                    publisher: None,
-                    owed: Box::new(will),
-                })
-            })
-        };
-        counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
-        self.left = queues.left;
-        let messages = self.index.queues.messages;
-        if self
-            .reserve
-            .as_ref()
-            .is_some_and(|reserve| !reserve.allocate(HEADROOM_BYTES))
-        {
-            Reserve::warn_of_none(&self.place);
-        }
-        let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");
-        self.counts = counts;
-        Ok(())
-    }
 }

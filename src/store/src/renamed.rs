@@ -6,11 +6,11 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use corqtt_cluster::is_member_directory;
-use corqtt_settings::{RaftBootstrap, Settings};
+use corqtt_settings::{RaftBootstrap, Settings, is_member_directory};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+#[cfg(feature = "full")]
 use super::redis::OtherStore;
 
 const OTHER_STORE: &str = "a new store begins, and there is one of another node name, which is not read; --node-name names the one to go on with";
@@ -29,6 +29,7 @@ pub(super) fn warn_of_directories(settings: &Settings, is_store: Option<fn(&Path
 
 /// Warns of other nodes' stores. In a cluster such stores are normal, so one is reported only if it has sessions, and
 /// either its heartbeat is old or this node may found a new cluster.
+#[cfg(feature = "full")]
 pub(super) fn warn_of_redis_stores(settings: &Settings, place: &str, others: &[OtherStore]) {
     let is_hidden = |other: &&OtherStore| match &settings.cluster {
         None => true,

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::time::Instant;
 
 use corqtt_codec::{Message, MessageId, PacketId, QoS, SubscribeOptions, Version};
 use corqtt_platform::logging::FatalError;
@@ -25,7 +26,9 @@ use corqtt_settings::command_line::StoreCommand;
 use corqtt_topics::ShardId;
 
 use super::engine::{Each, Reader, Rows, Span, SpanRows};
+use super::restore::OpSink;
 use super::restore::stream_retained;
+use super::restore_queues::QueueRestore;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer};
 use super::*;
 

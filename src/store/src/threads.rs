@@ -8,7 +8,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context;
+#[cfg(feature = "full")]
 use corqtt_cluster::{LocalStores, Replication};
+use corqtt_platform::ending;
 use corqtt_port::mailbox::{self, Receiver, Sender};
 use corqtt_port::paging::{QueueUsage, ToPager};
 use corqtt_port::store::{Op, Store};
@@ -20,6 +22,7 @@ use super::damage::{Scrubber, restart_after};
 use super::metrics::StoreMetrics;
 use super::paging::{self, Pagers};
 use super::reads::PageReader;
+#[cfg(feature = "full")]
 use super::replicated::Local;
 use super::snapshot::Snapshots;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer, defers_commits};
@@ -52,13 +55,15 @@ impl Opened {
             .context("cannot start the scrubber's thread")?;
         let metrics = Arc::new(StoreMetrics::with_scrubber(scrubber));
         let shown = metrics.clone();
+        #[cfg(feature = "full")]
         let local = self
             .local
             .take()
             .inspect(|local| local.set_store_thread(to.clone()));
         // a cluster can turn replication on at any time
-        let defers_commits = defers_commits(self.sync, &*self.engine)
-            || local.is_some() && self.sync != StorageSync::Always;
+        let defers_commits = defers_commits(self.sync, &*self.engine);
+        #[cfg(feature = "full")]
+        let defers_commits = defers_commits || local.is_some() && self.sync != StorageSync::Always;
         let (pagers, requests) = Pagers::new(restored.len(), self.limits, defers_commits)?;
         let (senders, usage, requests) = (
             pagers.senders(),
@@ -79,24 +84,28 @@ impl Opened {
                 self.place.clone(),
             );
             let (requests, to) = (requests.clone(), to.clone());
-            std::thread::Builder::new()
-                .name("store-read".to_owned())
-                .spawn(move || reader.run(&requests, || to.push(ToWriter::ReadFailed)))
-                .context("cannot start a thread that reads the store")?;
+            corqtt_port::threads::spawn("store-read", move || {
+                reader.run(&requests, || to.push(ToWriter::ReadFailed))
+            })
+            .context("cannot start a thread that reads the store")?;
         }
         let counters = Arc::new(PersistentCounters::new(self.counters));
         let counted = counters.clone();
         let (ends, ended) = mpsc::channel();
         let run = move || {
             let _ends = ends;
-            if let Err(error) = self.restore_to_shards(restored, &senders, owner) {
+            // the shards take a closed channel for the end of the restore, so a failure is reported first
+            if let Err(error) = self.restore_to_shards(restored.clone(), &senders, owner) {
                 if let Some(damage) = self.engine.damage() {
-                    restart_after(&damage);
+                    return restart_after(&damage);
                 }
                 let place = self.place;
                 log::error!(store = place; "the store cannot be restored: {error:#}; corqtt store check says what is wrong with it");
-                panic!("the store in {place} cannot be restored: {error:#}");
+                let why = format!("the store in {place} cannot be restored: {error:#}");
+                assert!(corqtt_port::threads::is_embedded(), "{why}");
+                return ending::fail(why);
             }
+            drop(restored);
             for (to, value) in [
                 (&metrics.expired_sessions, self.counts.sessions),
                 (&metrics.expired_messages, self.counts.messages),
@@ -109,10 +118,10 @@ impl Opened {
             self.into_writer(from, answer_senders, metrics, counters, (senders, usage))
                 .run();
         };
-        let thread = std::thread::Builder::new()
-            .name("store".to_owned())
-            .spawn(run)
-            .context("cannot start the store thread")?;
+        let thread =
+            corqtt_port::threads::spawn("store", run).context("cannot start the store thread")?;
+        let stop = to.clone();
+        corqtt_port::threads::at_halt(move || stop.push(ToWriter::Stop));
         Ok(StoreThread {
             to,
             thread,
@@ -120,6 +129,7 @@ impl Opened {
             metrics: shown,
             counters: counted,
             pagers,
+            #[cfg(feature = "full")]
             local,
         })
     }
@@ -250,6 +260,7 @@ pub struct StoreThread {
     metrics: Arc<StoreMetrics>,
     counters: Arc<PersistentCounters>,
     pagers: Pagers,
+    #[cfg(feature = "full")]
     local: Option<Arc<Local>>,
 }
 
@@ -286,6 +297,7 @@ impl StoreThread {
     }
 
     /// What the cluster needs to replicate this store; `None` for Redis.
+    #[cfg(feature = "full")]
     pub fn replication(&self, node: &ExtendedSettings) -> Option<Arc<Replication>> {
         let replication = self.local.clone()?.replication(node);
         if let Some(scrubber) = self.metrics.scrubber() {
@@ -295,12 +307,14 @@ impl StoreThread {
     }
 
     /// Whether the node is stopping, and commits wait for copies of the store that are out of reach.
+    #[cfg(feature = "full")]
     pub fn is_stranded(&self) -> bool {
         let writer = self.local.as_ref().and_then(|local| local.writer());
         writer.is_some_and(|writer| writer.is_stranded())
     }
 
     /// Sends what a relaxed `storage-sync` has acknowledged to the store's copies. Waits for `longest` at most.
+    #[cfg(feature = "full")]
     pub fn flush_to_copies(&self, longest: Duration) {
         if self.local.is_some() {
             let (done, is_done) = mpsc::channel();
@@ -319,7 +333,7 @@ impl StoreThread {
     /// no room for them. All shards must have ended.
     pub fn stop(self) {
         self.to.push(ToWriter::Stop);
-        // a panic in the store thread has already ended the process
+        // a panic in the store thread has ended the broker already
         drop(self.thread.join());
     }
 

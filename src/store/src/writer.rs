@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use corqtt_platform::logging::FatalError;
+use corqtt_platform::ending;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::paging::{QueueUsage, ToPager};
@@ -269,12 +269,12 @@ impl Writer {
                 if stops {
                     return true;
                 }
-                let error = corqtt_platform::restart::begin_anew();
-                log::error!(error:% = error; "cannot restart this process: start it again");
+                ending::restart("another node has adopted its sessions".to_owned());
+                return true;
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more can be made durable: check its disk or server and the logs there, then run corqtt store check before the next start");
-            let why = format!("the store in {} failed: {error}", self.place);
-            std::panic::panic_any(FatalError(why));
+            ending::fail(format!("the store in {} failed: {error}", self.place));
+            return true;
         }
         if let Some(request) = snapshot.filter(|_| !stops) {
             request.answer(self.snapshot());

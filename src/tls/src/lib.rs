@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+#[cfg(feature = "full")]
 use corqtt_cluster::Identity;
 use corqtt_transport::tls::{Terms, max_fragment_size};
 use rustls::client::danger::HandshakeSignatureValid;
@@ -30,7 +31,7 @@ use rustls::{
 pub use self::listener::ListenerCertificates;
 use self::server_trust::ServerTrust;
 pub use self::server_trust::distrust;
-use corqtt_settings::{LinkTlsSettings, TlsSettings, TlsVersion};
+use corqtt_settings::{TlsSettings, TlsVersion};
 
 /// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.
 const SIGNATURE_MAX: Duration = Duration::from_millis(2);
@@ -228,7 +229,8 @@ impl ClientCertVerifier for ShortChainVerifier {
 ///
 /// # Errors
 /// When a file is unreadable or invalid, or does not match the others.
-pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
+#[cfg(feature = "full")]
+pub fn identity(settings: &corqtt_settings::LinkTlsSettings) -> anyhow::Result<Identity> {
     let authorities = roots(&settings.ca_cert)?;
     let (chain, key) = chain_and_key(&settings.node_cert, &settings.node_key)?;
     expiry::record_chain(&settings.node_cert, &chain);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use corqtt_events as events;
 use corqtt_port::mailbox::Sender;
+use corqtt_shards::hooks::HookMonitor;
 use corqtt_shards::tenants::Tenants;
 use corqtt_shards::{Admission, Probe};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,7 @@ pub struct ApiState {
     pub(super) rebalancer: Rebalancer,
     pub(super) drain_timeout: Duration,
     admission: Option<Arc<Admission>>,
+    pub(super) hooks: Option<Arc<HookMonitor>>,
     /// One of these is held while a tenant is changed.
     pub(super) changing_tenant: [Mutex<()>; 32],
 }
@@ -62,6 +64,7 @@ impl ApiState {
             events,
             drain_timeout: Duration::ZERO,
             admission: None,
+            hooks: None,
             changing_tenant: Default::default(),
         }
     }
@@ -75,6 +78,12 @@ impl ApiState {
     #[must_use]
     pub fn with_tenants(mut self, admission: Arc<Admission>) -> Self {
         self.admission = Some(admission);
+        self
+    }
+
+    #[must_use]
+    pub fn with_hooks(mut self, hooks: Option<Arc<HookMonitor>>) -> Self {
+        self.hooks = hooks;
         self
     }
 

@@ -89,7 +89,7 @@ impl Policy {
     fn scheme(&self) -> Result<Scheme, EditError> {
         match self.file.source.logins() {
             Logins::Stored(accounts) => Ok(accounts.scheme().clone()),
-            Logins::Service(_) | Logins::Token(_) => Err(unsupported()),
+            Logins::Service(_) | Logins::Token(_) | Logins::Hook(_) => Err(unsupported()),
         }
     }
 
@@ -131,6 +131,11 @@ impl Policy {
         let mut client = Cow::Borrowed(client);
         match self.file.source.logins() {
             _ if is_anonymous => {}
+            Logins::Hook(_) => {
+                return Err(EditError::Unsupported(
+                    "a client's rules come from the hook authenticate".to_owned(),
+                ));
+            }
             Logins::Token(_) => {
                 return Err(EditError::Unsupported(
                     "a client's rules are in its token".to_owned(),

@@ -77,6 +77,7 @@ impl Policy {
                 )
             }
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
+            Logins::Hook(_) => return Err(Refusal::login("unknown user")),
         };
         Ok(Verdict::Grant(grant))
     }
@@ -101,7 +102,7 @@ impl Policy {
                     .account(accounts, &client.client_id, Purpose::Login);
                 Ok(account.await?.value == Account::Unknown)
             }
-            (None, Logins::Service(_) | Logins::Token(_)) => Ok(true),
+            (None, Logins::Service(_) | Logins::Token(_) | Logins::Hook(_)) => Ok(true),
         }
     }
 

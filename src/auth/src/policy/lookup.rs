@@ -20,6 +20,7 @@ impl Policy {
             Logins::Stored(_) => false,
             Logins::Service(service) => service.has_tenants(),
             Logins::Token(jwt) => jwt.has_tenants(),
+            Logins::Hook(_) => true,
         }
     }
 
@@ -59,6 +60,7 @@ impl Policy {
         }
         match self.file.source.logins() {
             Logins::Service(_) => Ok(true),
+            Logins::Hook(_) => Ok(false),
             Logins::Token(_) => Ok(password.is_some_and(Jwt::is_token)),
             Logins::Stored(accounts) => {
                 let named = user.map(|user| with_user(client, user));

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use corqtt_cluster::Proposer;
 use corqtt_codec::namespace;
 use corqtt_port::auth::{Grant, Identity, LoginKey, Owner, Permissions, Proof, Verdict};
 use corqtt_settings::CertificateUser;
@@ -41,10 +40,11 @@ impl Policy {
     }
 
     /// The owner's login key, and whether the owner needs an account. A certificate and the list admit users who have none.
+    /// `absent_user` gives the key of a session on another node, unless its client is connected.
     pub(crate) fn key_of_owner(
         &self,
         owner: &Identity,
-        cluster: Option<&Proposer>,
+        absent_user: impl FnOnce() -> Option<Arc<str>>,
     ) -> Option<(Arc<str>, bool)> {
         if let Some(login) = owner.login {
             let known = Owner {
@@ -57,14 +57,13 @@ impl Policy {
             ));
         }
         // Of a session on another node only the key is known. If it is still connected, its renewal ends it without its will.
-        let (row, _) = cluster?.client(&owner.client_id);
-        let key = row.filter(|row| row.connected.is_none())?.user?;
+        let key = absent_user()?;
         let (client_id, name) = (
             namespace::split_id(&owner.client_id).1,
             namespace::split_user(Some(&key)).1,
         );
         let needs_account = self.common.certificate_user == CertificateUser::Off
             && !self.list.may_admit(client_id, name.unwrap_or_default());
-        Some((key.as_str().into(), needs_account))
+        Some((key, needs_account))
     }
 }

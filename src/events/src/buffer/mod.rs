@@ -91,10 +91,9 @@ impl Buffer {
             thread.run(&inbox);
             drop(ending);
         };
-        let [of_buffer, of_sinks] =
-            names.map(|name| std::thread::Builder::new().name(name.to_owned()));
-        of_sinks.spawn(send).with_context(no_thread)?;
-        of_buffer.spawn(keep).with_context(no_thread)?;
+        let [of_buffer, of_sinks] = names;
+        corqtt_port::threads::spawn(of_sinks, send).with_context(no_thread)?;
+        corqtt_port::threads::spawn(of_buffer, keep).with_context(no_thread)?;
         Ok(Self {
             owner,
             writer: Writer { inputs, metrics },

@@ -12,9 +12,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use corqtt_cluster::LedgerRow;
+
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
+use super::LedgerRow;
 use crate::buffer::{DatabaseFile, Schema, insert_encoded};
 use crate::checkpoints::RowId;
 

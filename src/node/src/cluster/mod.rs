@@ -33,14 +33,13 @@ use corqtt_port::replica::{Difference, ReplicaState};
 use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use self::roster::RosterFile;
+use corqtt_platform::ending;
 use corqtt_platform::polled;
 use corqtt_platform::random;
-use corqtt_platform::restart;
 use corqtt_settings::reload::Outcome;
 use corqtt_settings::{ClusterSettings, LinkTlsSettings, RaftBootstrap};
 use corqtt_tls as tls;
@@ -172,7 +171,7 @@ impl Mailboxes for Inboxes {
 impl Cluster {
     /// Starts the cluster thread. `ready` gets one message when clients may connect: the node is a member, has announced its
     /// rows, holds a lease and has waited for its peers' retained messages, or it is cut off and has `minority-start`. If
-    /// the node can never become ready, `ready` is dropped and the process gets SIGTERM.
+    /// the node can never become ready, `ready` is dropped and the broker drains.
     ///
     /// # Errors
     /// When something that the cluster needs cannot be used, such as an address, the Raft directory, the secret, a
@@ -420,16 +419,14 @@ fn rejoining(mut ear: impl FnMut(CoreEvent)) -> impl FnMut(CoreEvent) {
             log::info!(
                 "this node restarts to join as a new member: it was removed and the roster lists it, or its raft directory is damaged"
             );
-            let error = restart::begin_anew();
-            log::error!(error:% = error; "this process cannot restart: start it again");
+            ending::restart("it has to join its cluster as a new member".to_owned());
         }
         event => ear(event),
     }
 }
 
 fn stop_broker() {
-    // the main thread handles this like any other SIGTERM
-    if let Err(error) = kill(Pid::this(), Signal::SIGTERM) {
+    if let Err(error) = ending::drain() {
         panic!("the broker cannot stop itself: {error}");
     }
 }

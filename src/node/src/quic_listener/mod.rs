@@ -66,10 +66,10 @@ impl QuicListeners {
                 .with_context(|| format!("listener {}", listener.id))?;
             tasks.push(runtime.spawn(endpoint.serve(stopped.clone())));
         }
-        let thread = std::thread::Builder::new()
-            .name("quic".to_owned())
-            .spawn(move || drop(runtime.block_on(futures_util::future::join_all(tasks))))
-            .context("no thread for the QUIC listeners")?;
+        let thread = corqtt_port::threads::spawn("quic", move || {
+            drop(runtime.block_on(futures_util::future::join_all(tasks)))
+        })
+        .context("no thread for the QUIC listeners")?;
         Ok(Some(Self {
             stop,
             thread: Some(thread),

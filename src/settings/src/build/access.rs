@@ -26,7 +26,9 @@ impl Builder<'_> {
         let checks =
             |listener: &&ListenerSettings| listener.auth.unwrap_or(auth.way) != AuthWay::Anonymous;
         let checking: Vec<_> = listeners.iter().filter(checks).collect();
-        let of_logins = if checking.is_empty() {
+        let of_logins = if listeners.is_empty() {
+            [None, None]
+        } else if checking.is_empty() {
             [self.authentication_off(auth), None]
         } else {
             [
@@ -62,7 +64,12 @@ impl Builder<'_> {
             .items("auth.sources")
             .iter()
             .map(|(origin, _)| origin);
-        let idle: Vec<_> = idle.chain(listed).map(ToString::to_string).collect();
+        let mut idle: Vec<_> = idle.chain(listed).map(ToString::to_string).collect();
+        idle.extend(
+            self.program
+                .has_login_hook
+                .then(|| "the hook authenticate".to_owned()),
+        );
         let (cause, step) = match self.values.named("auth.way") {
             None => (
                 "--auth-way (auth.way) is not set".to_owned(),

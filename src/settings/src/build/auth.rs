@@ -10,7 +10,7 @@ impl Builder<'_> {
         let values = self.values;
         let has_list = !values.items("auth.sources").is_empty();
         let way = match values.named("auth.way") {
-            None if has_list => AuthWay::Username,
+            None if has_list || self.program.has_login_hook => AuthWay::Username,
             _ => AuthWay::nth(values.choice("auth.way").unwrap_or_default()),
         };
         let source = AuthSource::nth(values.choice("auth.datasource").unwrap_or_default());
@@ -18,6 +18,7 @@ impl Builder<'_> {
         if let Some(named) = values.named("auth.way")
             && way != AuthWay::Anonymous
             && !has_list
+            && !self.program.has_login_hook
         {
             if source == AuthSource::Free {
                 self.problems.push(named.origin.problem(
@@ -30,6 +31,17 @@ impl Builder<'_> {
                     ),
                 );
             }
+        }
+        if let Some(named) = values.named("auth.datasource")
+            && self.program.has_login_hook
+            && source != AuthSource::Free
+            && source_file.is_none()
+        {
+            self.problems.push(
+                named
+                    .origin
+                    .problem("needs its file; name it with --auth-path"),
+            );
         }
         AuthSettings {
             way,

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+#[cfg(feature = "full")]
 use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
 
 use super::{Builder, seconds, to};
@@ -112,7 +113,9 @@ impl Builder<'_> {
             }
         };
         let tags = values.map("cluster.tags");
+        #[cfg(feature = "full")]
         let tags_bytes = tags_bytes(&tags);
+        #[cfg(feature = "full")]
         if tags_bytes > TAGS_BYTES_MAX {
             refuse(
                 "cluster.tags",

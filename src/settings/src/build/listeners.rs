@@ -73,7 +73,7 @@ impl Builder<'_> {
         if let Some(path) = values.path("--unix") {
             found.push(plain(ListenerSocket::Unix(path), true));
         }
-        if found.is_empty() {
+        if found.is_empty() && !self.program.is_embedded {
             self.problems.push(Problem::new(
                 "no listener for clients is on; name one with --tcp=:1883",
                 false,
@@ -270,6 +270,7 @@ impl Builder<'_> {
         let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
         if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
             && (auth.source == AuthSource::Free || auth.source_file.is_none())
+            && !self.program.has_login_hook
         {
             self.problems.push(
                 origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),

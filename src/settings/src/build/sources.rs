@@ -6,7 +6,7 @@ use corqtt_codec::namespace::{NAME_RULE, is_name};
 use super::Builder;
 use crate::choices::{AuthSource, AuthWay, CertificateTenant};
 use crate::layers::Values;
-use crate::sources::{EVERY_TENANT, SOURCES_MAX, SourceSettings};
+use crate::sources::{EVERY_TENANT, HOOK_SOURCE, SOURCES_MAX, SourceSettings};
 use crate::value::Value;
 use crate::{AuthSettings, ListenerSettings};
 
@@ -19,6 +19,7 @@ impl Builder<'_> {
         let choice = self.values.choice("auth.certificate-tenant");
         all.certificate_tenant = CertificateTenant::nth(choice.unwrap_or_default());
         let mut sources: Vec<(String, AuthSettings)> = Vec::new();
+        let has_hook = self.program.has_login_hook;
         for (origin, values) in self.values.items("auth.sources") {
             let source = AuthSource::nth(
                 values
@@ -35,9 +36,11 @@ impl Builder<'_> {
                 "cannot be combined with auth.datasource or auth.conf-path; list that source here with name: default, which keeps its sessions"
             } else if !is_name(&name) {
                 NAME_RULE
-            } else if sources.iter().any(|(other, _)| *other == name) {
+            } else if sources.iter().any(|(other, _)| *other == name)
+                || has_hook && name == HOOK_SOURCE
+            {
                 "each source needs a name of its own"
-            } else if sources.len() == SOURCES_MAX {
+            } else if sources.len() + usize::from(has_hook) == SOURCES_MAX {
                 "at most 16 sources are possible"
             } else {
                 sources.push((
@@ -63,6 +66,16 @@ impl Builder<'_> {
                 .unwrap_or(0);
             *auth = sources[all.primary].1.clone();
             all.sources = sources;
+        }
+        if has_hook {
+            let hook = AuthSettings {
+                source: AuthSource::Free,
+                source_file: None,
+                ..auth.clone()
+            };
+            all.sources.retain(|(_, of)| of.source != AuthSource::Free);
+            all.primary += usize::from(!all.sources.is_empty());
+            all.sources.insert(0, (HOOK_SOURCE.to_owned(), hook));
         }
         all
     }

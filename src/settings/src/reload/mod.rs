@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::command_line::Args;
 use crate::reloaded::{Effect, after_reload};
-use crate::{ExtendedSettings, Secret, Settings};
+use crate::{ExtendedSettings, Program, Secret, Settings};
 
 /// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,25 +69,27 @@ impl Outcome {
 /// Most settings are read only at start. Returns an outcome that says so if they have changed or become invalid.
 #[must_use]
 pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
-    outcomes(args, in_force, false, |_| Vec::new()).pop()
+    outcomes(&Program::default(), args, in_force, false, |_| Vec::new()).pop()
 }
 
 /// As [`settings`], and passes valid settings to `apply`, which takes over those that can change at run time.
 pub fn settings_with(
+    program: &Program,
     args: &Args,
     in_force: &Settings,
     apply: impl FnOnce(&ExtendedSettings) -> Vec<Outcome>,
 ) -> Vec<Outcome> {
-    outcomes(args, in_force, true, apply)
+    outcomes(program, args, in_force, true, apply)
 }
 
 fn outcomes(
+    program: &Program,
     args: &Args,
     in_force: &Settings,
     is_applied: bool,
     apply: impl FnOnce(&ExtendedSettings) -> Vec<Outcome>,
 ) -> Vec<Outcome> {
-    match ExtendedSettings::load(args, std::env::vars_os()) {
+    match ExtendedSettings::load_for(program, args, std::env::vars_os()) {
         Ok(now) => {
             let mut outcomes = apply(&now);
             outcomes.extend(changed(in_force, &now, is_applied).map(|changed| {

@@ -16,10 +16,8 @@ pub use record::{Finding, Pass};
 pub(crate) use scrubber::Embedded;
 pub use scrubber::{ScrubStatus, Scrubber};
 
-/// Restarts the process, whose start replaces what is damaged.
-pub(crate) fn restart_after(damage: &str) -> ! {
+/// Restarts the process, whose start replaces what is damaged. Returns only in an embedded broker.
+pub(crate) fn restart_after(damage: &str) {
     log::error!(damage = damage; "stored data is damaged: this process begins anew to repair or replace it");
-    let error = corqtt_platform::restart::begin_anew();
-    let why = format!("cannot restart this process: {error}; start it again");
-    std::panic::panic_any(corqtt_platform::logging::FatalError(why))
+    corqtt_platform::ending::restart(format!("stored data is damaged: {damage}"));
 }

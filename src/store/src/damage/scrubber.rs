@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 
+#[cfg(feature = "full")]
 use corqtt_cluster::{Replication, verify_raft_directory};
 use corqtt_port::integrity::{DamageFlag, Scan, damaged};
 use corqtt_port::kernel::wall_ms;
+use corqtt_port::threads;
 use corqtt_settings::StorageWay;
 
 use super::record::{Finding, Pass, Record};
@@ -61,6 +63,7 @@ pub(crate) struct Embedded {
 struct Shared {
     own: Embedded,
     /// The node's replicas and its Raft directory, if it is in a cluster.
+    #[cfg(feature = "full")]
     cluster: OnceLock<(Weak<Replication>, PathBuf)>,
     is_running: AtomicBool,
     read_bytes: Arc<AtomicU64>,
@@ -71,15 +74,17 @@ impl Scrubber {
         let (requests, requested) = mpsc::sync_channel(1);
         let shared = Arc::new(Shared {
             own,
+            #[cfg(feature = "full")]
             cluster: OnceLock::new(),
             is_running: AtomicBool::new(false),
             read_bytes: Arc::default(),
         });
-        let (thread, of_thread) = (std::thread::Builder::new(), shared.clone());
-        (thread.name("scrubber".to_owned())).spawn(move || of_thread.run(&requested))?;
+        let of_thread = shared.clone();
+        threads::spawn("scrubber", move || of_thread.run(&requested))?;
         Ok(Self { requests, shared })
     }
 
+    #[cfg(feature = "full")]
     pub(crate) fn add_cluster(&self, replication: &Arc<Replication>, raft_directory: &Path) {
         let cluster = || (Arc::downgrade(replication), raft_directory.to_owned());
         self.shared.cluster.get_or_init(cluster);
@@ -93,6 +98,7 @@ impl Scrubber {
     }
 
     #[must_use]
+    #[cfg(feature = "full")]
     pub fn status(&self) -> ScrubStatus {
         let (shared, contents) = (&self.shared, self.shared.own.record.contents());
         let replication = shared.cluster.get().and_then(|of| of.0.upgrade());
@@ -122,7 +128,9 @@ impl Shared {
             self.is_running.store(true, Ordering::Relaxed);
             let (began, before) = (Instant::now(), self.read_bytes.load(Ordering::Relaxed));
             let mut scan = Scan::throttled(BYTES_PER_SECOND, self.read_bytes.clone());
-            let passed = politely(|| self.pass(&mut scan)).and_then(|()| self.verify_raft());
+            let passed = politely(|| self.pass(&mut scan));
+            #[cfg(feature = "full")]
+            let passed = passed.and_then(|()| self.verify_raft());
             pause = match passed {
                 Ok(()) => {
                     self.own.record.passed(Pass {
@@ -144,9 +152,13 @@ impl Shared {
     }
 
     fn pass(&self, scan: &mut Scan) -> io::Result<()> {
-        let cluster = self.cluster.get();
-        let replication = cluster.and_then(|of| of.0.upgrade());
-        self.own.verify(replication.as_deref(), scan)?;
+        #[cfg(feature = "full")]
+        self.own.verify(
+            self.cluster.get().and_then(|of| of.0.upgrade()).as_deref(),
+            scan,
+        )?;
+        #[cfg(not(feature = "full"))]
+        self.own.verify_store(false, scan)?;
         // the owners of the Raft log, the buffers and the ledger act on what their verifiers find
         for file in corqtt_redb::open_files() {
             if !file.path().ends_with(redb::FILE) && file.damage().is_none() {
@@ -159,10 +171,12 @@ impl Shared {
         Ok(())
     }
 
+    #[cfg(feature = "full")]
     fn verify_raft(&self) -> io::Result<()> {
         match (self.cluster.get()).map_or(Ok(()), |(_, raft)| verify_raft_directory(raft)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                restart_after(&error.to_string())
+                restart_after(&error.to_string());
+                Err(error)
             }
             verified => verified,
         }
@@ -183,19 +197,23 @@ fn politely(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
 
 impl Embedded {
     /// Reads the store, and the logs and copies of its node.
+    #[cfg(feature = "full")]
     pub(crate) fn verify(
         &self,
         replication: Option<&Replication>,
         scan: &mut Scan,
     ) -> io::Result<()> {
+        self.verify_store(replication.is_some_and(Replication::is_replicated), scan)?;
+        replication.map_or(Ok(()), |of| of.verify(scan))
+    }
+
+    fn verify_store(&self, has_copies: bool, scan: &mut Scan) -> io::Result<()> {
         let verified = match crate::exists(self.way, &self.path) {
             true => verify_engine(self.way, &self.path, scan),
             false => Err(damaged(&self.path, aside::DELETED)),
         };
         match self.flag.note(verified)? {
-            Some(error) if replication.is_some_and(Replication::is_replicated) => {
-                self.flag.note(Err(error))?
-            }
+            Some(error) if has_copies => self.flag.note(Err(error))?,
             Some(error) => {
                 // a repair would cost more than these messages
                 let outcome =
@@ -204,6 +222,6 @@ impl Embedded {
             }
             None => {}
         }
-        replication.map_or(Ok(()), |of| of.verify(scan))
+        Ok(())
     }
 }

@@ -182,8 +182,7 @@ impl Reclaimer {
             });
             (begun.elapsed(), compacted.unwrap_or(false).then_some(table))
         };
-        let thread = std::thread::Builder::new().name("store-tidy".to_owned());
-        match thread.spawn(run) {
+        match corqtt_port::threads::spawn("store-tidy", run) {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
                 log::warn!(error:% = error; "cannot start the thread that compacts the store");

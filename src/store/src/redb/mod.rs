@@ -187,13 +187,13 @@ fn read_ahead(path: &Path) {
         }
         Ok(())
     };
-    let thread = std::thread::Builder::new().name("store-ahead".to_owned());
+
     let run = move || {
         if let Err(error) = run() {
             log::debug!(error:% = error; "cannot read the store's file ahead");
         }
     };
-    if let Err(error) = thread.spawn(run) {
+    if let Err(error) = corqtt_port::threads::spawn("store-ahead", run) {
         log::debug!(error:% = error; "cannot read the store's file ahead");
     }
 }

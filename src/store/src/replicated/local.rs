@@ -11,8 +11,10 @@ use corqtt_cluster::{
 };
 use corqtt_port::mailbox::Sender;
 use corqtt_port::simulation;
+use corqtt_port::threads::Group;
 use corqtt_settings::{ExtendedSettings, StorageWay};
 
+use super::DIRECTORY;
 use super::applier::{Applier, Source};
 use super::follower;
 use super::logged::{Logged, Order, User};
@@ -20,9 +22,6 @@ use crate::damage::{Record, aside};
 use crate::engine::Result;
 use crate::writer::ToWriter;
 use crate::{Location, create};
-
-/// The directory below `storage-path` that has the replicas.
-pub(crate) const DIRECTORY: &str = "replicas";
 
 pub(crate) struct Local {
     way: StorageWay,
@@ -36,6 +35,7 @@ pub(crate) struct Local {
     writer: Mutex<Option<LogWriter>>,
     orders: mpsc::Sender<Order>,
     store_thread: OnceLock<Sender<ToWriter>>,
+    group: Option<Group>,
 }
 
 impl fmt::Debug for Local {
@@ -66,6 +66,7 @@ impl Local {
             writer: Mutex::new(writer.clone()),
             orders,
             store_thread: OnceLock::new(),
+            group: Group::current(),
         };
         Ok((local, Logged::new(applier, writer, User::Owner(ordered))))
     }
@@ -153,8 +154,8 @@ impl LocalStores for Local {
 
     fn restart(&self) {
         log::warn!("this node has its store back from its adopter: this process begins anew");
-        let error = corqtt_platform::restart::begin_anew();
-        let why = format!("cannot restart this process: {error}; start it again");
-        std::panic::panic_any(corqtt_platform::logging::FatalError(why));
+        // this runs on a thread of a runtime's pool, which is in no group
+        self.group.iter().for_each(Group::enter);
+        corqtt_platform::ending::restart("it has its store back from its adopter".to_owned());
     }
 }

@@ -12,10 +12,11 @@ use corqtt_port::integrity::DamageFlag;
 use corqtt_port::simulation::reached;
 use corqtt_settings::StorageWay;
 
+use super::DIRECTORY;
 use super::applier::Applier;
 use super::follower::DETACHED;
 use super::format;
-use super::local::{DIRECTORY, Local};
+use super::local::Local;
 use crate::damage::{Record, aside};
 use crate::engine::{Engine, EngineError, Table, read_all};
 use crate::index::STAMP;
@@ -27,11 +28,6 @@ use crate::{
 
 /// Where a replaced engine lies until it is deleted.
 const STALE: &str = "STALE";
-
-/// Whether the engine in `path` may have relied on a log instead of syncing each commit.
-pub(crate) fn has_logs(path: &Path) -> bool {
-    files().exists(&path.join(DIRECTORY))
-}
 
 /// Why a log is of no use to its engine.
 #[derive(Debug)]

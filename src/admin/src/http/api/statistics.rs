@@ -90,6 +90,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     let replication = sources.cluster.as_ref().and_then(Proposer::replication);
     text.extend(replication.map(|of| metrics::of_stores(&of.local_status())));
     text.extend(sources.api.tenants().map(metrics::tenants::text));
+    text.extend(sources.api.hooks.as_deref().map(metrics::hooks::text));
     text.push_str(&metrics::mqtt_bridges::text(
         &sources.bridge_reports().await,
     ));

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's links, drain state and membership in its cluster.
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -55,7 +53,7 @@ pub(super) fn leave(sources: &Sources) -> Result<bool, Failure> {
         }
         log::warn!("an operator has ordered this node to leave the cluster");
         proposer.order_leave();
-        let stopped = kill(Pid::this(), Signal::SIGTERM);
+        let stopped = corqtt_platform::ending::drain();
         stopped.map_err(|error| Failure::unavailable("the node cannot stop", error.to_string()))?;
     }
     Ok(true)

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Hands an operator's message to this node's shards.
 
+use axum::http::StatusCode;
 use corqtt_port::inspect::{Refusal, Request, Response};
+use corqtt_shards::Probe;
+use corqtt_shards::hooks::Refusal as Refused;
 
 use super::topics::check_name;
 use crate::http::error::Failure;
@@ -17,6 +20,26 @@ pub(crate) fn check_topic(topic: &str) -> Result<(), Failure> {
 
 /// Waits until the shard that owns the topic has made a message durable.
 pub(crate) async fn submit(sources: &Sources, request: &Request) -> Result<(), Failure> {
+    let screened;
+    let request = match request {
+        Request::Publish(message) if sources.api.hooks.is_some() => {
+            let answer = sources
+                .api
+                .probes
+                .ask(0, |to| Probe::Screen(message.clone(), to))
+                .await?;
+            let refused = |why: Refused| {
+                Failure::new(
+                    StatusCode::FORBIDDEN,
+                    "a hook has refused the message",
+                    why.to_string(),
+                )
+            };
+            screened = Request::Publish(answer.map_err(refused)?);
+            &screened
+        }
+        other => other,
+    };
     let responses = sources.queries.requests().inspect_each(request).await?;
     sources.api.scans.clear();
     responses.iter().try_for_each(check_refusal)

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logins that a program's `authenticate` hook decides.
+
+use corqtt_codec::namespace;
+use corqtt_port::auth::{Action, Grant, LoginKey, Proof, Question, Verdict};
+use corqtt_topics::acl::{Matching, Rules};
+
+use super::{Policy, in_tenant, with_user};
+use crate::certificate;
+use crate::login_hook::{Authentication, Login};
+use crate::refusal::Refusal;
+use crate::source::Logins;
+
+impl Policy {
+    pub(crate) fn is_hook(&self) -> bool {
+        matches!(self.file.source.logins(), Logins::Hook(_))
+    }
+
+    /// `None`: this source is no hook, the hook does not know the client, or the login takes several steps.
+    pub(crate) async fn admit_by_hook(
+        &self,
+        question: &Question,
+    ) -> Result<Option<Verdict>, Refusal> {
+        let (
+            Logins::Hook(hook),
+            Action::Connect {
+                password,
+                method: None,
+                ..
+            },
+        ) = (self.file.source.logins(), &question.wish)
+        else {
+            return Ok(None);
+        };
+        let der = question.identity.certificate.as_deref();
+        let user = der
+            .map(|der| certificate::user(der, self.common.certificate_user))
+            .transpose()?
+            .flatten();
+        let named = user.clone().map(|user| with_user(&question.identity, user));
+        let client = named.as_ref().unwrap_or(&question.identity);
+        // the list bars a client here too, but only the hook knows its rules and its tenant
+        self.is_whitelisted(client, Refusal::login)?;
+        let login = Login {
+            client_id: client.client_id.to_string(),
+            username: client.username.as_deref().map(Into::into),
+            password: password.as_deref().map(Into::into),
+            address: client.remote.parse().ok(),
+            certificate: der.map(Into::into),
+        };
+        let granted = match self.directory.watch(hook.ask(login)).await? {
+            Authentication::Allow(granted) => granted,
+            Authentication::Unknown => return Ok(None),
+            _ => return Err(Refusal::login("the hook authenticate has denied it")),
+        };
+        if granted
+            .tenant
+            .as_deref()
+            .is_some_and(|name| !namespace::is_name(name))
+        {
+            return Err(Refusal::revoked(
+                "the tenant from the hook authenticate is no valid name",
+            ));
+        }
+        let rules = std::sync::Arc::new(Rules::new(granted.rules, Matching::Longest));
+        let rules = self.common.rules.borrow_mut().intern(rules);
+        let grant = Grant {
+            key: if user.is_some() {
+                LoginKey::Username
+            } else {
+                self.login_key(client)
+            },
+            username: user,
+            proof: Proof::Token,
+            lease: self.token_permissions(client, rules),
+            expires_in: None,
+            data: Box::default(),
+        };
+        Ok(Some(Verdict::Grant(in_tenant(
+            Box::new(grant),
+            granted.tenant.as_deref(),
+        ))))
+    }
+}

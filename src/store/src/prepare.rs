@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What an open store does before its thread serves: gives the shards their settings, sizes the queues, and restores.
+
+use std::time::Instant;
+
+#[cfg(feature = "full")]
+use corqtt_cluster::DEFAULT_REPLICAS;
+use corqtt_port::store::Op;
+use corqtt_settings::{Limit, StoredQueueLimits};
+
+use super::Opened;
+use super::reserve::{HEADROOM_BYTES, Reserve};
+use super::restore::{IdleStore, OpSink, RestoreCounts};
+use super::restore_queues::QueueRestore;
+
+impl Opened {
+    /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
+    /// node is in a cluster.
+    pub const fn serve(&mut self, config: &mut corqtt_shards::Config) {
+        config.hash_seed = self.hash_seed;
+        config.start = self.start;
+        config.calendar = self.calendar;
+        self.is_of_cluster = config.nodes > 0;
+        self.shards = config.shards;
+    }
+
+    /// Sets the limits of the sessions' queues. `replicas` is `cluster.replicas`, if it is set.
+    pub fn limit_queues(&mut self, limits: StoredQueueLimits, replicas: Option<u8>) {
+        #[cfg(not(feature = "full"))]
+        let stores = 1_u8;
+        // the cluster's own value is not known yet: only a store that has run without copies is likely to stay so
+        #[cfg(feature = "full")]
+        let stores = self.local.as_ref().map_or(1, |local| {
+            let is_single = !local.was_replicated() && self.start > 0;
+            replicas.unwrap_or(if is_single { 1 } else { DEFAULT_REPLICAS })
+        });
+        // the node holds the commits of all those stores in memory, and their queues on its disk
+        self.limits.unwritten_bytes_max = self
+            .limits
+            .unwritten_bytes_max
+            .min(self.limits.memory_bytes / 2 / usize::from(stores));
+        let size = |limit: Option<u64>| limit.map_or(0, |of| usize::try_from(of).unwrap_or(0));
+        self.limits.messages_max = size(limits.messages);
+        self.limits.bytes_max = size(limits.bytes);
+        let derived = match &self.reserve {
+            Some(reserve) => reserve.free_bytes().map_or(0, |free| {
+                (free / u64::from(stores) + self.engine.bytes()) / 2
+            }),
+            None => self.memory_max,
+        };
+        self.limits.queued_bytes_max = match limits.node_bytes {
+            Limit::Max(bytes) => bytes,
+            // a default never trims what is queued already
+            Limit::Derived if derived > 0 => derived.max(self.index.queues.bytes()),
+            Limit::Derived | Limit::None => 0,
+        };
+    }
+
+    /// The time of the newest stamp that any retained message in this store has had (ns).
+    #[must_use]
+    pub const fn newest_stamp(&self) -> u64 {
+        self.index.newest_stamp
+    }
+
+    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else
+    /// but the long queues.
+    /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
+    ///
+    /// # Errors
+    /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
+    pub(crate) fn restore(
+        &mut self,
+        now_ms: u64,
+        each: OpSink<'_>,
+        retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        let mut counts = RestoreCounts::default();
+        if self.is_of_cluster {
+            self.index.keep_tombstones(&*self.engine)?;
+        }
+        let mut idle = IdleStore {
+            engine: &mut *self.engine,
+            index: &mut self.index,
+        };
+        let shards = self.is_of_cluster.then_some(self.shards);
+        let wills = idle.replay_intents_but_wills(self.hash_seed, shards, &mut counts)?;
+        let (mut sessions, mut retained) = (0_u64, 0_u64);
+        let mut each = |op| {
+            sessions += u64::from(matches!(op, Op::Session { .. }));
+            each(op)
+        };
+        let mut retain = |op| {
+            let is_value =
+                matches!(&op, Op::Retained { message, .. } if !message.payload.is_empty());
+            retained += u64::from(is_value);
+            retain(op)
+        };
+        let mut queues = QueueRestore::new(&self.place, &self.limits, now_ms);
+        let restore_sessions = |idle: &mut IdleStore<'_>| {
+            idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
+            idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
+            idle.stream_rest(&mut each)?;
+            wills.into_iter().try_for_each(|will| {
+                each(Op::Owed {
+                    publisher: None,
+                    owed: Box::new(will),
+                })
+            })
+        };
+        counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
+        self.left = queues.left;
+        let messages = self.index.queues.messages;
+        if self
+            .reserve
+            .as_ref()
+            .is_some_and(|reserve| !reserve.allocate(HEADROOM_BYTES))
+        {
+            Reserve::warn_of_none(&self.place);
+        }
+        let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");
+        self.counts = counts;
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Refuses the settings that need the feature `full`.
+
+use corqtt_settings::{AuthSource, ExtendedSettings, StorageWay};
+
+pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
+    let has_source = |kinds: &[AuthSource]| {
+        settings
+            .sources
+            .sources
+            .iter()
+            .any(|(_, of)| kinds.contains(&of.source))
+    };
+    let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
+    let parts = [
+        (settings.cluster.is_some(), "the cluster (cluster.*)"),
+        (settings.bridge.is_some(), "Kafka (bridge-way)"),
+        (
+            settings.storage.way == StorageWay::Redis,
+            "Redis (storage-way)",
+        ),
+        (has_source(&[AuthSource::Redis]), "Redis (auth.datasource)"),
+        (
+            has_source(&[AuthSource::Mysql, AuthSource::Postgresql]),
+            "SQL (auth.datasource)",
+        ),
+        (
+            settings.http.as_ref().is_some_and(|http| http.is_named),
+            "HTTP (mqtt.http)",
+        ),
+        (
+            settings.dashboard.is_some() && is_named("dashboard-enable"),
+            "the dashboard (dashboard-enable)",
+        ),
+        (
+            !settings.sources.tenants.is_empty(),
+            "tenants (mqtt.listeners[].tenant)",
+        ),
+    ];
+    let missing = Vec::from_iter(
+        parts
+            .iter()
+            .filter(|(is_asked, _)| *is_asked)
+            .map(|(_, part)| *part),
+    );
+    anyhow::ensure!(
+        missing.is_empty(),
+        "this build leaves out {}; turn on corqtt's feature full, or remove that from the settings",
+        missing.join(" and ")
+    );
+    Ok(())
+}

@@ -1,0 +1,249 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The phases of a start that need the feature `full`: the cluster, and the admin thread with HTTP and `$SYS`.
+
+use std::sync::{Arc, mpsc};
+
+use anyhow::Context;
+use corqtt_admin::http::{ApiState, ListenerInfo, Maxima};
+use corqtt_admin::shard_queries::Phase;
+use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
+use corqtt_auth::Authority;
+use corqtt_bridges::MqttBridges;
+use corqtt_cluster::{forget_if_removed, set_raft_files_aside, verify_raft_directory};
+use corqtt_events::Events;
+use corqtt_events::kafka::KafkaSink;
+use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
+use corqtt_node::{distinct, owner, spare_cpu};
+use corqtt_platform::logging::LogHandle;
+use corqtt_platform::notify::Notifier;
+use corqtt_settings::{ExtendedSettings, StorageWay};
+use corqtt_shards::hooks::HookMonitor;
+use corqtt_shards::{Admission, Config};
+use corqtt_store::{self as store, StoreThread};
+
+use super::inboxes::open_to_clients;
+use super::node::{Node, ToCluster};
+
+pub(super) fn bind_http(
+    settings: &ExtendedSettings,
+    config: &Config,
+) -> anyhow::Result<Option<Http>> {
+    let http = settings
+        .http
+        .as_ref()
+        .map(|http| Http::bind(http, settings, &config.listeners))
+        .transpose()?;
+    distinct(&config.listeners, http.iter().flat_map(Http::addresses))?;
+    Ok(http)
+}
+
+/// Answers health checks while the store loads. Without a store the start is fast.
+pub(super) fn serve_during_start(
+    settings: &ExtendedSettings,
+    http: Option<&Http>,
+) -> anyhow::Result<Option<StartupServer>> {
+    let http = http.filter(|_| settings.storage.way != StorageWay::Memory);
+    http.map(Http::serve_during_start)
+        .transpose()
+        .context("cannot start the thread that answers health checks during the start")
+}
+
+/// Clears the data of a node that was removed, and sets a damaged Raft directory aside.
+pub(super) fn prepare_raft(settings: &ExtendedSettings) -> anyhow::Result<()> {
+    forget_if_removed(&settings.raft_dir, || {
+        let sessions = store::clear(&settings.base)?;
+        log::warn!(sessions = sessions; "emptied the store of this node, which its cluster had removed");
+        anyhow::Ok(())
+    })
+    .context("the data of this removed node cannot be deleted")?;
+    settings.cluster.as_ref().map_or(Ok(()), |cluster| {
+        replace_damaged_raft(settings, cluster.replace_dead)
+    })
+}
+
+/// Lets a node whose Raft directory is damaged begin as a new member, if it `may_replace` its former self.
+fn replace_damaged_raft(settings: &ExtendedSettings, may_replace: bool) -> anyhow::Result<()> {
+    // the cluster's start reports any other error
+    let verified = verify_raft_directory(&settings.raft_dir).err();
+    let Some(damage) = verified.filter(|of| of.kind() == std::io::ErrorKind::InvalidData) else {
+        return Ok(());
+    };
+    anyhow::ensure!(
+        may_replace,
+        "{damage}; start this node with --replace-dead, and it joins its cluster anew"
+    );
+    store::retire(&settings.base, &damage.to_string())?;
+    let aside = set_raft_files_aside(&settings.raft_dir)
+        .context("the damaged files of the raft directory cannot be moved")?;
+    log::warn!(damage:% = damage, files:% = aside.display(); "the raft directory is damaged: this node joins its cluster anew");
+    Ok(())
+}
+
+impl From<&ClusterMailboxes> for ToCluster {
+    fn from(all: &ClusterMailboxes) -> Self {
+        Self {
+            senders: all.senders.clone(),
+            claims: all.claims.clone(),
+            lease: all.lease.clone(),
+        }
+    }
+}
+
+impl Node<'_> {
+    /// Starts the cluster thread, in cluster mode. `joined` gets a message when clients may connect.
+    pub(super) fn start_cluster(
+        &self,
+        mailboxes: Option<ClusterMailboxes>,
+        joined: mpsc::Sender<()>,
+    ) -> anyhow::Result<Option<Cluster>> {
+        let Self {
+            settings, config, ..
+        } = self;
+        let (Some(of), Some(mut mailboxes)) = (&settings.cluster, mailboxes) else {
+            return Ok(None);
+        };
+        mailboxes.pagers = self
+            .store_thread
+            .as_ref()
+            .map(StoreThread::pagers)
+            .unwrap_or_default();
+        let node = cluster::Node {
+            name: &settings.node_name,
+            directory: &settings.raft_dir,
+            inboxes: self.inboxes.clone(),
+            owner: Arc::new(owner(config)),
+            connect_timeout: settings.limits.connect_timeout,
+            drain_timeout: settings.limits.drain_timeout,
+            replica: self.replica.clone(),
+            calendar: config.calendar,
+            cpu: spare_cpu(&config.cpus),
+            orphaned_stores: store::orphaned_stores(settings),
+        };
+        let replication = self
+            .store_thread
+            .as_ref()
+            .and_then(|store| store.replication(settings));
+        Cluster::start(
+            of,
+            settings.roster_file.as_deref(),
+            replication,
+            node,
+            mailboxes,
+            joined,
+        )
+        .map(Some)
+    }
+
+    /// Starts the admin thread, which takes over HTTP from the startup server.
+    pub(super) fn start_admin(
+        &self,
+        events: &Events,
+        admission: Arc<Admission>,
+        (http, startup_server): (Option<Http>, Option<StartupServer>),
+        mqtt_bridges: Arc<MqttBridges>,
+        (notifier, log): (&Arc<Notifier>, Option<&LogHandle>),
+        hooks: Option<Arc<HookMonitor>>,
+    ) -> anyhow::Result<AdminThread> {
+        let Self {
+            settings,
+            config,
+            cluster,
+            authority,
+            store_thread,
+            bridge,
+            ..
+        } = self;
+        let mqtt = config
+            .listeners
+            .iter()
+            .map(|of| ListenerInfo::new(&of.id, settings.protocol_of(&of.id), &of.bound.place));
+        let scheme = if settings.login.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        let api = http
+            .iter()
+            .flat_map(Http::addresses)
+            .map(|address| ListenerInfo::new("http", scheme, &address));
+        let listeners = mqtt.chain(api).collect();
+        let edges = self.edges;
+        AdminThread::start(admin::Parts {
+            wrap_replies: Box::new(move |to| edges.replies(to)),
+            inboxes: self.inboxes.clone(),
+            clients: self.clients.clone(),
+            sys_topic_interval: settings.sys_topic_interval,
+            has_mosquitto_sys_topics: settings.has_mosquitto_sys_topics,
+            dead_letters: events.dead_letters(),
+            api: ApiState::new(
+                settings.comqtt_api,
+                self.probes.clone(),
+                listeners,
+                events.status(),
+            )
+            .with_drain_timeout(settings.limits.drain_timeout)
+            .with_tenants(admission)
+            .with_hooks(hooks),
+            mqtt_bridges,
+            has_dashboard: settings.dashboard.is_some(),
+            http,
+            startup_server,
+            auth: authority.as_ref().map(Authority::metrics),
+            auth_admin: authority.as_ref().map(Authority::admin),
+            notifier: notifier.clone(),
+            log: log.cloned(),
+            cluster: cluster.as_ref().map(Cluster::proposer),
+            phase: match cluster {
+                Some(_) => Phase::Joining,
+                None => Phase::Serving,
+            },
+            store: store_thread.as_ref().map(StoreThread::metrics),
+            snapshots: store_thread.as_ref().map(StoreThread::snapshots),
+            bridge: bridge.as_ref().map(KafkaSink::metrics),
+            counters: store_thread.as_ref().map(StoreThread::counters),
+            resumes_counters: settings.compatibilities.restore_sys_info_restart,
+            settings: tokio::sync::watch::Sender::new(settings.in_force.clone()),
+            maxima: Maxima {
+                connections: config.limits.connections_max as u64,
+                memory_bytes: config.limits.memory_bytes_max,
+            },
+        })
+    }
+
+    /// Lets clients in and calls `announce`: now, or on a thread of its own when the node has joined its cluster.
+    pub(super) fn open_when_joined(
+        &self,
+        admin: &AdminThread,
+        mqtt_bridges: Arc<MqttBridges>,
+        joining: mpsc::Receiver<()>,
+        announce: impl FnOnce() + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let Some(proposer) = self.cluster.as_ref().map(Cluster::proposer) else {
+            announce();
+            return Ok(());
+        };
+        let reference = self
+            .settings
+            .cluster
+            .as_ref()
+            .and_then(|of| of.server_reference.clone());
+        let (inboxes, serving) = (self.inboxes.clone(), admin.serving());
+        let open = move || {
+            // an error means that the node will never join, or is stopping
+            if joining.recv().is_ok() {
+                open_to_clients(&inboxes);
+                mqtt_bridges.name_cluster();
+                mqtt_bridges.await_subscriptions();
+                if let Some(reference) = reference {
+                    proposer.welcome(reference.to_string());
+                }
+                if serving() {
+                    announce();
+                }
+            }
+        };
+        corqtt_port::threads::spawn("opening", open)
+            .map(drop)
+            .context("no thread to wait for the cluster")
+    }
+}
