@@ -22,9 +22,7 @@ impl Hooks for OnlyJson {
             return Decision::Allow;
         }
         match serde_json::from_slice::<Map<String, Value>>(message.payload) {
-            Ok(object) => {
-                Decision::Replace(message.topic.into(), Value::from(object).to_string().into())
-            }
+            Ok(object) => Decision::replace(message.topic, Value::from(object).to_string()),
             Err(error) => Decision::Refuse(Refusal::invalid_payload(error.to_string())),
         }
     }

@@ -3,6 +3,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use corqtt_port::threads::{self, Ending};
+
 /// Locks a mutex and ignores poisoning, because a panic ends the process anyway.
 pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
@@ -23,6 +25,10 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     }
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+        Err(error) if error.is_cancelled() => std::future::pending().await,
+        Err(error) => {
+            let _ = threads::end(Ending::Failure(format!("its cluster's {error}")));
+            std::panic::resume_unwind(error.into_panic())
+        }
     }
 }

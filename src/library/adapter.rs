@@ -17,18 +17,17 @@ use corqtt_shards::hooks::{
 use futures_util::future::LocalBoxFuture;
 
 use super::event::Event;
-use super::hooks::{Hooks, is_implemented};
+use super::hooks::{Hooks, is_written};
 use crate::wiring::HookSet;
 
 const PANICKED: &str = "the hook has panicked";
 
 pub(super) fn hook_set<H: Hooks>(hooks: H) -> HookSet {
-    let mut adapter = Adapter {
+    let adapter = Adapter {
         hooks,
         monitor: Arc::default(),
     };
-    let has_login = is_implemented(|| drop(adapter.hooks.authenticate(Login::default())));
-    let has_events = is_implemented(|| drop(adapter.hooks.on_event(Event::blank())));
+    let (has_login, has_events) = (is_written(H::authenticate), is_written(H::on_event));
     HookSet {
         monitor: adapter.monitor.clone(),
         login: has_login.then(|| Box::new(adapter.clone()) as _),

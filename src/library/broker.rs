@@ -189,14 +189,14 @@ fn run(
 fn finish(group: &Group, outcome: Outcome) -> Outcome {
     group.halt();
     match (group.join(THREADS_END_WITHIN), group.ending(Duration::ZERO)) {
-        (left @ 1.., _) => Err(failed(format_args!(
-            "{left} of its threads have not ended; a hook or the disk may hang"
-        ))),
         (_, Some(Ending::Failure(why))) => Err(failed(why)),
         (_, Some(Ending::Restart(why))) => Err(Error::new(
             ErrorKind::Restart,
             format_args!("the broker has stopped, and has to be started again: {why}"),
         )),
+        (left @ 1.., _) => Err(failed(format_args!(
+            "{left} of its threads have not ended; a hook or the disk may hang"
+        ))),
         _ => outcome,
     }
 }

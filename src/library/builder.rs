@@ -24,7 +24,7 @@ const PRESETS: [(&str, &str); 6] = [
     ("storage-way", "memory"),
 ];
 
-/// The settings and the hooks of a broker. The variables of the environment are not read.
+/// The settings and the hooks of a broker. The variables `CORQTT_*` are not read.
 #[derive(Default)]
 #[must_use]
 pub struct Builder {
@@ -69,7 +69,7 @@ impl Builder {
 
     /// Gives the broker these hooks, in place of earlier ones.
     pub fn hooks(mut self, hooks: impl Hooks) -> Self {
-        let (set, mut own) = (hook_set(hooks.clone()), hooks);
+        let (set, own) = (hook_set(hooks.clone()), hooks);
         self.program.has_login_hook = set.login.is_some();
         self.hooks = Some(set);
         self.on_start = Some(Box::new(move |client| own.on_start(client)));

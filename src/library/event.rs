@@ -90,17 +90,4 @@ impl Event {
             kind,
         })
     }
-
-    /// For a call whose future is never polled.
-    pub(super) const fn blank() -> Self {
-        Self {
-            client_id: String::new(),
-            username: None,
-            tenant: None,
-            at_ms: 0,
-            kind: EventKind::Subscribed {
-                filter: String::new(),
-            },
-        }
-    }
 }

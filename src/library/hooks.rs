@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The trait through which a program adds behaviour of its own.
 
-use std::cell::Cell;
-use std::future::ready;
+use std::any::type_name;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use corqtt_auth::{Authentication, Login};
 use corqtt_shards::hooks::{Action, ClientInfo, Decision, Publish, Refusal};
@@ -10,23 +11,27 @@ use corqtt_shards::hooks::{Action, ClientInfo, Decision, Publish, Refusal};
 use super::client::Client;
 use super::event::Event;
 
-thread_local! {
-    static HAS_RUN_DEFAULT: Cell<bool> = const { Cell::new(false) };
+/// The future of a method that the program has left to its default. No other code can make one.
+struct Unwritten<T>(fn() -> T);
+
+impl<T> Future for Unwritten<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<T> {
+        Poll::Ready(self.0())
+    }
 }
 
-/// Whether `call` reaches a method of the program's own, and not an asynchronous default.
-pub(super) fn is_implemented(call: impl FnOnce()) -> bool {
-    HAS_RUN_DEFAULT.set(false);
-    call();
-    !HAS_RUN_DEFAULT.get()
+/// Whether the program has written this asynchronous method. It is not called. Names stand in for `TypeId`, since a future may borrow.
+pub(super) fn is_written<S, A, F: Future>(_method: impl FnOnce(S, A) -> F) -> bool {
+    type_name::<F>() != type_name::<Unwritten<F::Output>>()
 }
 
 /// Logins, checks and reactions of your own. Every method has a default that changes nothing.
 ///
 /// Each shard gets a clone, and so do the threads for logins and for events. Put what they share into an `Arc`.
 ///
-/// Write `authenticate` and `on_event` as `async fn`. They run on a Tokio runtime with one thread, and must not block it. To learn
-/// whether you have written them, the broker calls each once with empty values, and drops the future without polling it.
+/// Write `authenticate` and `on_event` as `async fn`. They run on a Tokio runtime with one thread, and must not block it.
 ///
 /// Where panics unwind, one in a hook refuses that request, and the instance is used on.
 #[expect(unused_variables, reason = "the names document the parameters")]
@@ -35,8 +40,7 @@ pub trait Hooks: Clone + Send + 'static {
     ///
     /// Many calls run at once. One that takes more than 5 s refuses its client with 0x88.
     fn authenticate(&self, login: Login) -> impl Future<Output = Authentication> {
-        HAS_RUN_DEFAULT.set(true);
-        ready(Authentication::Unknown)
+        Unwritten(|| Authentication::Unknown)
     }
 
     /// May forbid a topic or a filter that the client's rules allow. It runs on the shard, so it must not wait for anything.
@@ -61,10 +65,10 @@ pub trait Hooks: Clone + Send + 'static {
     /// Gets the connects, disconnects and subscriptions, one at a time, and each client's in order. The broker does not wait for
     /// it: above 64 MiB of waiting events, some are dropped and counted.
     fn on_event(&mut self, event: Event) -> impl Future<Output = ()> {
-        HAS_RUN_DEFAULT.set(true);
-        ready(())
+        Unwritten(|| ())
     }
 
-    /// Called once when the broker has started, with a client to keep or to give to a thread.
-    fn on_start(&mut self, client: Client) {}
+    /// Called once when the broker has started, with a client to give to a thread, or to keep in a shared `OnceLock`. The other hooks
+    /// may run before it.
+    fn on_start(&self, client: Client) {}
 }

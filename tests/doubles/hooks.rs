@@ -48,7 +48,7 @@ impl Hooks for Scripted {
         let (text, client) = (String::from_utf8_lossy(message.payload), message.client);
         let payload = match text.split_once(':').unwrap_or((&text, "")) {
             ("refuse", _) => return Decision::Refuse(Refusal::quota_exceeded("as scripted")),
-            ("to", topic) => return Decision::Replace(topic.into(), b"moved".into()),
+            ("to", topic) => return Decision::replace(topic, "moved"),
             ("panic", _) => panic!("as scripted"),
             ("slow", _) => {
                 std::thread::sleep(Duration::from_millis(20));
@@ -64,7 +64,7 @@ impl Hooks for Scripted {
             ),
             _ => return Decision::Allow,
         };
-        Decision::Replace(message.topic.into(), payload.into())
+        Decision::replace(message.topic, payload)
     }
 
     async fn on_event(&mut self, event: Event) {
@@ -84,7 +84,7 @@ impl Hooks for Scripted {
         }
     }
 
-    fn on_start(&mut self, client: Client) {
+    fn on_start(&self, client: Client) {
         self.client.get_or_init(|| client);
     }
 }

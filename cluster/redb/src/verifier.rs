@@ -328,7 +328,7 @@ impl Verifier {
                 Some(learned) => passed.extend(learned.into_iter().filter(|of| *of < next)),
                 None => self.confirm_mismatch(&file, block, &mut page)?,
             }
-            scan.count(page.len());
+            scan.count(page.len())?;
         }
     }
 

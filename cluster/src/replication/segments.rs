@@ -290,8 +290,7 @@ impl Segment {
             let file = files().open(path, Open::Read)?;
             scan.evict(&*file, 0, 0);
             let end = read_segment(&*file, (*start, file.bytes()?), true, |head, extent| {
-                scan.count(HEADER_BYTES + head.len() + extent.bytes as usize);
-                Ok(())
+                scan.count(HEADER_BYTES + head.len() + extent.bytes as usize)
             });
             scan.evict(&*file, 0, 0);
             end

@@ -212,9 +212,17 @@ impl Scan {
     }
 
     /// Counts bytes that were read, and sleeps while the scan is ahead of its rate.
-    pub fn count(&mut self, bytes: usize) {
+    ///
+    /// # Errors
+    /// `Interrupted`, if a throttled scan belongs to an embedded broker that has ended.
+    pub fn count(&mut self, bytes: usize) -> io::Result<()> {
         const SLEEP_MIN: Duration = Duration::from_millis(5);
-        let Some(throttle) = &mut self.0 else { return };
+        let Some(throttle) = &mut self.0 else {
+            return Ok(());
+        };
+        if crate::threads::is_broken() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         (throttle.read_bytes).fetch_add(bytes as u64, Ordering::Relaxed);
         let (now, rate) = (Instant::now(), throttle.bytes_per_second.get());
         let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
@@ -222,6 +230,7 @@ impl Scan {
         if throttle.due_at > now + SLEEP_MIN {
             std::thread::sleep(throttle.due_at - now);
         }
+        Ok(())
     }
 }
 

@@ -96,7 +96,8 @@ impl HookCalls {
         let refusal = match decision {
             Decision::Allow => return Ok(None),
             Decision::Refuse(refusal) => refusal,
-            Decision::Replace(topic, payload) => match check(&topic, payload.len(), own, config) {
+            Decision::Replace { topic, payload } => match check(&topic, payload.len(), own, config)
+            {
                 Err(refusal) => refusal,
                 Ok(qualified) => {
                     if topic != message.topic {

@@ -29,7 +29,7 @@ impl Shard {
         let state = &self.sessions[self.connections[slot].session].session;
         let (own, written) = namespace::split_topic(topic.as_str());
         let message = Publish {
-            client: ClientInfo::new(state.client_id(), state.username(), own),
+            client: ClientInfo::of_names(state.client_id(), state.username(), own),
             topic: written,
             payload: publish.payload,
             qos: publish.qos,
@@ -86,7 +86,7 @@ impl Shard {
         };
         let state = &self.sessions[session].session;
         let (own, _) = namespace::split_id(state.client_id());
-        let client = ClientInfo::new(state.client_id(), state.username(), own);
+        let client = ClientInfo::of_names(state.client_id(), state.username(), own);
         let allowed = calls.authorize(
             &client,
             Action::Subscribe,
@@ -135,7 +135,7 @@ impl Shard {
         let message = Publish {
             client: ClientInfo {
                 origin,
-                ..ClientInfo::new(client_id, username, own)
+                ..ClientInfo::of_names(client_id, username, own)
             },
             topic,
             payload: &message.payload,

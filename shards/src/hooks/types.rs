@@ -15,15 +15,21 @@ pub struct ClientInfo<'a> {
     pub id: &'a str,
     /// The user name of its login. It proves nothing unless logins are checked.
     pub username: Option<&'a str>,
-    /// The tenant that the topic or filter belongs to.
+    /// The client's tenant. For a message that an operator, a back end or the program sends to a tenant, that tenant.
     pub tenant: Option<&'a str>,
     /// The way by which the request has come.
     pub origin: Origin,
 }
 
 impl<'a> ClientInfo<'a> {
-    /// From qualified names. `own` is the namespace of the topic or filter.
-    pub(crate) fn new(id: &'a str, username: Option<&'a str>, own: Option<&'a str>) -> Self {
+    /// A client without a user name or a tenant, for the tests of a hook.
+    #[must_use]
+    pub fn new(id: &'a str) -> Self {
+        Self::of_names(id, None, None)
+    }
+
+    /// From qualified names. `own` is the namespace of the topic or of the session.
+    pub(crate) fn of_names(id: &'a str, username: Option<&'a str>, own: Option<&'a str>) -> Self {
         Self {
             id: namespace::split_id(id).1,
             username: namespace::split_user(username).1,
@@ -79,6 +85,20 @@ pub struct Publish<'a> {
     pub retain: bool,
 }
 
+impl<'a> Publish<'a> {
+    /// A message with QoS 0 that is not retained, for the tests of a hook.
+    #[must_use]
+    pub const fn new(client: ClientInfo<'a>, topic: &'a str, payload: &'a [u8]) -> Self {
+        Self {
+            client,
+            topic,
+            payload,
+            qos: QoS::AtMostOnce,
+            retain: false,
+        }
+    }
+}
+
 /// What becomes of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -87,8 +107,24 @@ pub enum Decision {
     Allow,
     /// It is dropped.
     Refuse(Refusal),
-    /// It goes on with this topic and payload. Another topic is validated and authorized, and stays in the same tenant.
-    Replace(String, Vec<u8>),
+    /// See [`Decision::replace`].
+    #[non_exhaustive]
+    Replace {
+        /// The topic within the message's tenant.
+        topic: String,
+        /// The payload.
+        payload: Vec<u8>,
+    },
+}
+
+impl Decision {
+    /// The message goes on with this topic and payload. Another topic is validated and authorized, and stays in the same tenant.
+    pub fn replace(topic: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
+        Self::Replace {
+            topic: topic.into(),
+            payload: payload.into(),
+        }
+    }
 }
 
 /// Why a request is refused. A client of MQTT 5 gets the reason code. The text goes to the log, and to a caller of the HTTP API.

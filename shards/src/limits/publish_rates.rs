@@ -25,6 +25,8 @@ pub(crate) struct PublishRates {
     waiting: BTreeMap<u64, Vec<(bool, ConnectionKey)>>,
     /// Throttled connections whose wait is over, in the order in which they are served.
     due: VecDeque<ConnectionKey>,
+    /// A turn has had no room for `due`.
+    is_overdue: bool,
 }
 
 impl PublishRates {
@@ -116,7 +118,18 @@ impl PublishRates {
         !self.due.is_empty()
     }
 
+    pub(crate) fn pass_over(&mut self) {
+        self.is_overdue = self.has_due();
+    }
+
+    #[inline]
+    pub(crate) const fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
+    /// For the turn that serves them.
     pub(super) const fn due_mut(&mut self) -> &mut VecDeque<ConnectionKey> {
+        self.is_overdue = false;
         &mut self.due
     }
 }

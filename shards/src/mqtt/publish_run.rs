@@ -61,7 +61,7 @@ impl Shard {
         );
         let (own, topic) = namespace::split_topic(message.topic.as_str());
         let mut offered = hooks::Publish {
-            client: ClientInfo::new(&client_id, username.as_deref(), own),
+            client: ClientInfo::of_names(&client_id, username.as_deref(), own),
             topic,
             payload: &[],
             qos: message.qos,

@@ -20,6 +20,13 @@ impl Shard {
         if self.is_routing_full() {
             return;
         }
+        // they come last, unless the others have left them no room in the last turn
+        if self.limits.rates().is_overdue() {
+            self.serve_throttled();
+            if self.is_routing_full() {
+                return;
+            }
+        }
         for queue in self.connections.take_order() {
             match queue {
                 _ if self.connections.ready_count(queue) == 0 => continue,
@@ -30,6 +37,7 @@ impl Shard {
                 Queue::Bulk => self.serve_bulk(),
             }
             if self.is_routing_full() {
+                self.limits.rates_mut().pass_over();
                 return self.connections.put_last(queue);
             }
         }

@@ -36,7 +36,8 @@ impl fmt::Debug for Login {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Authentication {
-    /// The client is admitted.
+    /// The client is admitted under its user name, to which its session and the `%u` of its rules are tied. So check that name too,
+    /// not only the password.
     Allow(Grant),
     /// The client is refused with 0x86, and no other source is asked.
     Deny,

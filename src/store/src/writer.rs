@@ -226,7 +226,8 @@ impl Writer {
             let wait_time = self.wait_time().min(HEARTBEAT_INTERVAL);
             self.from.wait(&mut messages, Some(wait_time));
             if self.turn(&mut messages) {
-                return self.write_heartbeat(true);
+                // the failure of an embedded broker counts as a crash
+                return self.write_heartbeat(!corqtt_port::threads::is_broken());
             }
         }
     }

@@ -16,19 +16,13 @@ impl Policy {
         matches!(self.file.source.logins(), Logins::Hook(_))
     }
 
-    /// `None`: this source is no hook, the hook does not know the client, or the login takes several steps.
+    /// `None`: this source is no hook, the hook does not know the client, or this is a later step of a login.
     pub(crate) async fn admit_by_hook(
         &self,
         question: &Question,
     ) -> Result<Option<Verdict>, Refusal> {
-        let (
-            Logins::Hook(hook),
-            Action::Connect {
-                password,
-                method: None,
-                ..
-            },
-        ) = (self.file.source.logins(), &question.wish)
+        let (Logins::Hook(hook), Action::Connect { password, .. }) =
+            (self.file.source.logins(), &question.wish)
         else {
             return Ok(None);
         };

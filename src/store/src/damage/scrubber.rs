@@ -142,6 +142,11 @@ impl Shared {
                 }
                 // the process restarts, and the next one records the damage
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => AFTER_START,
+                Err(error)
+                    if error.kind() == io::ErrorKind::Interrupted && threads::is_broken() =>
+                {
+                    return;
+                }
                 Err(error) => {
                     log::warn!(error:% = error; "the scrubber cannot read a file, and begins again in ten minutes");
                     AFTER_START
@@ -185,8 +190,10 @@ impl Shared {
 
 /// Does `work` on a thread of the lowest priority. A restart must not begin there, because the new process would inherit that.
 fn politely(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    let group = threads::Group::current();
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            group.iter().for_each(threads::Group::enter);
             // without this the pass is only less polite
             let _ = rustix::process::setpriority_process(None, 19);
             work()

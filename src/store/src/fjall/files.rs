@@ -98,7 +98,7 @@ impl Listed {
         scan.evict(&file, 0, 0);
         while let bytes @ 1.. = file.read(&mut buffer).map_err(failed)? {
             hasher.update(&buffer[..bytes]);
-            scan.count(bytes);
+            scan.count(bytes)?;
         }
         scan.evict(&file, 0, 0);
         Ok(hasher.digest128() == self.checksum)

@@ -198,7 +198,7 @@ fn read(journal: &File, scan: &mut Scan, mut each: impl FnMut(Batch<'_>)) -> io:
         }
         rest.resize(known + more, 0);
         journal.read_exact_at(&mut rest[known..], offset)?;
-        scan.count(more);
+        scan.count(more)?;
         let mut left = &rest[..];
         while let Some((batch, behind)) = split_batch(left).filter(|of| of.0.number >= next_number)
         {
