@@ -13,6 +13,7 @@ use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
 #[cfg(feature = "full")]
 use corqtt_node::cluster::Cluster;
+#[cfg(feature = "full")]
 use corqtt_node::quic_listener::QuicListeners;
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::Leave;
@@ -36,6 +37,7 @@ pub struct Broker {
     pub(crate) mqtt_bridges: Arc<MqttBridges>,
     /// The QUIC listeners. A complete drain drops them after the shards have ended, so that the last packets reach the
     /// clients.
+    #[cfg(feature = "full")]
     pub(super) _quic: Option<QuicListeners>,
     /// `None`: authentication is off.
     pub(super) authority: Option<Authority>,

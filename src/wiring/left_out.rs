@@ -13,6 +13,8 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
     };
     let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
     let parts = [
+        (has_source(&[AuthSource::Jwt]), "tokens (auth.datasource)"),
+        (settings.has_quic(), "QUIC (mqtt.quic)"),
         (settings.cluster.is_some(), "the cluster (cluster.*)"),
         (settings.bridge.is_some(), "Kafka (bridge-way)"),
         (

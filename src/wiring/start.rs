@@ -15,6 +15,7 @@ use corqtt_events::kafka::{self, KafkaSink};
 use corqtt_events::{self as events, Events};
 #[cfg(feature = "full")]
 use corqtt_node::cluster::ClusterMailboxes;
+#[cfg(feature = "full")]
 use corqtt_node::quic_listener::QuicListeners;
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
@@ -183,6 +184,7 @@ impl Broker {
             node.start_shards(receivers, probed, restored, to_cluster.as_ref(), &admission)?;
         drain_at_signals();
         anyhow::ensure!(!threads::is_broken(), "the store has failed");
+        #[cfg(feature = "full")]
         let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
         #[cfg(feature = "full")]
         let joining = {
@@ -232,6 +234,7 @@ impl Broker {
             #[cfg(feature = "full")]
             admin,
             mqtt_bridges,
+            #[cfg(feature = "full")]
             _quic: quic,
             authority: node.authority,
             store_thread: node.store_thread,

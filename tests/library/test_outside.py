@@ -13,6 +13,7 @@ LEFT_OUT = {
     "Kafka": "{bridge-way: kafka, bridge-path: kafka.yml}",
     "Redis (storage-way)": "storage-way: redis",
     "SQL": "auth: {way: 1, datasource: postgresql, conf-path: users.yml}",
+    "tokens": "auth: {way: 1, datasource: jwt, conf-path: jwt.yml}",
     "HTTP": "mqtt: {http: '127.0.0.1:0'}",
     "the dashboard": "dashboard-enable: true",
 }

@@ -5,6 +5,7 @@ import argparse
 import contextlib
 import os
 import subprocess
+import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
@@ -52,18 +53,11 @@ def noise(nodes, rounds):
     with Clients() as clients:
         for number in range(20):
             clients.connect(node, "acme", f"sleeper{number}", **persistent(V5)).subscribe("#", 1)
-    loud = f"--target=acme={door(node, 'acme').url_host},pid={node.process.pid} --protocol=5"
-    loads = [
-        "p2p --qos=0 --pairs=50 --duration=20 --stall=30",
-        "p2p --qos=1 --pairs=20 --payload=1024 --duration=20 --stall=30",
-        "connect --connects=100000 --connect-rate=2000",
-        "idle --connections=1000 --opening=50",
-    ]
-    # each load is repeated, since it ends when it is refused; it yields its core to the probe
-    load = "".join(f"(while :; do chrt --idle 0 {bench} {each} {loud} >/dev/null 2>&1; sleep 0.1; done) & " for each in loads)
+    loud = door(node, "acme")
+    load = f"{sys.executable} -m tenants.loud {loud.host} {loud.port}"
     quiet = f"--target=bolt={door(node, 'bolt').url_host},pid={node.process.pid}"
     # fails if the probe loses a message
-    disturb = [bench, "disturb", quiet, f"--load={load}wait", "--at-most=5", f"--rounds={rounds}"]
+    disturb = [bench, "disturb", quiet, f"--load={load}", "--from=loud", "--at-most=5", f"--rounds={rounds}"]
     subprocess.run(["taskset", "-c", "1", *disturb], check=True)
     reached = Api(node).get("/api/v1/tenants/acme")["reached"]
     print("acme has reached its quotas so often:", reached)

@@ -248,10 +248,11 @@ impl SourceFile {
                 anonymous_rules.get_or_insert_with(|| users.anonymous_rules());
                 Box::new(users)
             }
+            #[cfg(feature = "full")]
             AuthSource::Jwt => Box::new(source::Jwt::read(root, &mut warnings)?),
             AuthSource::Free => Box::new(source::Hook(None)),
             #[cfg(not(feature = "full"))]
-            AuthSource::Redis | AuthSource::Mysql | AuthSource::Postgresql => {
+            AuthSource::Redis | AuthSource::Mysql | AuthSource::Postgresql | AuthSource::Jwt => {
                 unreachable!("the start has refused this source")
             }
         };

@@ -4,6 +4,7 @@
 mod contents;
 mod hook;
 mod http;
+#[cfg_attr(not(feature = "full"), path = "source/no_jwt.rs")]
 mod jwt;
 mod mosquitto;
 #[cfg(feature = "full")]

@@ -9,6 +9,7 @@ pub mod cluster;
 mod config;
 mod listeners;
 mod placement;
+#[cfg(feature = "full")]
 pub mod quic_listener;
 
 pub use config::{client_limits, config, nothing, owner};
