@@ -59,7 +59,9 @@ BROKER = Job("build", ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "
 UNOPTIMISED = {"RUSTC_WRAPPER": ROOT / "scripts/test/rustc.sh"}
 UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER], UNOPTIMISED)
 # Both builds in one. The last crates of the broker leave cores idle, which the unit tests then use.
-BROKER_AND_UNIT_TESTS = Job(BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--tests"], Load.SETUP, env=UNOPTIMISED)
+BROKER_AND_UNIT_TESTS = Job(
+    BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--tests"], Load.SETUP, env=UNOPTIMISED
+)
 RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
 PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
 FUZZERS = Job(

@@ -70,7 +70,7 @@ def test_each_message_of_a_run_passes_once(broker, client, qos):
     subscriber, publisher = client(broker, "s", "counted/#"), client(broker, "p")
     script = {5: b"refuse", 6: b"to:counted/other", 20: b"grow:70000", 21: b"panic", 49: b"refuse"}
     payloads = [script.get(number, b"%d" % number) for number in range(50)]
-    publisher.send(*(publish(V5, "counted/t", payload, qos=qos, pid=pid if qos else None) for pid, payload in enumerate(payloads, 1)))
+    publisher.send(*(publish(V5, "counted/t", each, qos=qos, pid=pid if qos else None) for pid, each in enumerate(payloads, 1)))
     if qos:
         refused = {b"refuse": QUOTA_EXCEEDED, b"panic": OTHER}
         assert [publisher.expect(PUBACK).reason for _ in payloads] == [refused.get(payload, 0) for payload in payloads]
@@ -100,7 +100,7 @@ def test_a_hook_cannot_widen_what_a_client_may_do(broker, client):
         (free, "closed", "to:own/t", NOT_AUTHORIZED),
         (free, "t", "to:closed", NOT_AUTHORIZED),
         (free, "t", "grow:99000000", OTHER),
-        *((free, "t", f"to:{topic}", TOPIC_INVALID) for topic in ("", "own/#", "own/\0", "$SYS/t", "$+/acme/1/t", "own" + "/t" * 200)),
+        *((free, "t", f"to:{topic}", TOPIC_INVALID) for topic in ("", "own/#", "own/\0", "$SYS/t", "$+/acme/1/t", "own/" * 200)),
     ]:
         assert wire.publish(topic, payload.encode(), qos=1).reason == reason, payload
     assert (calls(free), received(subscriber)) == (0, [])

@@ -24,7 +24,8 @@ LEFT_OUT = {
 def test_it_delivers_survives_a_panic_and_names_what_it_lacks(tmp_path):
     target = TARGET / "test-small-form"
     outside.build(tmp_path, target)
-    delivered, *errors = subprocess.check_output([target / "release/outside", *LEFT_OUT.values()], cwd=tmp_path, text=True).splitlines()
+    output = subprocess.check_output([target / "release/outside", *LEFT_OUT.values()], cwd=tmp_path, text=True)
+    delivered, *errors = output.splitlines()
     assert delivered == "delivered"
     for part, error in zip(LEFT_OUT, errors, strict=True):
         assert error.startswith(f"this build leaves out {part}")

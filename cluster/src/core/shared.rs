@@ -117,6 +117,7 @@ impl Shared {
             .upgrade()
             .expect("only the tasks of a running node ask")
     }
+
     pub(super) fn emit(&self, event: CoreEvent) {
         lock(&self.on_event)(event);
     }

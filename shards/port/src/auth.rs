@@ -231,6 +231,7 @@ pub trait Auth: Send {
     fn checks_connect(&self) -> bool {
         self.checks_publish() || self.checks_subscribe()
     }
+
     /// Whether the shard has to ask about each PUBLISH.
     fn checks_publish(&self) -> bool;
     /// Whether the shard has to ask about each SUBSCRIBE.

@@ -11,8 +11,8 @@ use super::monitor::{Hook, HookMonitor};
 use super::types::{Action, ClientInfo, Decision, Publish, Refusal, ShardHooks};
 use crate::config::Config;
 
-/// After a slow call, each message is timed by itself for this long (ns).
-const WATCHED_NS: u64 = 10_000_000_000;
+/// After a slow call or run, so many messages are timed one by one.
+const WATCHED_MESSAGES: u8 = 64;
 
 /// A message as a hook has replaced it. The topic is qualified.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(crate) type Screened = Result<Option<Replacement>, Refusal>;
 pub(crate) struct HookCalls {
     hooks: Box<dyn ShardHooks>,
     monitor: Arc<HookMonitor>,
-    watched_until_ns: u64,
+    watched: u8,
     was_slow: bool,
 }
 
@@ -37,7 +37,7 @@ impl HookCalls {
         Self {
             hooks,
             monitor,
-            watched_until_ns: 0,
+            watched: 0,
             was_slow: false,
         }
     }
@@ -70,6 +70,7 @@ impl HookCalls {
         if corqtt_topics::is_system(message.topic) {
             return Ok(None);
         }
+        self.watched = self.watched.saturating_sub(1);
         self.authorize(&message.client, Action::Publish, message.topic)?;
         let began_ns = boottime_ns();
         let decision = self.hooks.on_publish(message);
@@ -79,7 +80,7 @@ impl HookCalls {
         })
     }
 
-    /// Calls both hooks for a message of a run. The caller times the run as a whole, and passes a decision to [`Self::follow`].
+    /// Calls both hooks for a message of a run. The caller passes a decision to [`Self::follow`].
     #[inline(always)]
     pub(crate) fn screen_in_run(&mut self, message: &Publish<'_>) -> Option<Box<Decision>> {
         self.hooks.screen(message)
@@ -119,9 +120,17 @@ impl HookCalls {
         Err(refusal)
     }
 
-    pub(crate) fn note_end(&mut self, hook: Hook, began_ns: u64) {
+    /// Reading the clock for each message of a run would cost more than an empty hook. A slow run blames no hook, since it includes
+    /// the routing.
+    pub(crate) fn end_run(&mut self, began_ns: u64) {
+        if Hook::OnPublish.is_slow(boottime_ns().saturating_sub(began_ns)) {
+            self.watched = WATCHED_MESSAGES;
+        }
+    }
+
+    fn note_end(&mut self, hook: Hook, began_ns: u64) {
         if self.monitor.note_end(hook, began_ns) {
-            (self.watched_until_ns, self.was_slow) = (began_ns + WATCHED_NS, true);
+            (self.watched, self.was_slow) = (WATCHED_MESSAGES, true);
         }
     }
 
@@ -131,8 +140,8 @@ impl HookCalls {
     }
 
     /// A run of slow calls would hold up the shard for all of them.
-    pub(crate) const fn allows_runs(&self, now_ms: u64) -> bool {
-        self.watched_until_ns <= now_ms * 1_000_000
+    pub(crate) const fn allows_runs(&self) -> bool {
+        self.watched == 0
     }
 }
 

@@ -6,7 +6,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use corqtt_port::bridge::Backlog;
 use corqtt_port::kernel::boottime_ns;
@@ -46,10 +45,10 @@ impl Hook {
     }
 
     /// A synchronous hook holds up all clients of its shard, and the others only what waits for them.
-    const fn slow_from(self) -> Duration {
+    pub(super) const fn is_slow(self, took_ns: u64) -> bool {
         match self {
-            Self::Authorize | Self::OnPublish => Duration::from_millis(10),
-            Self::Authenticate | Self::OnEvent => Duration::from_secs(1),
+            Self::Authorize | Self::OnPublish => took_ns >= 10_000_000,
+            Self::Authenticate | Self::OnEvent => took_ns >= 1_000_000_000,
         }
     }
 }
@@ -105,7 +104,7 @@ impl HookMonitor {
     #[inline]
     pub fn note_end(&self, hook: Hook, began_ns: u64) -> bool {
         let took_ns = boottime_ns().saturating_sub(began_ns);
-        let is_slow = took_ns >= hook.slow_from().as_nanos() as u64;
+        let is_slow = hook.is_slow(took_ns);
         if is_slow && let Some(total) = self.slow[hook as usize].count() {
             log::warn!(hook = hook.name(), took_ms = took_ns / 1_000_000, total = total; "a hook is slow, and holds up other clients; move its work to a thread of its own");
         }

@@ -65,6 +65,7 @@ impl Shard {
     pub(crate) fn shard_of(&self, name: &str) -> u64 {
         self.sessions.shard_hash(name) % u64::from(self.config.shards)
     }
+
     /// Handles a connection's first packet. `rest` is all unhandled input, beginning with that packet of `size` bytes.
     pub(crate) fn handle_connect(
         &mut self,

@@ -11,7 +11,7 @@ use corqtt_codec::{
 use corqtt_port::kernel::boottime_ns;
 use corqtt_topics::Publisher;
 
-use crate::hooks::{self, ClientInfo, Hook};
+use crate::hooks::{self, ClientInfo};
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
@@ -43,11 +43,7 @@ impl Shard {
         routed: Routed,
         packets: &mut PublishRun<'_>,
     ) {
-        let now_ms = self.now.mono_ms;
-        let allows_runs = self
-            .access
-            .hooks()
-            .is_some_and(|calls| calls.allows_runs(now_ms));
+        let allows_runs = self.access.hooks().is_some_and(|calls| calls.allows_runs());
         let Some(mut calls) = allows_runs
             .then(|| self.access.replace_hooks(None))
             .flatten()
@@ -83,7 +79,7 @@ impl Shard {
                     .is_none()
             },
         );
-        calls.note_end(Hook::OnPublish, began_ns);
+        calls.end_run(began_ns);
         let screened =
             decision.map(|decision| calls.follow(*decision, &offered, own, &self.config));
         self.access.replace_hooks(Some(calls));

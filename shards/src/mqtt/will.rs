@@ -34,6 +34,7 @@ fn is_replicated(will: &Will, bytes_max: usize) -> bool {
     let message = &will.message;
     message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
 }
+
 impl Shard {
     pub(crate) fn will_owner(&self, session: SessionSlot) -> WillOwner {
         let client_id = self.sessions[session].session.client_id();

@@ -10,45 +10,6 @@
 
 mod rule;
 mod rules;
-/// The client's namespace, and its names as it writes them.
-#[inline]
-fn unqualified(names: Names<'_>) -> (Option<&str>, Names<'_>) {
-    let (own, client_id) = namespace::split_id(names.client_id);
-    let username = namespace::split_user(Some(names.username))
-        .1
-        .unwrap_or_default();
-    (
-        own,
-        Names {
-            client_id,
-            username,
-        },
-    )
-}
-
-#[inline]
-fn as_written<'a>(
-    subject: &str,
-    names: Names<'_>,
-    judge: impl Fn(&str, Names<'_>) -> Decision<'a>,
-) -> Decision<'a> {
-    let (own, names) = unqualified(names);
-    if namespace::without_marker(subject).is_none() {
-        return judge(subject, names);
-    }
-    let mut decision = judge(&namespace::written(own, subject), names);
-    let is_permitted = match own {
-        Some(_) => namespace::split_topic(subject).0 == own,
-        None => decision
-            .rule
-            .is_some_and(|rule| rule.filter().starts_with(ALL_TENANTS)),
-    };
-    if decision.allowed && !is_permitted {
-        (decision.allowed, decision.rule) = (false, None);
-    }
-    decision
-}
-
 #[cfg(test)]
 mod tests;
 
@@ -183,4 +144,43 @@ impl Acl {
     fn layers(&self) -> impl Iterator<Item = &Rules> {
         self.list.iter().chain([&self.source]).map(|rules| &**rules)
     }
+}
+
+/// The client's namespace, and its names as it writes them.
+#[inline]
+fn unqualified(names: Names<'_>) -> (Option<&str>, Names<'_>) {
+    let (own, client_id) = namespace::split_id(names.client_id);
+    let username = namespace::split_user(Some(names.username))
+        .1
+        .unwrap_or_default();
+    (
+        own,
+        Names {
+            client_id,
+            username,
+        },
+    )
+}
+
+#[inline]
+fn as_written<'a>(
+    subject: &str,
+    names: Names<'_>,
+    judge: impl Fn(&str, Names<'_>) -> Decision<'a>,
+) -> Decision<'a> {
+    let (own, names) = unqualified(names);
+    if namespace::without_marker(subject).is_none() {
+        return judge(subject, names);
+    }
+    let mut decision = judge(&namespace::written(own, subject), names);
+    let is_permitted = match own {
+        Some(_) => namespace::split_topic(subject).0 == own,
+        None => decision
+            .rule
+            .is_some_and(|rule| rule.filter().starts_with(ALL_TENANTS)),
+    };
+    if decision.allowed && !is_permitted {
+        (decision.allowed, decision.rule) = (false, None);
+    }
+    decision
 }

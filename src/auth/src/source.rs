@@ -53,6 +53,7 @@ pub(super) trait Source: Send {
     fn warning(&self) -> Option<&'static str> {
         None
     }
+
     /// Whether it is a server, whose answers are cached and change without SIGHUP.
     fn is_remote(&self) -> bool;
     fn logins(&self) -> Logins<'_>;
@@ -62,6 +63,7 @@ pub(super) trait Source: Send {
     fn common_rules(&self) -> Option<&Rules> {
         None
     }
+
     /// `Some` for a server that the HTTP API can change.
     fn editable(&self) -> Option<&dyn Editable> {
         None

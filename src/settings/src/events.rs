@@ -55,6 +55,7 @@ impl Selection {
         let tenant = self.tenant.as_deref();
         tenant == Some(EVERY_TENANT) || tenant == namespace.map(namespace::tenant)
     }
+
     pub fn has_presence(&self) -> bool {
         self.events
             .iter()

@@ -84,6 +84,7 @@ impl Sources {
             scope,
         })
     }
+
     pub(crate) async fn bridge_reports(&self) -> Vec<BridgeReport> {
         match &self.mqtt_bridges {
             Some(bridges) => bridges.reports().await,

@@ -63,6 +63,7 @@ impl Http {
     pub(crate) const fn has_tenants(&self) -> bool {
         self.tenant_field.is_some()
     }
+
     pub(crate) fn read(
         root: &mut Block<'_>,
         auth_mode: AuthWay,

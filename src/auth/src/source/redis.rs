@@ -177,6 +177,7 @@ impl Accounts for Redis {
     fn has_tenants(&self) -> bool {
         self.tenant_field.is_some()
     }
+
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }

@@ -274,6 +274,7 @@ impl<D: Database> Accounts for Sql<D> {
     fn has_tenants(&self) -> bool {
         self.users.tenant.is_some()
     }
+
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }

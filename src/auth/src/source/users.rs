@@ -137,6 +137,7 @@ impl Accounts for Users {
     fn has_tenants(&self) -> bool {
         true
     }
+
     fn scheme(&self) -> &Scheme {
         &self.scheme
     }
