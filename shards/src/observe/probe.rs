@@ -3,7 +3,7 @@
 //!
 //! Each probe is a bounded amount of work, and its sender waits for the answer before it sends the next.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use corqtt_codec::{Message, QoS};
 use corqtt_port::bridge::Dispatch;
@@ -61,9 +61,9 @@ pub enum Probe {
     Dispatch(Arc<dyn Dispatch>),
     /// Publishes presence events, and answers when every persistent subscriber has them.
     Publish(Arc<[Message]>, ReplyTo<Response>),
-    /// Sent before the shard starts, by a program that has hooks.
+    /// Sent before the shard starts, by a program that has hooks. The lock keeps `Probe` `Sync`, as it was released.
     #[doc(hidden)]
-    Hooks(Box<dyn ShardHooks>, Arc<HookMonitor>),
+    Hooks(Mutex<Box<dyn ShardHooks>>, Arc<HookMonitor>),
     /// Passes an operator's message through the hooks.
     #[doc(hidden)]
     Screen(Arc<Message>, ReplyTo<Result<Arc<Message>, Refusal>>),

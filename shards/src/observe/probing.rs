@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers probes.
 
+use std::sync::PoisonError;
+
 use corqtt_codec::TopicName;
 use corqtt_port::mailbox::Receiver;
 
@@ -81,6 +83,7 @@ impl Shard {
             Probe::ReadQueue(id, from, to) => self.read_queue(id, from, to),
             Probe::Purge(id, upto, to) => self.purge_queue(id, upto, to),
             Probe::Hooks(hooks, monitor) => {
+                let hooks = hooks.into_inner().unwrap_or_else(PoisonError::into_inner);
                 self.access
                     .replace_hooks(Some(Box::new(HookCalls::new(hooks, monitor))));
             }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -59,6 +60,10 @@ pub struct Tenants {
     /// By the index of each listener that has a tenant.
     of_listeners: Vec<(u16, Box<str>)>,
 }
+
+// `Admission` was released with these traits. Only `peers` lacks them, and that is set once.
+impl UnwindSafe for Tenants {}
+impl RefUnwindSafe for Tenants {}
 
 impl Tenants {
     pub(crate) fn new(is_in_cluster: bool) -> Self {
