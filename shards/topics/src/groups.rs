@@ -236,7 +236,10 @@ impl Groups {
                 return self.groups[at].remote(shard, online);
             }
         }
-        self.groups[at].member(online, publisher, topic, &[])
+        let group = &mut self.groups[at];
+        // a member that later joins on another shard must not take a sticky group's messages
+        group.turns[0].sticky = Some(self.own);
+        group.member(online, publisher, topic, &[])
     }
 
     /// Chooses a shard from `among` for a message that has already been through `choose`, here or on another node. `None` if

@@ -617,6 +617,17 @@ fn sticky_keeps_its_shard_until_it_has_nobody() {
 }
 
 #[test]
+fn sticky_keeps_a_member_that_it_chose_while_no_other_shard_had_one() {
+    let mut shard = Shard::new(Strategy::Sticky);
+    for (members_elsewhere, expected) in [(1, "BB"), (0, "11"), (1, "11")] {
+        let interest = group("$share/g/a", members_elsewhere, 0, false);
+        shard.partition.apply_interest(B, &interest);
+        assert_eq!(shard.sequence("a", 2), expected);
+        shard.subscribe(1, "$share/g/a", QOS0);
+    }
+}
+
+#[test]
 fn hash_client_gives_a_publisher_one_member_and_all_members_publishers() {
     let mut shard = Shard::new(Strategy::HashClient);
     for client in 1..=3 {
