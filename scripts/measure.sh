@@ -25,6 +25,7 @@ hostile          | hostile.full     | release files          | hostile input and
 kafka            | kafka.figures    | release kafka memory   | the Kafka bridge beside a bare producer
 login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
 restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages
+sinks            | sinks.figures    | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
 soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
 library          | library.figures  |                        | the CPU time of a fresh build of the small form, against the whole broker
 tenants          | tenants.figures  | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"

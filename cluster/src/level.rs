@@ -44,6 +44,8 @@ impl ProtocolLevel {
     pub const LEDGER: Self = Self(6);
     /// Client ids and topics may be a tenant's, and users may belong to further auth sources.
     pub const TENANTS: Self = Self(7);
+    /// A session may be a sink's, whose topic lies in a namespace.
+    pub const SINKS: Self = Self(7);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::TENANTS;
 

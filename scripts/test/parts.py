@@ -10,7 +10,7 @@ PARTS = {
     "checks": ("lint", "unit", "rust-api", "fuzz", "docs"),
     "protocol": ("behaviour", "wire", "transports"),
     "clients": ("mqttjs", "go", "mosquitto", "browser", "dashboard", "inputs", "api"),
-    "services": ("auth", "kafka", "bridges", "events", "tenants"),
+    "services": ("auth", "kafka", "bridges", "events", "tenants", "sinks"),
     "stores": ("stores", "crash", "hostile", "compatibility"),
     "cluster": ("cluster", "upgrade", "deploy"),
     "damage": ("damage",),

@@ -108,7 +108,7 @@ def unit(_full: bool) -> Iterator[Job]:
 @stage
 def soak(full: bool) -> Iterator[Job]:
     """every feature at once, under overlapping faults; with --full for an hour in all"""
-    needs = [tools.MOSQUITTO, tools.FAKETIME, *NAMESPACES]
+    needs = [tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES]
     short = pytest("soak", Variant(), needs=needs, without=full_only(full), workers=0)
     skip = None if os.geteuid() == 0 else "network namespaces and small disks need root"
     for seed, (store, nodes) in enumerate(itertools.product(("fjall", "redb") * full, (3, 5)), 1):
@@ -231,6 +231,13 @@ def tenants(full: bool) -> Iterator[Job]:
 
 
 @stage
+def sinks(full: bool) -> Iterator[Job]:
+    """sinks to real PostgreSQL, PgBouncer and InfluxDB, through kills of the database and of the broker"""
+    needs = [tools.POSTGRESQL, tools.PGBOUNCER, tools.INFLUXDB, tools.MOSQUITTO_CLIENTS]
+    yield pytest("sinks", Variant(2, "epoll"), needs=needs, without=full_only(full), workers=3)
+
+
+@stage
 def library(full: bool) -> Iterator[Job]:
     """hooks and the examples; with --full, a crate outside the checkout that uses the small form"""
     yield pytest("library", Variant(2, "epoll"), needs=[tools.MOSQUITTO_CLIENTS], without=full_only(full), workers=3)
@@ -347,7 +354,7 @@ def rust_api(_full: bool) -> Iterator[Job]:
 @stage
 def upgrade(_full: bool) -> Iterator[Job]:
     """a rolling upgrade from the latest release, under numbered traffic; builds that release once"""
-    job = pytest("upgrade", Variant(), needs=[tools.PREVIOUS, tools.REDIS], load=Load.EXCLUSIVE, workers=0)
+    job = pytest("upgrade", Variant(), needs=[tools.PREVIOUS, tools.REDIS, tools.POSTGRESQL], load=Load.EXCLUSIVE, workers=0)
     yield dataclasses.replace(job, env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
 
 

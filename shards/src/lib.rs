@@ -28,6 +28,8 @@ mod persist;
 mod retained;
 mod route;
 mod shard;
+#[doc(hidden)]
+pub mod sinks;
 mod slot;
 #[doc(hidden)]
 pub mod tenants;

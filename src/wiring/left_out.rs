@@ -16,6 +16,7 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
         (has_source(&[AuthSource::Jwt]), "tokens (auth.datasource)"),
         (settings.has_quic(), "QUIC (mqtt.quic)"),
         (settings.cluster.is_some(), "the cluster (cluster.*)"),
+        (!settings.sinks.is_empty(), "sinks (sinks)"),
         (settings.bridge.is_some(), "Kafka (bridge-way)"),
         (
             settings.storage.way == StorageWay::Redis,

@@ -18,6 +18,7 @@ use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Answer;
 use corqtt_settings::ExtendedSettings;
+use corqtt_settings::sinks::SinkSettings;
 use corqtt_shards::{
     Admission, Clients, Config, Driven, Ports, Probe, Restored, Starting, ToShard,
     start_with_probes,
@@ -116,7 +117,7 @@ impl<'a> Node<'a> {
                 .broker_id()
                 .get_or_init(|| bridges::single_broker_id(self.settings, config.hash_seed));
         }
-        Arc::new(admission)
+        Arc::new(admission.with_sinks(SinkSettings::captures(&self.settings.sinks)))
     }
 
     /// Starts a thread for each shard, and waits until all of them run.
@@ -183,7 +184,7 @@ impl<'a> Node<'a> {
             topic_levels_max: self.settings.limits.topic_levels.unwrap_or(0).into(),
             dead_letters: events.dead_letters(),
         };
-        let bridges = MqttBridges::start(host, &self.settings.mqtt_bridges)?;
+        let bridges = MqttBridges::start(host, self.settings)?;
         if self.settings.cluster.is_none() {
             bridges.await_subscriptions();
         }

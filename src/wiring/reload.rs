@@ -88,7 +88,7 @@ impl Broker {
     #[cfg(feature = "full")]
     pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         let parts = [
-            ("mqtt", self.mqtt_bridges.reload(&settings.mqtt_bridges)),
+            ("mqtt", self.mqtt_bridges.reload(settings)),
             ("events", self.apply_events(settings)),
         ];
         let mut applied = settings.in_force.clone();

@@ -9,12 +9,14 @@ from harness.transport import LOOPBACK
 
 
 class Relay:
-    """Forwards `port` to the port `target`. New connections always work."""
+    """Forwards `port` to the port `target`. New connections work while the target listens."""
 
     def __init__(self, target):
         self._target, self._pairs, self._fates = target, [], {}
         # The first connection that carries these bytes becomes silent.
         self.fatal = None
+        # The first connection that carries these bytes is closed when their answer arrives.
+        self.unanswered = None
         self._listener = socket.create_server((LOOPBACK, 0))
         self.port = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
@@ -26,7 +28,12 @@ class Relay:
     def _accept(self):
         with contextlib.suppress(OSError):
             while True:
-                pair = (self._listener.accept()[0], socket.create_connection((LOOPBACK, self._target)))
+                client = self._listener.accept()[0]
+                try:
+                    pair = (client, socket.create_connection((LOOPBACK, self._target)))
+                except ConnectionError:
+                    client.close()
+                    continue
                 self._pairs.append(pair)
                 for source, sink in (pair, pair[::-1]):
                     sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -37,7 +44,10 @@ class Relay:
             while (data := source.recv(1 << 16)) and self._fates.get(pair) != "closed":
                 if self.fatal and self.fatal in data:
                     self.fatal, self._fates[pair] = None, "silent"
-                if pair not in self._fates:
+                if self.unanswered and self.unanswered in data:
+                    self.unanswered, self._fates[pair] = None, "closed"
+                    sink.sendall(data)
+                elif pair not in self._fates:
                     sink.sendall(data)
         if self._fates.get(pair) != "silent":
             shut(pair)

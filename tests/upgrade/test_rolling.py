@@ -2,17 +2,22 @@
 """A cluster of the latest release is upgraded to this build, one node at a time. CORQTT_PREVIOUS_BIN is the release's binary."""
 
 import argparse
+import contextlib
 import os
 from pathlib import Path
 
 import pytest
 
+from auth.databases import Postgres
 from cluster import storm
+from cluster.figures import running
 from cluster.keeping import Plan, run
 from harness import Deadline
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
+from sinks.servers import Table
+from sinks.site import Site, until
 
 
 @pytest.fixture
@@ -60,6 +65,21 @@ def test_tenants_wait_for_the_last_node_of_the_release(previous, tmp_path):
         ctl.run("tenants", "add", "acme")
     finally:
         cluster.kill()
+
+
+def test_sinks_wait_for_the_last_node_of_the_release(previous, tmp_path):
+    with contextlib.closing(Postgres()) as server, running(tmp_path, store="fjall", program=previous) as cluster:
+        table = Table(server, tmp_path, "value int")
+        for place in cluster.places:
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=None, more={"sinks": [table.sink({"value": "payload"})]})
+            cluster.await_copies(place)
+            if place < 2:
+                Site(cluster.nodes[place]).await_problem("upgrade them")
+        for number, node in enumerate(cluster.nodes):
+            Site(node).await_connected()
+            Site(node).publish("plant/a", str(number))
+        until(lambda: sorted(row["value"] for row in table.rows()), [0, 1, 2].__eq__, "a row from each node")
 
 
 def test_sessions_move_between_the_releases_and_the_level_decides_who_joins(previous):

@@ -8,7 +8,7 @@
 
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use hashbrown::HashMap;
@@ -23,6 +23,7 @@ use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
 use crate::retained::holders::Holders;
+use crate::sinks::Capture;
 use crate::tenants::Tenants;
 
 /// The number of locks over the table of addresses.
@@ -50,6 +51,9 @@ pub struct Admission {
     pub(crate) shares: Shares,
     pub(crate) holders: Holders,
     broker_id: OnceLock<String>,
+    /// The sinks at the start.
+    pub(crate) sinks: Vec<Capture>,
+    node_rank: AtomicU8,
 }
 
 #[derive(Debug)]
@@ -183,6 +187,20 @@ impl Admission {
         &self.tenants
     }
 
+    /// The shards need their sinks before the first message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_sinks(self, sinks: Vec<Capture>) -> Self {
+        Self { sinks, ..self }
+    }
+
+    /// This node's position among the members of its cluster, below 32.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn node_rank(&self) -> &AtomicU8 {
+        &self.node_rank
+    }
+
     pub(crate) fn reverse_proxies(&self, listener: u16) -> Option<Arc<dyn ReverseProxies>> {
         let (_, proxies) = self
             .reverse_proxies
@@ -224,6 +242,8 @@ impl Admission {
             tenants: Tenants::new(config.nodes > 0),
             lines: Lines::default(),
             broker_id: OnceLock::new(),
+            sinks: Vec::new(),
+            node_rank: AtomicU8::new(0),
             shares: Shares::new(config.shards),
             holders: Holders::new(config.shards, config.hash_seed),
         }

@@ -53,8 +53,8 @@ fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
 }
 
 impl Shard {
-    /// Holds a QoS 1 or 2 PUBLISH if a path that it takes has no room, and returns whether it did. `bytes` is the packet,
-    /// and `whole` the buffer of a large one.
+    /// Holds a QoS 1 or 2 PUBLISH, or one that a sink selects, if a path that it takes has no room. Returns whether it did.
+    /// `bytes` is the packet, and `whole` the buffer of a large one.
     #[inline]
     pub(crate) fn holds_publish(
         &mut self,
@@ -64,19 +64,24 @@ impl Shard {
         (bytes, whole): (&[u8], Option<&Bytes>),
     ) -> bool {
         (self.limits.paths().is_active() || bytes.len() >= LARGE_PACKET_BYTES_MIN)
-            && publish.qos > QoS::AtMostOnce
-            && self.offer_publish(slot, publish.retain, topic, bytes, whole)
+            && self.offer_publish(slot, publish, topic, bytes, whole)
     }
 
     #[cold]
     fn offer_publish(
         &mut self,
         slot: ConnectionSlot,
-        is_retained: bool,
+        publish: &Publish<'_>,
         topic: TopicName<'_>,
         bytes: &[u8],
         whole: Option<&Bytes>,
     ) -> bool {
+        let captures = self.observers.captures();
+        let copies = captures.map(|sinks| sinks.topics_for(topic));
+        let copies = copies.unwrap_or_default();
+        if publish.qos == QoS::AtMostOnce && copies.is_empty() {
+            return false;
+        }
         let key = self.connections.key(slot);
         if self.limits.paths_mut().take_released(key) {
             return false;
@@ -89,7 +94,14 @@ impl Shard {
             return false;
         }
         // the packet may have an alias in place of its topic
-        let needs = self.needs(topic, bytes.len().max(topic.as_str().len()), is_retained);
+        let size = bytes.len().max(topic.as_str().len());
+        let mut needs = Needs::new();
+        if publish.qos > QoS::AtMostOnce {
+            needs = self.needs(topic, size, publish.retain);
+        }
+        for copy in copies {
+            needs.extend(self.needs(TopicName::trusted(&copy), size, false));
+        }
         let session = self.connections[slot].session;
         let publisher = self.sessions[session].publisher;
         let limit = match self.limits.paths_mut().offer(key, publisher, needs) {

@@ -14,6 +14,7 @@ use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::net::listener::Peer;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
+use crate::sinks;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
@@ -63,13 +64,18 @@ impl Shard {
                     self.pump(session);
                 }
             }
+            BridgeRequest::Sinks(sinks) => self.set_sinks(&sinks),
             BridgeRequest::Configured(client_ids) => {
                 for client in self
                     .sessions
                     .bridge_ids()
                     .filter(|id| client_ids.iter().all(|known| **known != **id))
                 {
-                    log::warn!(client = client; "the session of a bridge that is not in mqtt.bridges still collects messages; add the bridge again, or end the session in the dashboard");
+                    if client.starts_with(sinks::ID_PREFIX) {
+                        log::warn!(client = client; "the session of a sink that is not in sinks still has its queue; add the sink again, or end the session in the dashboard");
+                    } else {
+                        log::warn!(client = client; "the session of a bridge that is not in mqtt.bridges still collects messages; add the bridge again, or end the session in the dashboard");
+                    }
                 }
             }
         }

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use corqtt_codec::{PacketId, QoS};
 use futures_channel::oneshot;
 
+use crate::sinks::Capture;
+
 /// The start of the client id of a bridge's local session.
 pub const BRIDGE_ID_PREFIX: &str = "$bridge:";
 /// The start of the client ids of a program that embeds the broker. No bridge has a name with `$`, and no release lets a client
@@ -31,6 +33,9 @@ pub enum BridgeRequest {
     Window(Arc<str>, u16),
     /// The client ids of all configured bridges. The shard warns of the sessions of any others.
     Configured(Arc<[Arc<str>]>),
+    /// Replaces the sinks.
+    #[doc(hidden)]
+    Sinks(Arc<[Capture]>),
 }
 
 /// What a bridge's local session remembers.

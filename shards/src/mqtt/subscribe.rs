@@ -309,9 +309,15 @@ impl Shard {
                     continue;
                 }
             };
+            // a sink's copies have to wait whatever clients may use
+            let client_id = self.sessions[session].session.client_id();
+            let qos_max = match client_id.starts_with(crate::sinks::ID_PREFIX) {
+                true => QoS::ExactlyOnce,
+                false => self.capabilities_of(slot).maximum_qos,
+            };
             let options = SubscribeOptions {
                 // [MQTT5-3.2.2-10]
-                qos: options.qos.min(self.capabilities_of(slot).maximum_qos),
+                qos: options.qos.min(qos_max),
                 no_local: options.no_local || (bridge && !filter.is_shared()),
                 // a bridge needs the RETAIN flag in order to retain the message at its other end
                 retain_as_published: options.retain_as_published || bridge,

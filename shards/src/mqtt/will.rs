@@ -155,7 +155,7 @@ impl Shard {
         if is_replicated && !is_dropped {
             self.wills.note_published(&client_id, &will, index);
         }
-        let is_stored = !is_dropped && self.publish_will(will);
+        let is_stored = !is_dropped && self.publish_will(&client_id, will);
         if is_replicated && is_stored && !self.persistence.is_full() {
             self.wills.await_store(client_id, index);
             self.persistence.wait(Waiter::Will);

@@ -38,13 +38,13 @@ impl Shard {
             }
             Ask::Bans => Answer::Bans(self.access.bans().list()),
             Ask::Publish(message) => {
-                self.publish_own(&message, None);
+                self.publish_own(&message);
                 self.report_inline(&message);
                 Answer::Done
             }
             Ask::System(mut messages) => {
                 while let Some(message) = messages.pop_front() {
-                    self.publish_own(&message, None);
+                    self.publish_own(&message);
                     if self.budget.is_half_spent() && !messages.is_empty() {
                         let ask = Ask::System(messages);
                         let rest = ToShard::Admin(Query { ask, ..query });

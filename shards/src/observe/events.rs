@@ -20,6 +20,7 @@ use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::sinks::Sender;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The publisher of a message that an operator sends, as comqtt names it.
@@ -73,7 +74,9 @@ impl Shard {
             }
         } else {
             let source = Source::Client(self.connections.key(slot));
-            self.route(message, publisher, source, None, || Next::Nothing)
+            let mut routed = self.route(message, publisher, source, None, || Next::Nothing);
+            self.copy_to_sinks(&message, Sender::Client(session, publisher), &mut routed);
+            routed
         };
         self.trace_routed(session, message.topic, &routed);
         // QoS 0 has no refusal: a subscriber's full queue loses its own copy only

@@ -272,6 +272,9 @@ impl Shard {
         };
         let next = || Next::Release(Waiter::Operator(ticket));
         let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
+        if source == Source::Operator && !routed.refused {
+            self.copy_to_sinks(&borrowed, crate::sinks::Sender::Operator, &mut routed);
+        }
         debug_assert!(
             routed.intent.is_none(),
             "only a persistent publisher has intent records"

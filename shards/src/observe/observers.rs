@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Who listens to a shard's events.
 
+use corqtt_codec::TopicName;
 use corqtt_port::bridge::Audience;
 use corqtt_port::events::Event;
 use corqtt_port::mailbox::Sender;
 
 use crate::observe::feed::Feed;
+use crate::sinks::Captures;
 
 /// Without any observer, an event costs the shard one branch.
 #[derive(Debug)]
@@ -16,6 +18,22 @@ struct Attached {
     /// The event mailbox of a program that embeds the shards.
     mailbox: Option<Sender<Event>>,
     feed: Option<Feed>,
+    captures: Option<Captures>,
+}
+
+impl Attached {
+    const fn is_empty(&self) -> bool {
+        self.mailbox.is_none() && self.feed.is_none() && self.captures.is_none()
+    }
+
+    #[inline(never)]
+    fn want(&self, topic: &str) -> bool {
+        let is_taken = |feed: &Feed| feed.audience_of(topic) != Audience::NOBODY;
+        let is_selected = |sinks: &Captures| sinks.select(TopicName::trusted(topic));
+        self.mailbox.is_some()
+            || self.feed.as_ref().is_some_and(is_taken)
+            || self.captures.as_ref().is_some_and(is_selected)
+    }
 }
 
 impl Observers {
@@ -24,7 +42,7 @@ impl Observers {
         Self(mailbox.is_some().then(|| {
             Box::new(Attached {
                 mailbox,
-                feed: None,
+                ..Attached::default()
             })
         }))
     }
@@ -44,10 +62,22 @@ impl Observers {
     /// Whether anybody wants to hear of a publish to `topic`.
     #[inline]
     pub(crate) fn want(&self, topic: &str) -> bool {
-        let is_taken = |feed: &Feed| feed.audience_of(topic) != Audience::NOBODY;
-        self.0
-            .as_ref()
-            .is_some_and(|all| all.mailbox.is_some() || all.feed.as_ref().is_some_and(is_taken))
+        self.0.as_ref().is_some_and(|all| all.want(topic))
+    }
+
+    #[inline]
+    pub(crate) fn captures(&mut self) -> Option<&mut Captures> {
+        self.0.as_mut()?.captures.as_mut()
+    }
+
+    pub(crate) fn set_captures(&mut self, captures: Captures) {
+        self.0.get_or_insert_default().captures = Some(captures);
+    }
+
+    pub(crate) fn take_captures(&mut self) -> Captures {
+        let captures = self.0.as_mut().and_then(|all| all.captures.take());
+        self.0.take_if(|all| all.is_empty());
+        captures.unwrap_or_default()
     }
 
     pub(super) fn mailbox(&self) -> Option<&Sender<Event>> {
@@ -60,10 +90,6 @@ impl Observers {
     }
 
     pub(crate) fn assert_invariants(&self) {
-        assert!(
-            self.0
-                .as_ref()
-                .is_none_or(|all| all.mailbox.is_some() || all.feed.is_some())
-        );
+        assert!(self.0.as_ref().is_none_or(|all| !all.is_empty()));
     }
 }

@@ -15,6 +15,7 @@ use crate::route::fan_outs::Next;
 use crate::route::outbound::add_to_intent;
 use crate::route::routed::{NamedWill, Routed, Source};
 use crate::shard::Shard;
+use crate::sinks::Sender;
 
 /// Examining this many filters, groups or trie nodes costs one unit of the turn's work budget.
 pub(super) const LOOKED_AT_PER_WORK: usize = 4;
@@ -354,10 +355,11 @@ impl Shard {
     }
 
     /// Publishes a will. Returns whether that may add anything to this shard's open store batch.
-    pub(crate) fn publish_will(&mut self, will: Will) -> bool {
+    pub(crate) fn publish_will(&mut self, client_id: &str, will: Will) -> bool {
         let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
-        self.publish_own(
+        self.publish_as(
+            Sender::Will(client_id, name),
             &message,
             (name != 0).then_some(NamedWill {
                 name,
@@ -367,8 +369,18 @@ impl Shard {
         )
     }
 
-    /// Publishes a message as the broker. Returns whether that may add anything to this shard's open store batch.
-    pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
+    /// Publishes a message as the broker.
+    pub(crate) fn publish_own(&mut self, message: &Message) {
+        self.publish_as(Sender::Broker, message, None);
+    }
+
+    /// Returns whether the message may add anything to this shard's open store batch.
+    fn publish_as(
+        &mut self,
+        sender: Sender<'_>,
+        message: &Message,
+        will: Option<NamedWill>,
+    ) -> bool {
         let mut routed = self.route(
             message.as_ref(),
             Publisher::default(),
@@ -376,6 +388,7 @@ impl Shard {
             will,
             || Next::Nothing,
         );
+        self.copy_to_sinks(&message.as_ref(), sender, &mut routed);
         // the later steps of a fan-out may store copies too
         let may_store_later =
             routed.continues && message.qos > QoS::AtMostOnce && self.persistence.has_store();

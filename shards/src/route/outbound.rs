@@ -218,7 +218,7 @@ impl Shard {
 
     /// Forwards `routed.intent` under a new message id, with an intent record of its own. The receiving shards treat it as
     /// the broker's own message, which has no publisher to repeat it.
-    pub(super) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
+    pub(crate) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
         if let Some(mut intent) = routed.intent.take() {
             intent.id = self
                 .persistence

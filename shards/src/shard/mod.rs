@@ -211,6 +211,7 @@ impl Shard {
             operators: Operators::default(),
             config,
         };
+        shard.set_sinks(&shard.limits.admission().sinks.clone());
         shard.timers.schedule(now.mono_ms + SWEEP_MS, Timer::Sweep);
         match ports.restored {
             Some(restored) => shard.restore(&restored),

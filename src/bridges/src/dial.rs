@@ -287,20 +287,7 @@ pub(super) fn check_files(settings: &MqttBridgeSettings) -> anyhow::Result<()> {
 fn password(settings: &MqttBridgeSettings) -> anyhow::Result<Option<String>> {
     let password = match (&settings.password_file, &settings.password) {
         (Some(path), _) => {
-            let text = side_file::read_text(path).with_context(|| {
-                format!("check password-file: {} cannot be read", path.display())
-            })?;
-            let line = text
-                .lines()
-                .map(|line| line.trim_matches('\r'))
-                .find(|line| !line.is_empty());
-            line.with_context(|| {
-                format!(
-                    "password-file {} is empty; write the password into it",
-                    path.display()
-                )
-            })?
-            .to_owned()
+            side_file::read_secret("password-file", path).map_err(anyhow::Error::msg)?
         }
         (None, Some(password)) => password.expose().to_owned(),
         (None, None) => return Ok(None),

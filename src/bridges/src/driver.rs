@@ -3,11 +3,9 @@
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::kernel;
-use corqtt_settings::bridges::MqttBridgeSettings;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
@@ -16,6 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use super::dial::{Dialer, Round};
 use super::flow::Blame;
 use super::letters::Resend;
+use super::order::Order;
 use super::pacing::BACKOFF;
 use super::relay::{LeftOpen, Lost, Relay};
 
@@ -25,17 +24,6 @@ const CLOSE_STEP: Duration = Duration::from_secs(1);
 /// How often a bridge on a fallback looks for its first address. The time doubles after each return that fails.
 const RETURN_MIN: Duration = Duration::from_secs(5);
 const RETURN_MAX: Duration = Duration::from_secs(300);
-
-/// What the main thread wants of a bridge.
-#[derive(Clone, Debug)]
-pub(super) enum Order {
-    /// With unchanged settings: try again now.
-    Run(Arc<MqttBridgeSettings>),
-    /// End the bridge and its sessions.
-    Remove,
-    /// The broker shuts down.
-    Stop,
-}
 
 enum Dialing {
     Ended(Box<Round>),
@@ -134,11 +122,7 @@ impl<'a> Driver<'a> {
             self.relay.publish_local_state("");
         }
         let _ = self.finish_flights().await;
-        self.relay.status.stopped(match order {
-            Order::Run(_) => "its settings have changed",
-            Order::Remove => "it was removed",
-            Order::Stop => "the broker stops",
-        });
+        self.relay.status.stopped(order.cause());
         if matches!(order, Order::Stop) {
             self.relay.status.settle();
             // a stopping node hands over only the sessions of connected clients

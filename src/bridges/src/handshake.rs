@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! CONNECT and CONNACK, towards either broker.
+//! CONNECT, CONNACK and DISCONNECT, towards either broker.
 
 use std::io;
 use std::num::NonZeroU16;
 
 use corqtt_codec::{
-    ConnAck, Connect, Message, PACKET_BYTES_MAX, Packet, PublishProperties, QoS, ReasonCode,
-    TopicName, UserProperties, Version, Will,
+    ConnAck, Connect, Disconnect, Message, PACKET_BYTES_MAX, Packet, PublishProperties, QoS,
+    ReasonCode, TopicName, UserProperties, Version, Will,
 };
 use corqtt_shards::VIA_PROPERTY;
 
@@ -67,6 +67,13 @@ pub(super) fn connect<'a>(
         authentication_data: None,
         user_properties: UserProperties::EMPTY,
     }
+}
+
+pub(super) fn disconnect(ends_session: bool) -> Packet<'static> {
+    Packet::Disconnect(Disconnect {
+        session_expiry_secs: ends_session.then_some(0),
+        ..Disconnect::new(ReasonCode::NORMAL_DISCONNECTION)
+    })
 }
 
 /// The message that replaces the will of [`connect`].

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Bridges to other MQTT brokers, on a thread of their own. docs/internals/mqtt-bridges.md has the design.
+//! Bridges to other MQTT brokers and sinks, on a thread of their own. docs/internals/mqtt-bridges.md has the design.
 //!
 //! ```text
 //!  shard: persistent session ◄── socket pair ──► relay ◄── TCP, TLS or WebSocket ──► remote: persistent session
@@ -21,6 +21,7 @@ mod limits;
 mod link;
 mod local;
 mod mapping;
+mod order;
 mod pacing;
 mod placement;
 mod proxy;
@@ -30,6 +31,8 @@ mod remote;
 mod repeats;
 mod requests;
 mod retained;
+#[cfg(feature = "full")]
+mod sink;
 mod status;
 mod subscriptions;
 mod task;
@@ -49,15 +52,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 pub use self::client::{ClientError, LocalClient};
-use self::driver::Order;
 pub use self::host::Host;
 use self::letters::Resend;
+use self::order::Order;
 use self::status::Status;
-pub use self::status::{BridgeReport, BridgeState, BridgeTraffic};
+pub use self::status::{BridgeKind, BridgeReport, BridgeState, BridgeTraffic};
 use self::task::Task;
 use corqtt_settings::ExtendedSettings;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_settings::reload::Outcome;
+use corqtt_settings::sinks::SinkSettings;
 
 /// How long a start, a reload or a shutdown waits for the bridges.
 const SETTLE_MAX: Duration = Duration::from_secs(4);
@@ -79,22 +83,23 @@ impl Bridge {
     }
 }
 
-/// The bridges of this node.
+/// The bridges and sinks of this node.
 pub struct MqttBridges {
     host: Arc<Host>,
     /// Starts with the first bridge. The thread ends when the sender is dropped.
     thread: OnceLock<(Handle, oneshot::Sender<()>)>,
-    by_name: Mutex<BTreeMap<String, Bridge>>,
+    /// By the client id of the local session.
+    by_id: Mutex<BTreeMap<Arc<str>, Bridge>>,
     is_stopping: watch::Sender<bool>,
 }
 
 impl MqttBridges {
     /// The bridges stand by until the broker has an id.
-    pub fn start(host: Host, settings: &[MqttBridgeSettings]) -> anyhow::Result<Self> {
+    pub fn start(host: Host, settings: &ExtendedSettings) -> anyhow::Result<Self> {
         let bridges = Self {
             host: Arc::new(host),
             thread: OnceLock::new(),
-            by_name: Mutex::default(),
+            by_id: Mutex::default(),
             is_stopping: watch::Sender::new(false),
         };
         bridges.apply(settings)?;
@@ -128,8 +133,12 @@ impl MqttBridges {
         self.settle(&all);
     }
 
-    /// Adds, changes and removes bridges. `None`: there neither were nor are any.
-    pub fn reload(&self, settings: &[MqttBridgeSettings]) -> Option<Outcome> {
+    /// Adds, changes and removes bridges and sinks. `None`: there neither were nor are any.
+    pub fn reload(&self, settings: &ExtendedSettings) -> Option<Outcome> {
+        let captures: Arc<[_]> = SinkSettings::captures(&settings.sinks).into();
+        for shard in &self.host.probes {
+            shard.push(Probe::Bridge(BridgeRequest::Sinks(captures.clone())));
+        }
         match self.apply(settings) {
             Ok(ordered) => {
                 self.settle(&ordered);
@@ -177,14 +186,17 @@ impl MqttBridges {
         futures_util::future::join_all(reports).await
     }
 
-    /// Sends a dead letter to the remote of a bridge that this node runs, and waits for the answer.
+    /// Sends a dead letter to the remote of a bridge or sink that this node runs, and waits for the answer.
     ///
     /// # Errors
     /// Why the remote may not have the message.
-    pub async fn resend(&self, name: &str, message: Message) -> Result<(), String> {
-        let bridge = self.lock().get(name).cloned();
-        let bridge = bridge.filter(|bridge| bridge.report.borrow().state == BridgeState::Connected);
-        let bridge = bridge.ok_or("the bridge is not connected")?;
+    pub async fn resend(&self, source: &str, message: Message) -> Result<(), String> {
+        let bridge = self.all().into_iter().find(|bridge| {
+            let report = bridge.report.borrow();
+            source == report.source() && report.state == BridgeState::Connected
+        });
+        let (kind, _) = source.split_once('/').unwrap_or_default();
+        let bridge = bridge.ok_or_else(|| format!("the {kind} is not connected"))?;
         let (reply_to, answer) = oneshot::channel();
         let answered = async {
             bridge
@@ -200,19 +212,35 @@ impl MqttBridges {
         })
     }
 
+    /// The settings with which a sink runs.
+    pub fn sink(&self, name: &str) -> Option<Arc<SinkSettings>> {
+        self.all().iter().find_map(|of| match &*of.orders.borrow() {
+            Order::RunSink(sink) if sink.name == name => Some(sink.clone()),
+            _ => None,
+        })
+    }
+
     /// Returns the bridges that have got an order.
-    fn apply(&self, wanted: &[MqttBridgeSettings]) -> anyhow::Result<Vec<Bridge>> {
-        let mut by_name = self.lock();
-        for settings in wanted {
-            let order = Order::Run(Arc::new(settings.clone()));
-            if let Some(bridge) = by_name.get(&settings.name) {
-                bridge.order(order);
+    fn apply(&self, settings: &ExtendedSettings) -> anyhow::Result<Vec<Bridge>> {
+        let bridges = settings
+            .mqtt_bridges
+            .iter()
+            .map(|of| (of.local_id(), Order::Run(of.clone().into())));
+        let sinks = settings
+            .sinks
+            .iter()
+            .map(|of| (of.local_id(), Order::RunSink(of.clone().into())));
+        let (wanted, mut by_id): (BTreeMap<_, _>, _) =
+            (bridges.chain(sinks).collect(), self.lock());
+        for (client_id, order) in &wanted {
+            if let Some(bridge) = by_id.get(client_id) {
+                bridge.order(order.clone());
                 continue;
             }
             let (resend_to, resends) = mpsc::channel(1);
             let bridge = Bridge {
                 resends: resend_to,
-                orders: watch::Sender::new(order),
+                orders: watch::Sender::new(order.clone()),
                 report: watch::Sender::default(),
             };
             let task = Task {
@@ -220,15 +248,13 @@ impl MqttBridges {
                 orders: bridge.orders.subscribe(),
                 resends,
                 left_open: Vec::new(),
-                status: Status::new(settings, bridge.report.clone()),
+                status: Status::new(order, bridge.report.clone()),
             };
             self.runtime()?.spawn(task.run());
-            by_name.insert(settings.name.clone(), bridge);
+            by_id.insert(client_id.clone(), bridge);
         }
-        let ordered = by_name.values().cloned().collect();
-        for (_, removed) in by_name.extract_if(.., |name, _| {
-            wanted.iter().all(|settings| settings.name != *name)
-        }) {
+        let ordered = by_id.values().cloned().collect();
+        for (_, removed) in by_id.extract_if(.., |client_id, _| !wanted.contains_key(client_id)) {
             removed.order(Order::Remove);
         }
         Ok(ordered)
@@ -271,8 +297,8 @@ impl MqttBridges {
         self.lock().values().cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Bridge>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Bridge>> {
+        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PropertiesBuf, Version};
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::{ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, ClientReport, Probe};
 use futures_channel::oneshot;
 use tokio::time::timeout;
@@ -53,16 +52,16 @@ pub(super) struct Local {
 impl Local {
     /// The shard's `connect-timeout` bounds the wait.
     pub(super) async fn connect(
-        settings: &MqttBridgeSettings,
+        client_id: Arc<str>,
+        state_topic: Option<&str>,
+        sees_tenants: bool,
         shard: Sender<Probe>,
     ) -> anyhow::Result<(Self, BridgeSession)> {
         let mut link = open_link(&shard)?;
-        let client_id = settings.local_id();
-        let mut connect =
-            handshake::connect(Version::V5, &client_id, settings.state_topic.as_deref());
+        let mut connect = handshake::connect(Version::V5, &client_id, state_topic);
         connect.receive_maximum = NonZeroU16::MIN;
         let mut grant = PropertiesBuf::new();
-        if settings.sees_tenants {
+        if sees_tenants {
             grant.user_property(ALL_TENANTS_PROPERTY, "")?;
             connect.user_properties = grant.user_properties();
         }

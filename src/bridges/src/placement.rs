@@ -35,6 +35,12 @@ impl Placement {
     pub(super) const fn is_here(&self) -> bool {
         true
     }
+
+    pub(super) const fn allows_sinks(&self) -> bool {
+        false
+    }
+
+    pub(super) const fn publish_rank(&self) {}
 }
 
 #[cfg(feature = "full")]
@@ -69,6 +75,24 @@ impl Placement {
             Some(_) => HOLDER_LEAD + STAGGER * rank,
             None => STAGGER * rank,
         })
+    }
+
+    pub(super) fn allows_sinks(&self) -> bool {
+        let cluster = self.host.cluster.as_ref();
+        cluster
+            .is_none_or(|cluster| cluster.protocol_level() >= corqtt_cluster::ProtocolLevel::SINKS)
+    }
+
+    /// Tells the shards this node's rank among the members, which keeps the times of its stamps apart from theirs.
+    pub(super) fn publish_rank(&self) {
+        if let Some(status) = self.host.cluster.as_ref().map(|cluster| cluster.status()) {
+            let before = status
+                .members
+                .iter()
+                .filter(|member| member.row.node < status.node);
+            let rank = self.host.admission.node_rank();
+            rank.store(before.count() as u8, std::sync::atomic::Ordering::Relaxed);
+        }
     }
 
     /// Whether this node is known to hold the session.

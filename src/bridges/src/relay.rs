@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use corqtt_codec::{Disconnect, Packet, PacketId, ReasonCode};
+use corqtt_codec::PacketId;
 use corqtt_settings::bridges::MqttBridgeSettings;
 use corqtt_shards::BridgeSession;
 
 use super::deadlines::{Awaited, Missed};
 use super::flow::{BYTES_MAX, Blame, Flow, Sink};
-use super::handshake::state_message;
+use super::handshake::{disconnect, state_message};
 use super::host::Host;
 use super::letters::{self, Resend};
 use super::limits::Limits;
@@ -460,11 +460,4 @@ fn acknowledge_inbound(flow: &mut Flow, remote: &mut Option<Remote>) {
     {
         remote.acknowledge(kind, id);
     }
-}
-
-fn disconnect(ends_session: bool) -> Packet<'static> {
-    Packet::Disconnect(Disconnect {
-        session_expiry_secs: ends_session.then_some(0),
-        ..Disconnect::new(ReasonCode::NORMAL_DISCONNECTION)
-    })
 }

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant, SystemTime};
 
-use corqtt_settings::bridges::MqttBridgeSettings;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+
+use super::order::Order;
 
 /// How many different errors are remembered, so that none is logged twice.
 const LOGGED_MAX: usize = 32;
@@ -99,6 +100,26 @@ pub enum BridgeState {
     Connected,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BridgeKind {
+    /// To another broker.
+    #[default]
+    Bridge,
+    /// To a database.
+    Sink,
+}
+
+impl BridgeKind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Bridge => "bridge",
+            Self::Sink => "sink",
+        }
+    }
+}
+
 /// One direction of a bridge, since its node started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
@@ -123,11 +144,13 @@ impl Default for BridgeTraffic {
     }
 }
 
-/// A bridge, as one node sees it.
+/// A bridge or a sink, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BridgeReport {
     pub name: String,
+    #[serde(default)]
+    pub kind: BridgeKind,
     /// Empty on a single broker.
     pub node: String,
     pub state: BridgeState,
@@ -161,9 +184,18 @@ pub struct BridgeReport {
     pub(super) is_settled: bool,
 }
 
+impl BridgeReport {
+    /// Its name among the sources of dead letters.
+    pub fn source(&self) -> String {
+        format!("{}/{}", self.kind.name(), self.name)
+    }
+}
+
 /// The writing side of a [`BridgeReport`]. The bridge's task owns it.
 pub(super) struct Status {
     name: String,
+    /// [`BridgeKind::name`], for the log.
+    kind: &'static str,
     report: watch::Sender<BridgeReport>,
     logged: VecDeque<String>,
     sampled_at: Instant,
@@ -180,9 +212,10 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn new(settings: &MqttBridgeSettings, report: watch::Sender<BridgeReport>) -> Self {
+    pub(super) fn new(order: &Order, report: watch::Sender<BridgeReport>) -> Self {
         let mut status = Self {
-            name: settings.name.clone(),
+            name: String::new(),
+            kind: "",
             report,
             logged: VecDeque::new(),
             sampled_at: Instant::now(),
@@ -194,16 +227,26 @@ impl Status {
             losses: BTreeMap::new(),
         };
         status.report.send_modify(|report| report.since = now());
-        status.describe(settings);
+        status.describe(order);
         status
     }
 
-    pub(super) fn describe(&mut self, settings: &MqttBridgeSettings) {
+    pub(super) fn describe(&mut self, order: &Order) {
+        let (kind, name, client_id, address) = match order {
+            Order::Run(of) => (
+                BridgeKind::Bridge,
+                &of.name,
+                &*of.client_id,
+                of.endpoints[0].to_string(),
+            ),
+            Order::RunSink(of) => (BridgeKind::Sink, &of.name, "", of.address()),
+            Order::Remove | Order::Stop => return,
+        };
+        (self.name, self.kind) = (name.clone(), kind.name());
         self.report.send_modify(|report| {
-            report.name.clone_from(&settings.name);
-            report.client_id.clone_from(&settings.client_id);
-            report.session = settings.local_id().to_string();
-            report.address = settings.endpoints[0].to_string();
+            (report.kind, report.name, report.address) = (kind, name.clone(), address);
+            report.client_id = client_id.to_owned();
+            report.session = order.local_id().as_deref().unwrap_or_default().to_owned();
         });
     }
 
@@ -217,7 +260,7 @@ impl Status {
 
     pub(super) fn connected(&mut self, address: String) {
         if std::mem::take(&mut self.owes_line) || self.flaps < FLAPS_MAX {
-            log::info!(bridge = self.name, address = address; "bridge connected");
+            log::info!((self.kind) = self.name, address = address; "{} connected", self.kind);
         }
         self.connected_at = Some(Instant::now());
         self.enter(BridgeState::Connected);
@@ -240,10 +283,7 @@ impl Status {
         }
         self.owes_line |= !self.logged.contains(&error);
         self.failure = Some(error.clone());
-        self.log_once(
-            "bridge disconnected; messages wait, and it keeps trying",
-            error,
-        );
+        self.log_once("disconnected; messages wait, and it keeps trying", error);
         self.set_problems(Vec::new());
     }
 
@@ -265,7 +305,7 @@ impl Status {
         (self.failure, self.connected_at, self.flaps, self.owes_line) = (None, None, 0, true);
         self.notices.clear();
         self.logged.clear();
-        log::info!(bridge = self.name, cause = cause; "bridge stopped on this node");
+        log::info!((self.kind) = self.name, cause = cause; "{} stopped on this node", self.kind);
         self.enter(BridgeState::Standby);
         self.report.send_modify(|report| {
             report.problems.clear();
@@ -275,7 +315,7 @@ impl Status {
 
     /// Something is wrong, but the state stays.
     pub(super) fn warn(&mut self, error: String) {
-        self.log_once("bridge has a problem", error);
+        self.log_once("has a problem", error);
     }
 
     /// A problem that lasts as long as the connection.
@@ -317,7 +357,8 @@ impl Status {
         self.report.send_modify(|report| report.problems = problems);
     }
 
-    pub(super) fn count(&mut self, outbound: &Counts, inbound: &Counts) {
+    /// As [`Self::count`], without warnings.
+    pub(super) fn add(&mut self, outbound: &Counts, inbound: &Counts) {
         let secs = self.sampled_at.elapsed().as_secs_f64();
         let is_sample_due = secs >= 1.0;
         if is_sample_due {
@@ -343,6 +384,10 @@ impl Status {
                 }
             }
         });
+    }
+
+    pub(super) fn count(&mut self, outbound: &Counts, inbound: &Counts) {
+        self.add(outbound, inbound);
         for (direction, receiver, counts) in [
             ("out", "the remote", outbound),
             ("in", "this broker", inbound),
@@ -389,7 +434,7 @@ impl Status {
 
     fn log_once(&mut self, line: &str, error: String) {
         if !self.logged.contains(&error) {
-            log::warn!(bridge = self.name, error = error; "{line}");
+            log::warn!((self.kind) = self.name, error = error; "{} {line}", self.kind);
             self.logged.truncate(LOGGED_MAX - 1);
             self.logged.push_front(error.clone());
         }

@@ -34,6 +34,10 @@ impl Change {
         }
     }
 
+    pub(super) fn subscribe(filter: &str, qos: QoS) -> Self {
+        Self::new(filter, Some(qos))
+    }
+
     /// Subscribes again, to get the retained messages.
     pub(super) fn for_retained(rules: &[Rule], qos_max: QoS) -> impl Iterator<Item = Self> {
         let changes = wanted(rules, qos_max)

@@ -1,21 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The life of one bridge on one node: standing by, and running while the node has the bridge's session.
+//! The life of one bridge or sink on one node: standing by, and running while the node has its session.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_platform::backoff::Backoff;
 use corqtt_settings::bridges::MqttBridgeSettings;
+use corqtt_shards::BridgeSession;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::dial::Dialer;
-use super::driver::{Driver, Order};
+use super::driver::Driver;
 use super::host::Host;
 use super::letters::Resend;
 use super::local::Local;
+use super::order::Order;
 use super::placement::Placement;
 use super::relay::{LeftOpen, Relay};
+#[cfg(feature = "full")]
+use super::sink::Sink;
 use super::status::Status;
 
 const STANDBY_POLL: Duration = Duration::from_millis(100);
@@ -68,11 +72,16 @@ impl Task {
     pub(super) async fn run(mut self) {
         let (mut vacant_since, mut attempts) = (None, Attempts::default());
         loop {
-            let Order::Run(settings) = self.orders.borrow_and_update().clone() else {
+            let order = self.orders.borrow_and_update().clone();
+            let Some(client_id) = order.local_id() else {
                 return self.status.settle();
             };
-            self.status.describe(&settings);
-            let placement = Placement::new(self.host.clone(), settings.local_id());
+            self.status.describe(&order);
+            let placement = Placement::new(self.host.clone(), client_id.clone());
+            let is_sink = matches!(order, Order::RunSink(_));
+            if is_sink {
+                placement.publish_rank();
+            }
             let mut pause = STANDBY_POLL;
             // the id is set when the node begins to serve
             match (
@@ -84,6 +93,11 @@ impl Task {
                     vacant_since = None;
                     self.status.stand_by();
                 }
+                (Some(_), Some(_)) if is_sink && !placement.allows_sinks() => {
+                    self.status
+                        .blocked("it begins when all nodes know sinks; upgrade them".to_owned());
+                    self.status.settle();
+                }
                 (Some(broker_id), Some(mut delay)) => {
                     // the holder needs no hand-over
                     if !delay.is_zero() {
@@ -91,7 +105,7 @@ impl Task {
                     }
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
                         attempts.note();
-                        pause = self.serve(settings, placement, broker_id).await;
+                        pause = self.serve(order, client_id, placement, broker_id).await;
                         vacant_since = None;
                     }
                 }
@@ -100,27 +114,71 @@ impl Task {
         }
     }
 
-    /// Runs the bridge for one local connection, and returns the pause before the next.
+    /// Runs for one local connection, and returns the pause before the next.
     async fn serve(
         &mut self,
-        settings: Arc<MqttBridgeSettings>,
+        order: Order,
+        client_id: Arc<str>,
         placement: Placement,
         broker_id: String,
     ) -> Duration {
-        let shard = self.host.probes[(self.host.owner)(&settings.local_id())].clone();
-        let (local, session) = match Local::connect(&settings, shard).await {
-            Ok(connected) => connected,
-            Err(error) => {
-                self.status
-                    .blocked(format!("cannot open its local session yet: {error:#}"));
-                self.status.settle();
-                return LOCAL_PAUSE;
-            }
+        let shard = self.host.probes[(self.host.owner)(&client_id)].clone();
+        let (state_topic, sees_tenants) = match &order {
+            Order::Run(bridge) => (bridge.state_topic.as_deref(), bridge.sees_tenants),
+            // a sink's topic lies in a namespace
+            _ => (None, true),
         };
+        let (local, session) =
+            match Local::connect(client_id, state_topic, sees_tenants, shard).await {
+                Ok(connected) => connected,
+                Err(error) => {
+                    self.status
+                        .blocked(format!("cannot open its local session yet: {error:#}"));
+                    self.status.settle();
+                    return LOCAL_PAUSE;
+                }
+            };
+        self.status.connecting();
+        let began = Instant::now();
+        let ended = match order {
+            Order::Run(settings) => {
+                self.run_bridge(settings, (local, session), placement, broker_id)
+                    .await
+            }
+            #[cfg(feature = "full")]
+            Order::RunSink(settings) => {
+                let mut sink = Sink::new(settings, &mut self.status, local, placement, &self.host);
+                match sink.run(&mut self.orders, &mut self.resends).await {
+                    Ok(order) => {
+                        sink.close(&order).await;
+                        Ok(())
+                    }
+                    Err(why) => Err(why),
+                }
+            }
+            _ => Ok(()),
+        };
+        match ended {
+            Ok(()) => Duration::ZERO,
+            Err(why) => {
+                self.status.stopped(&why);
+                // a session that was ended collects nothing until it is opened again
+                LOCAL_PAUSE.saturating_sub(began.elapsed())
+            }
+        }
+    }
+
+    /// The error says why the local connection was lost.
+    async fn run_bridge(
+        &mut self,
+        settings: Arc<MqttBridgeSettings>,
+        (local, session): (Local, BridgeSession),
+        placement: Placement,
+        broker_id: String,
+    ) -> Result<(), String> {
         if local.has_session {
             self.left_open.clear();
         }
-        self.status.connecting();
         let dialer = Dialer {
             settings: settings.clone(),
             local: local.limits,
@@ -135,18 +193,15 @@ impl Task {
             &self.host,
             std::mem::take(&mut self.left_open),
         );
-        let began = Instant::now();
         let mut driver = Driver::new(relay, dialer);
         match driver.run(&mut self.orders, &mut self.resends).await {
             Ok(order) => {
                 driver.close(&order).await;
-                Duration::ZERO
+                Ok(())
             }
             Err(why) => {
                 self.left_open = driver.abandon();
-                self.status.stopped(&why);
-                // a session that was ended collects nothing until the bridge is back
-                LOCAL_PAUSE.saturating_sub(began.elapsed())
+                Err(why)
             }
         }
     }

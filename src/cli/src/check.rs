@@ -51,6 +51,11 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
                     .map(anyhow::Error::msg),
             );
             errors.extend(bridges::check(&settings.mqtt_bridges));
+            errors.extend(settings.sinks.iter().filter_map(|sink| {
+                corqtt_sinks::check(sink)
+                    .with_context(|| format!("sink {}", sink.name))
+                    .err()
+            }));
             errors.extend(start_errors(settings));
             errors.extend(events::Config::read(&settings.events).err());
             let roster_file = settings.roster_file.as_deref();
@@ -196,6 +201,12 @@ fn would_run(
                 of.inbound.len()
             ),
         );
+    }
+    for sink in &settings.sinks {
+        item("sink", format_args!("{} to {}", sink.name, sink.address()));
+        for statement in corqtt_sinks::create_statements(sink) {
+            item("  needs", format_args!("{statement}"));
+        }
     }
     if let Some(http) = &settings.http {
         item("http", format_args!("{}", http.address));

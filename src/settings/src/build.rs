@@ -13,6 +13,7 @@ mod listeners;
 mod logging;
 mod login;
 mod mqtt;
+mod sinks;
 mod sources;
 mod storage;
 
@@ -77,6 +78,7 @@ impl Builder<'_> {
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
         let access_warnings = self.access_warnings(&auth, &listeners);
         let mqtt_bridges = self.mqtt_bridges(&listeners);
+        let sinks = self.sinks(&mqtt_bridges);
         let http = self.http();
         let bridge = self.bridge();
         let cluster = self.cluster();
@@ -162,6 +164,7 @@ impl Builder<'_> {
                 roster_file,
                 replicas,
                 mqtt_bridges,
+                sinks,
                 has_mosquitto_sys_topics: values.bool("mqtt.options.mosquitto-sys-topics"),
                 zone: values.text("cluster.zone"),
                 access_warnings,

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use super::bridges::MqttBridgeSettings;
 use super::events::EventSettings;
+use super::sinks::SinkSettings;
 use super::sources::SourceSettings;
 use super::{Cidr, Limit, Program, Settings, SettingsError, host_name, layers};
 use crate::command_line::Args;
@@ -32,6 +33,8 @@ pub struct ExtendedSettings {
     pub zone: Option<String>,
     #[doc(hidden)]
     pub mqtt_bridges: Vec<MqttBridgeSettings>,
+    #[doc(hidden)]
+    pub sinks: Vec<SinkSettings>,
     /// `mqtt.options.mosquitto-sys-topics`.
     pub has_mosquitto_sys_topics: bool,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
@@ -142,6 +145,7 @@ impl From<Settings> for ExtendedSettings {
             replicas: None,
             zone: None,
             mqtt_bridges: Vec::new(),
+            sinks: Vec::new(),
             has_mosquitto_sys_topics: false,
             access_warnings: Vec::new(),
         }

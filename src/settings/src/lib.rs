@@ -32,6 +32,7 @@ mod quantity;
 pub mod reload;
 mod reloaded;
 pub mod side_file;
+pub mod sinks;
 #[doc(hidden)]
 pub mod sources;
 mod syntax;

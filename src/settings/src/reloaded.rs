@@ -15,10 +15,11 @@ pub(super) enum Effect {
 }
 
 /// The keys that need no restart. The key of a list stands for the keys of its items too.
-const RELOADED: [(&str, Effect); 25] = {
+const RELOADED: [(&str, Effect); 26] = {
     use Effect::{NextConnect, Sighup};
     [
         ("mqtt.bridges", Sighup),
+        ("sinks", Sighup),
         ("events.topics", Sighup),
         ("events.webhooks", Sighup),
         ("log.enable", Sighup),

@@ -65,6 +65,21 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     read_commented(path, Comments::None)
 }
 
+/// The first line of a file that is not empty.
+///
+/// # Errors
+/// What is wrong with the file that the setting `key` names.
+#[doc(hidden)]
+pub fn read_secret(key: &str, path: &Path) -> Result<String, String> {
+    let shown = path.display();
+    let text =
+        read_text(path).map_err(|error| format!("check {key}: {shown} cannot be read: {error}"))?;
+    let mut lines = text.lines().map(|line| line.trim_matches('\r'));
+    let line = lines.find(|line| !line.is_empty()).map(str::to_owned);
+    let secret = key.trim_end_matches("-file");
+    line.ok_or_else(|| format!("{key} {shown} is empty; write the {secret} into it"))
+}
+
 /// As [`read_text`], for a file whose comments may also be Latin-1. Such comments are converted to UTF-8.
 pub fn read_commented(path: &Path, comments: Comments) -> io::Result<String> {
     decode(&read_bytes(path)?, comments)

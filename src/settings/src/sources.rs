@@ -11,7 +11,7 @@ pub const DEFAULT_SOURCE: &str = "default";
 /// The source that is a program's `authenticate` hook. It has no datasource.
 pub const HOOK_SOURCE: &str = "hook";
 pub const SOURCES_MAX: usize = 16;
-/// As the `tenant` of a bridge or a webhook.
+/// As the `tenant` of a bridge, a sink or a webhook.
 pub const EVERY_TENANT: &str = "*";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

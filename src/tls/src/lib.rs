@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds TLS configurations from certificate, key and revocation list files, at start and on reload.
 
+#[cfg(feature = "full")]
+pub mod database;
 mod diagnosis;
 pub mod expiry;
 pub mod issue;

@@ -88,6 +88,7 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/topics/busiest",              Read,       Api),
         ("GET",         "/api/v1/topics/subscribers",          Read,       Api),
         ("GET",         "/api/v1/bridges",                     Read,       Api),
+        ("POST",        "/api/v1/sinks/{}/try",                Admin,      Api),
         ("GET",         "/api/v1/webhooks",                    Read,       Api),
         ("POST",        "/api/v1/webhooks/{}/test",            Admin,      Api),
         ("GET",         "/api/v1/dead-letters",                Admin,      Account),

@@ -349,7 +349,7 @@ fn report_buffer(buffer: &events::buffer::Metrics, to: &mut Report<'_>) {
 
 impl Part for BridgeReport {
     fn report(&self, to: &mut Report<'_>) {
-        to.about(format!("the bridge {}", self.name), "bridges");
+        to.about(format!("the {} {}", self.kind.name(), self.name), "bridges");
         to.loss(
             self.queue_dropped,
             "has dropped messages from its queue; check queue-bytes, rate and their expiry",

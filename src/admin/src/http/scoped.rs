@@ -24,6 +24,7 @@ impl Sources {
         let settings = self.settings.borrow();
         let (blocks, name) = match receiver.split_once('/') {
             Some(("bridge", name)) => (&settings["mqtt"]["bridges"], name),
+            Some(("sink", name)) => (&settings["sinks"], name),
             Some(("webhook", name)) => (&settings["events"]["webhooks"], name),
             _ => return false,
         };

@@ -4,22 +4,19 @@
 //! Every request is one simple query, which is one transaction. It leaves nothing in the session, so PgBouncer may pool by
 //! session, transaction or statement.
 
-mod tls;
-
 use std::env;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use corqtt_settings::side_file::Block;
+use corqtt_tls::database::{SSL_MODES, connect_postgres};
 use tokio::task::JoinSet;
 use tokio_postgres::error::{ErrorPosition, SqlState};
-use tokio_postgres::{Client, Config, SimpleQueryMessage, config};
+use tokio_postgres::{Client, Config, SimpleQueryMessage};
 
-use self::tls::Connector;
 use super::sql::{Answer, Database, Dsn, Error, Fault, Sql, SslMode, Tls, TlsFiles};
 
-const MODES: &str = "disable, allow, prefer, require, verify-ca or verify-full";
 /// The class of SQLSTATE for a value that does not fit its type.
 const DATA_EXCEPTION: &str = "22";
 
@@ -59,7 +56,7 @@ pub(crate) fn read(
     }
     // left from a MySQL file; comqtt ignores it too
     block.take("charset");
-    let mode = block.take("sslmode").parse(MODES, SslMode::parse);
+    let mode = block.take("sslmode").parse(SSL_MODES, SslMode::parse);
     let mode = mode.unwrap_or_else(|| {
         let named = variable("PGSSLMODE").and_then(|name| SslMode::parse(&name));
         named.map_or(SslMode::Prefer, |named| named.max(SslMode::Prefer))
@@ -79,18 +76,6 @@ pub(crate) fn read(
 
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-impl Postgres {
-    async fn open(&self, mode: config::SslMode) -> Result<Connection, tokio_postgres::Error> {
-        let mut config = self.config.clone();
-        let connector = Connector::new(self.tls.clone());
-        let (client, socket) = config.ssl_mode(mode).connect(connector).await?;
-        let mut driver = JoinSet::new();
-        // the client's next request reports a broken connection
-        driver.spawn_local(async move { drop(socket.await) });
-        Ok(Connection { client, driver })
-    }
 }
 
 impl Database for Postgres {
@@ -131,23 +116,13 @@ impl Database for Postgres {
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        use config::SslMode::{Disable, Prefer, Require};
-        // as in libpq, `allow` and `prefer` try the other way if pg_hba.conf has no line for the first
-        let (first, second) = match self.tls.mode() {
-            SslMode::Disable => (Disable, None),
-            SslMode::Allow => (Disable, Some(Prefer)),
-            SslMode::Prefer => (Prefer, Some(Disable)),
-            SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => (Require, None),
-        };
-        let opened = match (self.open(first).await, second) {
-            (Err(error), Some(second))
-                if error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) =>
-            {
-                self.open(second).await.map_err(|_| error)
-            }
-            (opened, _) => opened,
-        };
-        opened.map_err(sort)
+        let (client, socket) = connect_postgres(&self.config, &self.tls)
+            .await
+            .map_err(sort)?;
+        let mut driver = JoinSet::new();
+        // the client's next request reports a broken connection
+        driver.spawn_local(async move { drop(socket.await) });
+        Ok(Connection { client, driver })
     }
 
     /// PgBouncer completes a login by itself, and assigns a server connection only to a query.

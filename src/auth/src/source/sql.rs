@@ -11,7 +11,6 @@
 mod database;
 mod edit;
 mod pool;
-mod tls;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,8 +21,8 @@ use tokio::time::Instant;
 
 pub(super) use self::database::{Answer, Database, Dsn, Error, Fault};
 use self::pool::{Pool, Row, Select};
-pub(super) use self::tls::{SslMode, Tls, TlsFiles};
 use corqtt_settings::side_file::Block;
+pub(super) use corqtt_tls::database::{SslMode, Tls, TlsFiles};
 
 use super::stored_rules::{self, DENY, StoredRule};
 use super::{Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching};

@@ -153,16 +153,32 @@ pub(super) enum Command {
     },
     /// List the bridges to other brokers
     Bridges,
+    /// List the sinks, or try one
+    Sinks {
+        #[command(subcommand)]
+        order: Option<SinkOrder>,
+    },
     /// List the webhooks
     Webhooks {
         /// Send a test event to this webhook
         #[arg(long, value_name = "NAME")]
         test: Option<String>,
     },
-    /// List, resend or delete what bridges and webhooks could not deliver
+    /// List, resend or delete what bridges, sinks and webhooks could not deliver
     DeadLetters(LetterOrder),
     /// Print the script that completes commands in a shell
     Completion { shell: Shell },
+}
+
+#[derive(Subcommand)]
+pub(super) enum SinkOrder {
+    /// Show the row that a message would give, without writing it
+    Try {
+        name: String,
+        topic: String,
+        #[arg(allow_hyphen_values = true)]
+        payload: String,
+    },
 }
 
 #[derive(Args, Clone, Copy)]
@@ -322,7 +338,7 @@ pub(super) struct RebalanceOrder {
 
 #[derive(Args)]
 pub(super) struct LetterOrder {
-    /// bridge/NAME or webhook/NAME; without it, the sources are listed
+    /// bridge/NAME, sink/NAME or webhook/NAME; without it, the sources are listed
     pub(super) source: Option<String>,
     /// Only the letters on this node
     #[arg(long)]

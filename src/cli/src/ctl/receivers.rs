@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `bridges`, `webhooks` and `dead-letters`: what the broker sends to other systems.
+//! `bridges`, `sinks`, `webhooks` and `dead-letters`: what the broker sends to other systems.
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::args::LetterOrder;
+use super::args::{LetterOrder, SinkOrder};
 use super::context::{Context, part, with_query};
 use super::exit::Exit;
-use super::output::{Column, bytes, duration, items, payload, plain, tell};
+use super::output::{Column, bytes, duration, items, payload, plain, print, print_table, tell};
 
 const LETTERS_ROUTE: &str = "/api/v1/dead-letters";
-const BRIDGES: &[Column] = &[
+pub(super) const BRIDGES: &[Column] = &[
     ("BRIDGE", "/name", plain),
     ("NODE", "/node", plain),
     ("STATE", "/state", plain),
@@ -20,6 +20,16 @@ const BRIDGES: &[Column] = &[
     ("IN/S", "/in/per_second", plain),
     ("PROBLEMS", "/problems", plain),
 ];
+pub(super) const SINKS: &[Column] = &[
+    ("SINK", "/name", plain),
+    ("NODE", "/node", plain),
+    ("STATE", "/state", plain),
+    ("DATABASE", "/address", plain),
+    ("QUEUED", "/queued", plain),
+    ("ROWS/S", "/out/per_second", plain),
+    ("PROBLEMS", "/problems", plain),
+];
+const CELLS: &[Column] = &[("COLUMN", "/name", plain), ("VALUE", "/value", plain)];
 const WEBHOOKS: &[Column] = &[
     ("WEBHOOK", "/name", plain),
     ("NODE", "/node", plain),
@@ -51,14 +61,45 @@ const LETTERS: &[Column] = &[
     ("PAYLOAD", "/payload", payload),
 ];
 
-pub(super) fn bridges(ctl: &Context) -> anyhow::Result<()> {
+pub(super) fn bridges(ctl: &Context, kind: &str, columns: &[Column]) -> anyhow::Result<()> {
     let bridges = ctl.settled(|| {
-        let bridges = ctl.get("/api/v1/bridges")?;
-        let down = items(&bridges).iter().find(|of| of["state"] != "connected");
+        let mut bridges = items(&ctl.get("/api/v1/bridges")?).to_vec();
+        bridges.retain(|of| of["kind"].as_str().unwrap_or("bridge") == kind);
+        let down = bridges.iter().find(|of| of["state"] != "connected");
         let pending = down.map(|of| format!("{} is {}", plain(&of["name"]), plain(&of["state"])));
         Ok((bridges, pending))
     })?;
-    ctl.list(BRIDGES, items(&bridges), 0)
+    ctl.list(columns, &bridges, 0)
+}
+
+pub(super) fn try_sink(ctl: &Context, order: &SinkOrder) -> anyhow::Result<()> {
+    let SinkOrder::Try {
+        name,
+        topic,
+        payload,
+    } = order;
+    let (path, body) = (
+        format!("/api/v1/sinks/{}/try", part(name)?),
+        json!({"topic": topic, "payload": payload}),
+    );
+    let answer = ctl.ask(Method::POST, &path, Some(&body))?;
+    ctl.show(&answer, || match answer["line"].as_str() {
+        Some(line) => drop(print(line)),
+        None if answer["refusal"].is_null() => print_table(CELLS, items(&answer["columns"])),
+        None => {}
+    });
+    if let Some(warning) = answer["warning"].as_str() {
+        tell(&format!("the table's types are not known: {warning}"));
+    }
+    match answer["refusal"].as_str() {
+        _ if answer["is_selected"] == false => {
+            Err(Exit::Failed.because(format!("no filter of {name} matches this topic")))
+        }
+        Some(why) => {
+            Err(Exit::Failed.because(format!("this message would become a dead letter: {why}")))
+        }
+        None => Ok(()),
+    }
 }
 
 pub(super) fn webhooks(ctl: &Context) -> anyhow::Result<()> {

@@ -1,26 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The bridges to other brokers.
+//! The bridges to other brokers, and the sinks.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::Json;
-
+use axum::extract::State;
 use axum::response::IntoResponse;
 use corqtt_bridges::BridgeReport;
+use corqtt_codec::TopicName;
+use corqtt_sinks::{Preview, preview};
+use serde::Deserialize;
+use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::peers::{gather, list_headers};
+use crate::http::error::Failure;
+use crate::http::extract::{JsonBody, PathParts};
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(bridges))
+    OpenApiRouter::new()
+        .routes(routes!(bridges))
+        .routes(routes!(try_sink))
 }
 
-/// Each bridge, as the node that runs it sees it. The state is `standby` if no node that answers runs it.
+/// Each bridge and sink, as the node that runs it sees it. The state is `standby` if no node that answers runs it.
 #[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", params(Scoped), responses((status = OK, body = Vec<BridgeReport>)))]
 async fn bridges(Scoped(sources): Scoped) -> impl IntoResponse {
     let mut gathered = gather::<Vec<BridgeReport>>(&sources, &NodeRequest::Bridges).await;
@@ -31,7 +39,34 @@ async fn bridges(Scoped(sources): Scoped) -> impl IntoResponse {
     }
     let mut all: Vec<_> = gathered.items().collect();
     all.sort_by_cached_key(|report| (report.name.clone(), Reverse((report.state, report.queued))));
-    all.retain(|report| sources.has_receiver(&format!("bridge/{}", report.name)));
+    all.retain(|report| sources.has_receiver(&report.source()));
     all.dedup_by(|one, other| one.name == other.name);
     (list_headers(all.len() as u64, &gathered.missing), Json(all))
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+struct SinkTrial {
+    topic: String,
+    payload: String,
+}
+
+/// The row or point that a message would give. Nothing is written.
+#[utoipa::path(post, path = "/api/v1/sinks/{name}/try", tag = "bridges", params(("name" = String, Path)), request_body = SinkTrial, responses((status = OK, body = Preview)))]
+async fn try_sink(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+    JsonBody(trial): JsonBody<SinkTrial>,
+) -> Result<Json<Preview>, Failure> {
+    let sink = sources
+        .mqtt_bridges
+        .as_ref()
+        .and_then(|all| all.sink(&name));
+    let sink = sink.ok_or_else(|| {
+        Failure::not_found(format!(
+            "there is no sink {name:?}; GET /api/v1/bridges lists them"
+        ))
+    })?;
+    let topic = TopicName::parse(&trial.topic)
+        .map_err(|_| Failure::bad_request("the topic is empty, too long, or has a wildcard"))?;
+    Ok(Json(preview(&sink, topic, trial.payload.as_bytes()).await))
 }

@@ -94,10 +94,12 @@ pub(super) async fn run(sources: Arc<Sources>, of: Selection) -> Result<Resent, 
     Ok(resent)
 }
 
-/// The node that has this source's bridge connected.
+/// The node that has this source's bridge or sink connected.
 async fn find_runner(sources: &Arc<Sources>, source: &str) -> Option<String> {
-    let name = source.strip_prefix("bridge/")?;
-    let is_it = |of: &BridgeReport| of.name == name && of.state == BridgeState::Connected;
+    if source.starts_with("webhook/") {
+        return None;
+    }
+    let is_it = |of: &BridgeReport| of.source() == source && of.state == BridgeState::Connected;
     let answers = gather::<Vec<BridgeReport>>(sources, &NodeRequest::Bridges)
         .await
         .answers;

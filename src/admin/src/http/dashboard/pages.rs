@@ -82,8 +82,8 @@ pub(super) fn bridges(_: &Context) -> Page {
         ("skipped", "Not forwarded", "wide"),
     ];
     let content = html! {
-        (table("bridges", "Bridges to other brokers", &columns))
-        p class="hint" { "Bridges are set in mqtt.bridges. SIGHUP applies changes, and makes a waiting bridge try again." }
+        (table("bridges", "Bridges to other brokers, and sinks", &columns))
+        p class="hint" { "Bridges are set in mqtt.bridges, and sinks in sinks. SIGHUP applies changes, and makes a waiting one try again." }
     };
     Page::new("bridges", "Bridges", content)
 }
@@ -300,7 +300,7 @@ pub(super) fn dead_letters(context: &Context) -> Page {
         } @else {
             p { "Only admins may read dead letters." }
         }
-        p class="hint" { "A dead letter is a message or event that a bridge's remote or a webhook's receiver has refused, while it took others." }
+        p class="hint" { "A dead letter is a message or event that a bridge's remote, a sink's database or a webhook's receiver has refused, while it took others." }
     };
     Page::new("dead-letters", "Dead letters", content)
 }

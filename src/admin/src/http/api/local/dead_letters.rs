@@ -23,10 +23,10 @@ use crate::http::sources::Sources;
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 const FETCHED_MAX: u64 = 256;
 
-/// The dead letters of one bridge or webhook on one node.
+/// The dead letters of one bridge, sink or webhook on one node.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct LetterSource {
-    /// `bridge/NAME` or `webhook/NAME`.
+    /// `bridge/NAME`, `sink/NAME` or `webhook/NAME`.
     pub(crate) source: String,
     /// Empty on a single broker.
     node: String,
@@ -37,7 +37,7 @@ pub(crate) struct LetterSource {
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Selection {
-    /// `bridge/NAME` or `webhook/NAME`.
+    /// `bridge/NAME`, `sink/NAME` or `webhook/NAME`.
     pub(crate) source: String,
     /// The node that has the letters; by default the one that is asked.
     pub(crate) node: Option<String>,
@@ -71,7 +71,7 @@ pub(crate) struct LetterPage {
     next: Option<u64>,
 }
 
-/// A bridge's message, or a webhook's event as its payload. In a list, the payload is cut at 16 KiB.
+/// A bridge's or a sink's message, or a webhook's event as its payload. In a list, the payload is cut at 16 KiB.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 struct Letter {
     id: u64,
@@ -216,7 +216,7 @@ pub(super) async fn send(sources: &Sources, source: &str, letter: &str) -> Resul
                 payload: letter.payload.into(),
             };
             match sources.mqtt_bridges.as_ref().filter(|_| is_outbound) {
-                Some(bridges) => bridges.resend(name, message).await,
+                Some(bridges) => bridges.resend(source, message).await,
                 None => {
                     check_topic(&message.topic).map_err(|failure| failure.detail)?;
                     submit(sources, &Request::Publish(Arc::new(message)))

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The bridges to other brokers.
+// The bridges to other brokers, and the sinks.
 
 import { list } from '../lib/api.js';
 import { find, h } from '../lib/dom.js';
@@ -9,7 +9,7 @@ import { link, literal, muted, status, time } from '../lib/widgets.js';
 
 /** @typedef {{messages: number, per_second: number, skipped: Record<string, number>}} Traffic */
 /**
- * @typedef {{name: string, node: string, state: string, since: string, address: string, session: string, queued: number,
+ * @typedef {{name: string, kind: string, node: string, state: string, since: string, address: string, session: string, queued: number,
  *   queued_bytes: number, queue_dropped: number, out: Traffic, in: Traffic, last_error: string | null, last_error_at: string,
  *   problems?: string[]}} Bridge
  */
@@ -43,7 +43,7 @@ function row(bridge) {
     state: lines(h('span', {}, state, ' since ', time(bridge.since)), ...details),
     queue: lines(link('clients', { id: bridge.session }, count(bridge.queued)), muted(bytes(bridge.queued_bytes))),
     out: lines(rate(bridge.out.per_second), muted(count(bridge.out.messages))),
-    in: lines(rate(bridge.in.per_second), muted(count(bridge.in.messages))),
+    in: bridge.kind === 'sink' ? muted('Sink') : lines(rate(bridge.in.per_second), muted(count(bridge.in.messages))),
     skipped: lines(bridge.queue_dropped > 0 && `${count(bridge.queue_dropped)} by the queue`, ...skipped('out', bridge.out), ...skipped('in', bridge.in)),
   };
   return { key: bridge.name, cells };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fits the SQL source's TLS to the traits of tokio-postgres.
+//! Connects to PostgreSQL as `sslmode` says.
 
 use std::convert::Infallible;
 use std::io;
@@ -8,18 +8,43 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Socket;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_postgres::{Client, Config, Connection, Error, Socket, config};
 
-use crate::source::sql::Tls;
+use super::{SslMode, Tls};
 
-pub(super) struct Connector(Tls);
-
-impl Connector {
-    pub(super) const fn new(tls: Tls) -> Self {
-        Self(tls)
+/// The caller has to run the connection.
+pub async fn connect_postgres(
+    config: &Config,
+    tls: &Tls,
+) -> Result<(Client, Connection<Socket, Stream>), Error> {
+    use config::SslMode::{Disable, Prefer, Require};
+    let open = async |mode| {
+        config
+            .clone()
+            .ssl_mode(mode)
+            .connect(Connector(tls.clone()))
+            .await
+    };
+    // as in libpq, `allow` and `prefer` try the other way if pg_hba.conf has no line for the first
+    let (first, second) = match tls.mode() {
+        SslMode::Disable => (Disable, None),
+        SslMode::Allow => (Disable, Some(Prefer)),
+        SslMode::Prefer => (Prefer, Some(Disable)),
+        SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => (Require, None),
+    };
+    match (open(first).await, second) {
+        (Err(error), Some(second))
+            if error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) =>
+        {
+            open(second).await.map_err(|_| error)
+        }
+        (opened, _) => opened,
     }
 }
+
+struct Connector(Tls);
 
 impl MakeTlsConnect<Socket> for Connector {
     type Stream = Stream;
@@ -34,7 +59,7 @@ impl MakeTlsConnect<Socket> for Connector {
     }
 }
 
-pub(super) struct Handshake {
+struct Handshake {
     tls: Tls,
     host: String,
 }
@@ -49,7 +74,7 @@ impl TlsConnect<Socket> for Handshake {
     }
 }
 
-pub(super) struct Stream(tokio_rustls::client::TlsStream<Socket>);
+pub struct Stream(tokio_rustls::client::TlsStream<Socket>);
 
 impl TlsStream for Stream {
     fn channel_binding(&self) -> ChannelBinding {

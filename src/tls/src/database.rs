@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! TLS to a database, with the meaning that libpq gives to `sslmode` and `sslrootcert`.
 
+mod postgres;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corqtt_settings::side_file::Block;
-use corqtt_tls as tls;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
@@ -22,9 +23,13 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+pub use self::postgres::{Stream, connect_postgres};
+
+pub const SSL_MODES: &str = "disable, allow, prefer, require, verify-ca or verify-full";
+
 /// From the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SslMode {
+pub enum SslMode {
     Disable,
     Allow,
     Prefer,
@@ -34,7 +39,7 @@ pub(crate) enum SslMode {
 }
 
 impl SslMode {
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    pub fn parse(name: &str) -> Option<Self> {
         Some(match name.to_ascii_lowercase().as_str() {
             "disable" => Self::Disable,
             "allow" => Self::Allow,
@@ -48,41 +53,52 @@ impl SslMode {
 }
 
 #[derive(Default)]
-pub(crate) struct TlsFiles {
-    pub(crate) authorities: Option<PathBuf>,
+pub struct TlsFiles {
+    pub authorities: Option<PathBuf>,
     /// The broker's certificate and key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Tls {
+pub struct Tls {
     mode: SslMode,
     has_authorities: bool,
     /// `None` with `disable`, and in a file that is refused.
     config: Option<Arc<ClientConfig>>,
+    keys: &'static str,
 }
 
 impl Tls {
-    /// Reads `sslrootcert`, which replaces the authorities in `files`.
-    pub(crate) fn read(dsn: &mut Block<'_>, mode: SslMode, mut files: TlsFiles) -> Self {
-        files.authorities = dsn.take("sslrootcert").path().or(files.authorities);
-        let config = (mode != SslMode::Disable).then(|| client_config(mode, &files));
-        let config = config.transpose().unwrap_or_else(|error| {
-            dsn.refuse(format_args!("cannot set up TLS: {error:#}"));
-            None
-        });
-        Self {
+    /// `keys` is what the names `host` and `sslrootcert` follow in advice.
+    pub fn new(mode: SslMode, files: &TlsFiles, keys: &'static str) -> anyhow::Result<Self> {
+        let config = (mode != SslMode::Disable).then(|| client_config(mode, files));
+        Ok(Self {
             mode,
             has_authorities: files.authorities.is_some(),
-            config,
-        }
+            config: config.transpose()?,
+            keys,
+        })
     }
 
-    pub(crate) const fn mode(&self) -> SslMode {
+    /// For an auth source. Reads `sslrootcert`, which replaces the authorities in `files`.
+    pub fn read(dsn: &mut Block<'_>, mode: SslMode, mut files: TlsFiles) -> Self {
+        files.authorities = dsn.take("sslrootcert").path().or(files.authorities);
+        Self::new(mode, &files, "dsn.").unwrap_or_else(|error| {
+            dsn.refuse(format_args!("cannot set up TLS: {error:#}"));
+            Self {
+                mode,
+                has_authorities: files.authorities.is_some(),
+                config: None,
+                keys: "",
+            }
+        })
+    }
+
+    pub const fn mode(&self) -> SslMode {
         self.mode
     }
 
-    pub(super) const fn warning(&self) -> Option<&'static str> {
+    pub const fn warning(&self) -> Option<&'static str> {
         match (self.mode, self.has_authorities) {
             (SslMode::Allow | SslMode::Prefer, true) => Some(
                 "with this sslmode the database is not verified, although sslrootcert names its authority; set dsn.sslmode to verify-full or verify-ca",
@@ -94,7 +110,7 @@ impl Tls {
         }
     }
 
-    pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
         stream: S,
@@ -103,21 +119,23 @@ impl Tls {
         let config = config.ok_or_else(|| io::Error::other("TLS is off"))?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let connected = TlsConnector::from(config).connect(name, stream).await;
-        connected.map_err(advise)
+        connected.map_err(|error| advise(error, self.keys))
     }
 }
 
-fn advise(error: io::Error) -> io::Error {
+fn advise(error: io::Error, keys: &str) -> io::Error {
     let Some(Error::InvalidCertificate(cause)) = error.get_ref().and_then(|e| e.downcast_ref())
     else {
         return error;
     };
     let advice = match cause {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "name the authority of the database's certificate in dsn.sslrootcert"
+            &format!("name the authority of the database's certificate in {keys}sslrootcert")
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "set dsn.host to a name in the certificate, or use sslmode verify-ca with sslrootcert"
+            &format!(
+                "set {keys}host to a name in the certificate, or use sslmode verify-ca with sslrootcert"
+            )
         }
         _ => "the database needs a valid X.509 version 3 certificate",
     };
@@ -129,9 +147,9 @@ fn client_config(mode: SslMode, files: &TlsFiles) -> anyhow::Result<Arc<ClientCo
     let trust = match (mode, named.filter(|path| *path != Path::new("system"))) {
         (SslMode::Disable | SslMode::Allow | SslMode::Prefer, _) => Trust::Anybody,
         (SslMode::Require, _) if named.is_none() => Trust::Anybody,
-        (_, None) => Trust::System(tls::system_roots()?),
+        (_, None) => Trust::System(crate::system_roots()?),
         (_, Some(path)) => Trust::Named {
-            roots: tls::roots(path)?,
+            roots: crate::roots(path)?,
             checks_name: mode == SslMode::VerifyFull,
         },
     };
@@ -147,7 +165,7 @@ fn client_config(mode: SslMode, files: &TlsFiles) -> anyhow::Result<Arc<ClientCo
     let Some((chain, key)) = &files.identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
-    let (chain, key) = tls::chain_and_key(chain, key)?;
+    let (chain, key) = crate::chain_and_key(chain, key)?;
     Ok(Arc::new(builder.with_client_auth_cert(chain, key)?))
 }
 

@@ -1,0 +1,138 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A sink's connection to its database, and the batch that it is writing.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, namespace};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_port::kernel::wall_ms;
+use corqtt_settings::sinks::SinkSettings;
+use corqtt_shards::sinks::Stamped;
+use corqtt_sinks::{Entry, Failure, Writer};
+
+use crate::letters::Resend;
+use crate::status::{Counts, Skip};
+
+/// How often in a row a batch may be overtaken before the sink reports it. A former owner does it once.
+const OVERTAKEN_MAX: u32 = 3;
+
+pub(super) enum Work {
+    Connect,
+    Probe,
+    Write,
+    Resend(Resend),
+}
+
+pub(super) struct Worker {
+    settings: Arc<SinkSettings>,
+    letters: Arc<DeadLetters>,
+    writer: Option<Writer>,
+    /// Stays until it is committed, also through a new connection.
+    batch: Vec<Entry>,
+    counts: Counts,
+}
+
+impl Worker {
+    pub(super) fn new(settings: Arc<SinkSettings>, letters: Arc<DeadLetters>) -> Self {
+        Self {
+            settings,
+            letters,
+            writer: None,
+            batch: Vec::new(),
+            counts: Counts::default(),
+        }
+    }
+
+    pub(super) fn push(&mut self, entry: Entry) {
+        self.batch.push(entry);
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.batch.is_empty()
+    }
+
+    pub(super) fn take_counts(&mut self, sum: &mut Counts) {
+        let own = std::mem::take(&mut self.counts);
+        sum.forwarded += own.forwarded;
+        for (sum, count) in sum.skipped.iter_mut().zip(own.skipped) {
+            *sum += count;
+        }
+    }
+
+    /// After an error there is no connection.
+    pub(super) async fn run(&mut self, work: Work) -> Result<(), String> {
+        let mut writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => Writer::connect(&self.settings).await?,
+        };
+        match work {
+            Work::Connect => {}
+            Work::Probe => writer.probe().await?,
+            Work::Write => {
+                let mut attempts = 1..OVERTAKEN_MAX;
+                while let Err(failure) = self.write(&mut writer).await {
+                    if !matches!(failure, Failure::Overtaken) || attempts.next().is_none() {
+                        return Err(failure.into());
+                    }
+                }
+            }
+            Work::Resend(Resend { message, reply_to }) => {
+                let outcome = resend(&mut writer, &message).await.map_err(String::from);
+                drop(reply_to.send(outcome.clone().flatten()));
+                drop(outcome?);
+            }
+        }
+        self.writer = Some(writer);
+        Ok(())
+    }
+
+    async fn write(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+        let staged = writer.stage(&self.batch).await?;
+        if !staged.refused.is_empty() {
+            self.counts.skipped[Skip::Refused as usize] += staged.refused.len() as u64;
+            let letters = staged.refused.into_iter().map(|(index, reason)| {
+                self.batch[index].is_set_aside = true;
+                letter(&self.batch[index], reason)
+            });
+            let source = format!("sink/{}", self.settings.name);
+            // before the commit, after which these messages count as written
+            self.letters.clone().put(source, letters.collect()).await;
+        }
+        writer.commit().await?;
+        self.counts.forwarded += staged.written;
+        self.counts.skipped[Skip::Duplicate as usize] += staged.repeats;
+        self.batch.clear();
+        Ok(())
+    }
+}
+
+fn letter(entry: &Entry, reason: String) -> DeadLetter {
+    let topic = entry.stamp().map(|stamp| match stamp.tenant {
+        Some(tenant) => format!("{}{tenant}/{}", namespace::ALL_TENANTS, stamp.topic),
+        None => stamp.topic.to_owned(),
+    });
+    DeadLetter {
+        at_ms: wall_ms(),
+        reason,
+        content: Content::Message {
+            is_outbound: true,
+            topic: topic.unwrap_or_default(),
+            qos: 1,
+            retain: false,
+            properties: entry.properties().into(),
+        },
+        payload: entry.payload().into(),
+    }
+}
+
+/// The inner error is why the letter is refused again.
+async fn resend(writer: &mut Writer, message: &Message) -> Result<Result<(), String>, Failure> {
+    let properties = Stamped::for_resending(&message.properties);
+    let mut staged = writer
+        .stage(&[Entry::new(&properties, &message.payload)])
+        .await?;
+    match staged.refused.pop() {
+        Some((_, why)) => writer.roll_back().await.map(|()| Err(why)),
+        None => writer.commit().await.map(Ok),
+    }
+}

@@ -1,0 +1,192 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the sinks.
+
+use corqtt_codec::namespace::{ALL_TENANTS, SHARE_PREFIX};
+use url::Url;
+
+use super::{Builder, is_node_name, seconds};
+use crate::bridges::MqttBridgeSettings;
+use crate::layers::Values;
+use crate::sinks::{Cast, Column, InfluxTarget, PostgresTarget, SinkSettings, Source, Target};
+use crate::sources::EVERY_TENANT;
+use crate::value::Secret;
+
+/// Each message is compared with all filters of all sinks, and each sink holds some MiB.
+const SINKS_MAX: usize = 64;
+const FILTERS_MAX: usize = 256;
+
+fn key(name: &str) -> String {
+    format!("sinks[].{name}")
+}
+
+impl Builder<'_> {
+    pub(super) fn sinks(&mut self, bridges: &[MqttBridgeSettings]) -> Vec<SinkSettings> {
+        let mut found: Vec<SinkSettings> = Vec::new();
+        for (origin, values) in self.values.items("sinks") {
+            let tenant = self.tenant(values, &key("tenant"), true);
+            let Some(name) = values.text(&key("name")).filter(|name| is_node_name(name)) else {
+                self.problems.push(origin.problem(
+                    "a sink needs a name of up to 128 ASCII letters, digits, dots, dashes and underscores",
+                ));
+                continue;
+            };
+            let is_taken = found.iter().any(|other| other.name == name)
+                || bridges.iter().any(|bridge| bridge.name == name);
+            let read = if is_taken {
+                Err("another sink or a bridge has this name; rename one".to_owned())
+            } else if found.len() == SINKS_MAX {
+                Err(format!("at most {SINKS_MAX} sinks are possible"))
+            } else {
+                sink(&name, tenant, values)
+            };
+            match read {
+                Ok(sink) => found.push(sink),
+                Err(why) => self
+                    .problems
+                    .push(origin.problem(format_args!("sink {name}: {why}"))),
+            }
+        }
+        found
+    }
+}
+
+fn require(holds: bool, otherwise: &str) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+}
+
+fn sink(name: &str, tenant: Option<String>, values: &Values) -> Result<SinkSettings, String> {
+    let topics = values.texts(&key("topics"));
+    require(
+        (1..=FILTERS_MAX).contains(&topics.len()),
+        &format!("topics needs 1 to {FILTERS_MAX} filters"),
+    )?;
+    let begins = |start: &str| topics.iter().any(|filter| filter.starts_with(start));
+    require(
+        !begins(SHARE_PREFIX),
+        "a sink joins no shared group; remove $share/GROUP/",
+    )?;
+    require(
+        !begins(ALL_TENANTS) || tenant.as_deref() == Some(EVERY_TENANT),
+        "a filter below $tenants/ needs tenant: \"*\"",
+    )?;
+    let [certificate, private_key] =
+        ["tls.client-cert", "tls.client-key"].map(|name| values.path(&key(name)));
+    require(
+        certificate.is_some() == private_key.is_some(),
+        "name both tls.client-cert and tls.client-key",
+    )?;
+    let names_any = |starts: &[&str]| {
+        let mut keys = values.all_named().filter_map(|(row, _)| row.key);
+        keys.any(|own| starts.iter().any(|start| own.starts_with(&key(start))))
+    };
+    let is_influx =
+        names_any(&["influxdb.", "tags", "fields"]) || values.text(&key("time")).is_some();
+    let target = match (names_any(&["postgresql.", "columns"]), is_influx) {
+        (true, false) => Target::Postgres(postgres(name, values)?),
+        (false, true) => Target::Influx(influx(name, values, names_any(&["tls."]))?),
+        _ => return Err("it needs either postgresql, which takes columns, or influxdb, which takes tags, fields and time".to_owned()),
+    };
+    Ok(SinkSettings {
+        name: name.to_owned(),
+        topics,
+        tenant,
+        target,
+        time_zone: values.text(&key("time-zone")).unwrap_or_default(),
+        timeout: seconds(values, &key("timeout")),
+        ca_cert: values.path(&key("tls.ca-cert")),
+        identity: certificate.zip(private_key),
+    })
+}
+
+fn columns(values: &Values, list: &str) -> Result<Vec<Column>, String> {
+    let read = |(name, text): (&String, &String)| {
+        let is_name = !name.is_empty() && !name.contains(|c: char| c.is_control() || c == '\\');
+        require(is_name, "a name cannot be empty, or have a backslash")
+            .and_then(|()| Column::read(name, text))
+            .map_err(|why| format!("{list}.{}: {why}", name.escape_debug()))
+    };
+    values.map(&key(list)).iter().map(read).collect()
+}
+
+fn postgres(name: &str, values: &Values) -> Result<PostgresTarget, String> {
+    let url = values.text(&key("postgresql.url")).unwrap_or_default();
+    require(
+        url.starts_with("postgresql://") || url.starts_with("postgres://"),
+        "postgresql.url: expected a URL like postgresql://USER@HOST/DATABASE",
+    )?;
+    let columns = columns(values, "columns")?;
+    let is_typed = |column: &Column| !matches!(column.cast, None | Some(Cast::Epoch(_)));
+    require(
+        !columns.iter().any(is_typed),
+        "a column's type comes from the table, so \"as\" takes only the unit of an epoch",
+    )?;
+    let table = values.text(&key("postgresql.table"));
+    Ok(PostgresTarget {
+        url: Secret::new(url),
+        password_file: values.path(&key("postgresql.password-file")),
+        table: table.unwrap_or_else(|| name.replace('.', "_")),
+        columns,
+    })
+}
+
+fn influx(name: &str, values: &Values, has_tls: bool) -> Result<InfluxTarget, String> {
+    let text = |name: &str| values.text(&key(&format!("influxdb.{name}")));
+    let url = text("url").and_then(|url| Url::parse(&url).ok());
+    let mut url = url.ok_or("influxdb.url: expected a URL like https://HOST:8086")?;
+    require(
+        url.username().is_empty() && url.password().is_none() && url.query().is_none(),
+        "influxdb.url takes no credentials and no query; use password-file or token-file",
+    )?;
+    require(
+        !has_tls || url.scheme() == "https",
+        "tls is for https://; this url would not be encrypted",
+    )?;
+    let of_1 = [("db", text("database")), ("rp", text("retention-policy"))];
+    let of_2 = [("bucket", text("bucket")), ("org", text("org"))];
+    let (path, query) = match (&of_1, &of_2) {
+        ([(_, Some(_)), _], [(_, None), (_, None)]) => ("write", of_1),
+        ([(_, None), (_, None)], [(_, Some(_)), _]) => ("api/v2/write", of_2),
+        _ => {
+            return Err(
+                "influxdb needs either database (version 1), or bucket and org (version 2)"
+                    .to_owned(),
+            );
+        }
+    };
+    url.set_path(&format!("{}/{path}", url.path().trim_end_matches('/')));
+    let query = query.into_iter().filter_map(|(name, of)| Some((name, of?)));
+    url.query_pairs_mut().extend_pairs(query);
+    let [password_file, token_file] =
+        ["influxdb.password-file", "influxdb.token-file"].map(|name| values.path(&key(name)));
+    require(
+        text("username").is_some() == password_file.is_some()
+            && (password_file.is_none() || token_file.is_none()),
+        "influxdb takes either username with password-file, or token-file",
+    )?;
+    let measurement = text("measurement").unwrap_or_else(|| name.to_owned());
+    require(
+        !measurement.starts_with('#')
+            && !measurement.contains(|c: char| c.is_control() || c == '\\'),
+        "influxdb.measurement cannot begin with #, or have a backslash",
+    )?;
+    let (mut tags, fields) = (columns(values, "tags")?, columns(values, "fields")?);
+    require(
+        tags.iter().chain(&fields).all(|of| of.name != "time"),
+        "InfluxDB has no tag or field named time; the key time sets the timestamp",
+    )?;
+    if tags.is_empty() {
+        tags.push(Column::new("tenant", Source::Tenant));
+        tags.push(Column::new("topic", Source::Topic));
+    }
+    let time = values.text(&key("time"));
+    let time = Column::read("time", time.as_deref().unwrap_or("arrived"));
+    Ok(InfluxTarget {
+        url,
+        username: text("username"),
+        secret_file: password_file.or(token_file),
+        measurement,
+        tags,
+        fields,
+        time: time.map_err(|why| format!("time: {why}"))?,
+    })
+}

@@ -1,0 +1,238 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The settings of sinks, which write messages to a database.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_codec::namespace::{ALL_TENANTS, qualify_across};
+use corqtt_shards::sinks::{Capture, ID_PREFIX};
+use url::Url;
+
+use super::sources::EVERY_TENANT;
+use super::value::Secret;
+
+const SOURCES: &str =
+    "arrived, topic, topic.N, payload, payload.PATH, property.NAME, publisher or tenant";
+
+/// One block of `sinks`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SinkSettings {
+    pub name: String,
+    pub topics: Vec<String>,
+    /// A tenant's name, or [`EVERY_TENANT`]. `None` selects the clients without one.
+    pub tenant: Option<String>,
+    pub target: Target,
+    pub time_zone: String,
+    pub timeout: Duration,
+    pub ca_cert: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Target {
+    Postgres(PostgresTarget),
+    Influx(InfluxTarget),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct PostgresTarget {
+    pub url: Secret,
+    pub password_file: Option<PathBuf>,
+    pub table: String,
+    /// None selects the default layout.
+    pub columns: Vec<Column>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct InfluxTarget {
+    /// Of the write API, with its query.
+    pub url: Url,
+    pub username: Option<String>,
+    /// With that user's password, or else with a token.
+    pub secret_file: Option<PathBuf>,
+    pub measurement: String,
+    pub tags: Vec<Column>,
+    /// None selects every member of the payload.
+    pub fields: Vec<Column>,
+    pub time: Column,
+}
+
+impl SinkSettings {
+    /// The client id of the sink's session.
+    pub fn local_id(&self) -> Arc<str> {
+        format!("{ID_PREFIX}{}", self.name).into()
+    }
+
+    /// The database, without any secret.
+    pub fn address(&self) -> String {
+        let url = match &self.target {
+            Target::Postgres(of) => of.url.expose(),
+            Target::Influx(of) => of.url.as_str(),
+        };
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let place = rest.rsplit('@').next().unwrap_or_default();
+        format!("{scheme}://{}", place.split('?').next().unwrap_or_default())
+    }
+
+    /// What the shards need to know of these sinks.
+    pub fn captures(sinks: &[Self]) -> Vec<Capture> {
+        let capture = |sink: &Self| Capture::new(&sink.local_id(), &sink.qualified_filters());
+        sinks.iter().filter_map(capture).collect()
+    }
+
+    fn qualified_filters(&self) -> Vec<String> {
+        let of = |tenant: &str, filter| qualify_across(&format!("{ALL_TENANTS}{tenant}/{filter}"));
+        let forms = self.topics.iter().flat_map(|filter| {
+            match (self.tenant.as_deref(), qualify_across(filter)) {
+                (None, _) => [Some(filter.clone()), None],
+                (Some(EVERY_TENANT), Some(across)) => [Some(across), None],
+                (Some(EVERY_TENANT), None) => [Some(filter.clone()), of("+", filter)],
+                (Some(tenant), _) => [of(tenant, filter), None],
+            }
+        });
+        forms.flatten().collect()
+    }
+}
+
+/// A column, a tag or a field.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Column {
+    pub name: String,
+    pub source: Source,
+    pub cast: Option<Cast>,
+}
+
+/// The part of a message that a column gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    Arrived,
+    Topic,
+    /// Counted from 0.
+    Level(usize),
+    Payload,
+    /// Member names and array indices in a JSON payload.
+    Path(Vec<String>),
+    Property(String),
+    Publisher,
+    Tenant,
+    /// Of the default layout, which has each payload in one of these two.
+    PayloadIfText,
+    PayloadIfBinary,
+}
+
+/// What follows ` as `.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cast {
+    /// A time, as a count of so many nanoseconds since 1970.
+    Epoch(u32),
+    Integer,
+    Float,
+    Boolean,
+    String,
+}
+
+const CASTS: [(&str, Cast); 8] = [
+    ("epoch-s", Cast::Epoch(1_000_000_000)),
+    ("epoch-ms", Cast::Epoch(1_000_000)),
+    ("epoch-us", Cast::Epoch(1000)),
+    ("epoch-ns", Cast::Epoch(1)),
+    ("integer", Cast::Integer),
+    ("float", Cast::Float),
+    ("boolean", Cast::Boolean),
+    ("string", Cast::String),
+];
+
+impl Column {
+    pub fn new(name: &str, source: Source) -> Self {
+        Self {
+            name: name.to_owned(),
+            source,
+            cast: None,
+        }
+    }
+
+    /// Reads `SOURCE` or `SOURCE as CAST`.
+    ///
+    /// # Errors
+    /// What is expected.
+    pub fn read(name: &str, text: &str) -> Result<Self, String> {
+        let (text, cast) = match text.trim().rsplit_once(" as ") {
+            Some((source, cast)) if !cast.contains('"') => {
+                let known = CASTS.iter().find(|(known, _)| *known == cast.trim());
+                let names = CASTS.map(|(name, _)| name).join(", ");
+                let (_, cast) =
+                    known.ok_or_else(|| format!("after \"as\", expected one of {names}"))?;
+                (source.trim_end(), Some(*cast))
+            }
+            _ => (text.trim(), None),
+        };
+        let source = match (text, text.split_once('.')) {
+            ("arrived", _) => Source::Arrived,
+            ("topic", _) => Source::Topic,
+            ("payload", _) => Source::Payload,
+            ("publisher", _) => Source::Publisher,
+            ("tenant", _) => Source::Tenant,
+            (_, Some(("topic", level))) => {
+                let index = level.parse().ok().and_then(|n: usize| n.checked_sub(1));
+                Source::Level(index.ok_or("the first level of a topic is topic.1")?)
+            }
+            (_, Some(("payload", path))) => Source::Path(read_path(path).ok_or(
+                "expected a path like payload.sensors.0.value; put a name with a dot or a bracket in double quotes",
+            )?),
+            (_, Some(("property", name))) if !name.is_empty() => Source::Property(name.to_owned()),
+            _ => return Err(format!("{text:?} is no source; expected {SOURCES}")),
+        };
+        Ok(Self {
+            cast,
+            ..Self::new(name, source)
+        })
+    }
+}
+
+fn read_path(mut text: &str) -> Option<Vec<String>> {
+    let mut path = Vec::new();
+    loop {
+        let (name, rest) = match text.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => Some(text.split_at(text.find(['.', '[']).unwrap_or(text.len())))
+                .filter(|(name, _)| !name.is_empty())?,
+        };
+        path.push(name.to_owned());
+        if rest.is_empty() {
+            return Some(path);
+        }
+        text = rest.strip_prefix('.')?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_is_read_with_its_path_and_cast() {
+        let read = |text| Column::read("c", text).map(|column| (column.source, column.cast));
+        let path = |names: &[&str]| Source::Path(names.iter().map(|&name| name.into()).collect());
+        assert_eq!(read("topic.2"), Ok((Source::Level(1), None)));
+        assert_eq!(
+            read("payload.switch:0.\"a.b as c\".0 as epoch-ms"),
+            Ok((
+                path(&["switch:0", "a.b as c", "0"]),
+                Some(Cast::Epoch(1_000_000))
+            ))
+        );
+        for wrong in [
+            "topic.0",
+            "payload.",
+            "payload.a..b",
+            "payload.a[0]",
+            "payload.\"a",
+            "payload as date",
+            "value",
+        ] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

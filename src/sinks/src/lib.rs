@@ -1,0 +1,172 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns stamped messages into rows and points, and writes them. docs/internals/sinks.md has the design.
+//!
+//! The bridges' thread runs each sink, and owns its session, state and dead letters.
+
+mod influx;
+mod json;
+mod postgres;
+mod preview;
+mod progress;
+mod reading;
+mod value;
+
+use std::path::Path;
+
+use anyhow::Context;
+use corqtt_settings::sinks::{SinkSettings, Target};
+use corqtt_shards::sinks::Stamped;
+use jiff::tz::TimeZone;
+
+use self::influx::Influx;
+use self::postgres::Postgres;
+pub use self::postgres::create_statements;
+pub use self::preview::{Cell, Preview, preview};
+
+/// A sink's copy of a message.
+#[derive(Debug)]
+pub struct Entry {
+    /// The properties, then the payload.
+    bytes: Box<[u8]>,
+    payload_at: usize,
+    /// It has become a dead letter, so only its id is recorded.
+    pub is_set_aside: bool,
+}
+
+impl Entry {
+    pub fn new(properties: &[u8], payload: &[u8]) -> Self {
+        Self {
+            bytes: [properties, payload].concat().into(),
+            payload_at: properties.len(),
+            is_set_aside: false,
+        }
+    }
+
+    pub fn properties(&self) -> &[u8] {
+        &self.bytes[..self.payload_at]
+    }
+
+    pub fn payload(&self) -> &[u8] {
+        &self.bytes[self.payload_at..]
+    }
+
+    pub fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// # Errors
+    /// The reason for a dead letter.
+    pub fn stamp(&self) -> Result<Stamped<'_>, String> {
+        Stamped::read(self.properties())
+            .ok_or_else(|| "its stamp has an unknown format; upgrade all nodes".to_owned())
+    }
+}
+
+/// What a batch comes to, if it is committed.
+#[derive(Debug, Default)]
+pub struct Staged {
+    pub written: u64,
+    /// Entries that the database had before.
+    pub repeats: u64,
+    /// The index of each entry that is at fault, with the reason.
+    pub refused: Vec<(usize, String)>,
+}
+
+/// Why a batch has to be written again. No message is at fault.
+#[derive(Debug)]
+pub enum Failure {
+    /// Another writer has recorded progress for this sink meanwhile. The connection can be used again.
+    Overtaken,
+    /// With the next step. The connection is to be dropped.
+    NotNow(String),
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Overtaken => "another broker keeps writing as a sink of this name; give each broker's sink a name of its own".to_owned(),
+            Failure::NotNow(why) => why,
+        }
+    }
+}
+
+/// A connection to a sink's database. Its futures need a Tokio runtime.
+pub struct Writer(Database);
+
+enum Database {
+    Postgres(Box<Postgres>),
+    Influx(Box<Influx>),
+}
+
+impl Writer {
+    /// Reads the files that the settings name, and makes sure that the database would take a batch.
+    pub async fn connect(settings: &SinkSettings) -> Result<Self, Failure> {
+        Ok(Self(match &settings.target {
+            Target::Postgres(of) => Database::Postgres(Postgres::open(settings, of).await?.into()),
+            Target::Influx(of) => Database::Influx(Influx::open(settings, of).await?.into()),
+        }))
+    }
+
+    /// Whether the database is still there.
+    pub async fn probe(&mut self) -> Result<(), Failure> {
+        match &mut self.0 {
+            Database::Postgres(database) => database.probe().await,
+            Database::Influx(database) => database.probe().await,
+        }
+    }
+
+    /// Writes a batch, which [`Self::commit`] or [`Self::roll_back`] has to follow. Dead letters are stored in between.
+    pub async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
+        match &mut self.0 {
+            Database::Postgres(database) => database.stage(batch).await,
+            Database::Influx(database) => database.write(batch).await,
+        }
+    }
+
+    pub async fn commit(&mut self) -> Result<(), Failure> {
+        match &mut self.0 {
+            Database::Postgres(database) => database.commit().await,
+            Database::Influx(_) => Ok(()),
+        }
+    }
+
+    /// InfluxDB keeps what it has accepted.
+    pub async fn roll_back(&mut self) -> Result<(), Failure> {
+        match &mut self.0 {
+            Database::Postgres(database) => database.roll_back().await,
+            Database::Influx(_) => Ok(()),
+        }
+    }
+}
+
+/// Finds the errors in a sink's URL, zone and files, without a connection.
+pub fn check(settings: &SinkSettings) -> anyhow::Result<()> {
+    zone(settings)?;
+    match &settings.target {
+        Target::Postgres(of) => postgres::dial::Dialer::read(settings, of).map(drop),
+        Target::Influx(of) => Influx::read(settings, of).map(drop),
+    }
+}
+
+fn zone(settings: &SinkSettings) -> anyhow::Result<TimeZone> {
+    match &*settings.time_zone {
+        "UTC" => Ok(TimeZone::UTC),
+        name => TimeZone::get(name).ok().with_context(|| {
+            format!("time-zone: {name:?} is unknown; write a name like Europe/Berlin, and install the package tzdata")
+        }),
+    }
+}
+
+fn identity(settings: &SinkSettings) -> Option<(&Path, &Path)> {
+    let (chain, key) = settings.identity.as_ref()?;
+    Some((chain, key))
+}
+
+fn not_now(error: impl Into<anyhow::Error>) -> Failure {
+    Failure::NotNow(format!("{:#}", error.into()))
+}
+
+/// The start of a text that a client or a database has chosen.
+fn shown(text: &str, chars_max: usize) -> String {
+    text.chars().take(chars_max).collect()
+}

@@ -1,0 +1,233 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Writes batches to PostgreSQL. Each is one transaction, which reads the sink's progress, copies the new rows, and replaces
+//! the progress unless another writer has done so meanwhile.
+
+mod copy;
+pub(crate) mod dial;
+pub(crate) mod layout;
+mod names;
+
+use corqtt_settings::sinks::{PostgresTarget, SinkSettings, Target};
+use jiff::tz::TimeZone;
+use tokio_postgres::error::SqlState;
+
+use self::copy::{Rows, copy};
+use self::dial::{Connection, Dialer, advise};
+use self::layout::{DEFAULT, Layout, describe};
+use self::names::{literal, progress_name, table_name};
+use crate::progress::Progress;
+use crate::reading::Reading;
+use crate::{Entry, Failure, Staged, not_now, zone};
+
+pub(crate) struct Postgres {
+    connection: Connection,
+    target: PostgresTarget,
+    zone: TimeZone,
+    /// The sink's name, as a literal.
+    sink: String,
+    /// Of the open transaction: the number of the last batch that it has seen, and its own progress.
+    last_batch: u64,
+    progress: Progress,
+}
+
+/// The statements that create the tables of a sink, as far as the settings define them.
+pub fn create_statements(settings: &SinkSettings) -> Vec<String> {
+    let Target::Postgres(target) = &settings.target else {
+        return Vec::new();
+    };
+    let columns = DEFAULT
+        .map(|(name, _, kind)| format!("{name} {kind}"))
+        .join(", ");
+    let default = format!("CREATE TABLE {} ({columns});", table_name(&target.table));
+    let default = target.columns.is_empty().then_some(default);
+    default
+        .into_iter()
+        .chain([create_progress(target)])
+        .collect()
+}
+
+fn create_progress(target: &PostgresTarget) -> String {
+    format!(
+        "CREATE TABLE IF NOT EXISTS {} (sink text PRIMARY KEY, batch bigint NOT NULL, written bytea NOT NULL);",
+        progress_name(&target.table)
+    )
+}
+
+impl Postgres {
+    /// Only connects.
+    pub(crate) async fn dial(
+        settings: &SinkSettings,
+        target: &PostgresTarget,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            zone: zone(settings).map_err(not_now)?,
+            connection: Dialer::read(settings, target)
+                .map_err(not_now)?
+                .connect()
+                .await?,
+            target: target.clone(),
+            sink: literal(&settings.name),
+            last_batch: 0,
+            progress: Progress::default(),
+        })
+    }
+
+    pub(crate) async fn open(
+        settings: &SinkSettings,
+        target: &PostgresTarget,
+    ) -> Result<Self, Failure> {
+        let mut this = Self::dial(settings, target).await?;
+        this.layout().await?;
+        // IF NOT EXISTS alone would need the right to create tables
+        let name = literal(&progress_name(&target.table));
+        let found = this
+            .connection
+            .query(&format!("SELECT 1 WHERE to_regclass({name}) IS NOT NULL"))
+            .await?;
+        if found.is_empty() {
+            let create = create_progress(target);
+            let created = this.connection.client.batch_execute(&create);
+            match this.connection.wait(created).await? {
+                Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                    return Err(Failure::NotNow(format!(
+                        "the sink may not create its table of progress; run {create} and grant its user SELECT, INSERT and UPDATE on it"
+                    )));
+                }
+                created => created.map_err(advise)?,
+            }
+        }
+        // an empty batch needs the rights that any other does
+        this.stage(&[]).await?;
+        this.end("ROLLBACK")
+            .await
+            .or_else(|failure| match failure {
+                Failure::Overtaken => Ok(()),
+                failure => Err(failure),
+            })?;
+        Ok(this)
+    }
+
+    pub(crate) async fn layout(&self) -> Result<Layout, Failure> {
+        self.layout_of(&self.connection.query(&describe(&self.target)).await?)
+    }
+
+    fn layout_of(&self, described: &[Vec<String>]) -> Result<Layout, Failure> {
+        Layout::new(&self.target, self.zone.clone(), described).map_err(Failure::NotNow)
+    }
+
+    pub(crate) async fn probe(&self) -> Result<(), Failure> {
+        self.layout().await.map(drop)
+    }
+
+    fn select_progress(&self) -> String {
+        let table = progress_name(&self.target.table);
+        format!(
+            "SELECT batch, encode(written, 'hex') FROM {table} WHERE sink = {}",
+            self.sink
+        )
+    }
+
+    /// Reads the types for each batch, so that a changed table makes no dead letters.
+    pub(crate) async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
+        let statements = [
+            self.connection.begin(),
+            describe(&self.target),
+            self.select_progress(),
+        ];
+        let mut answer = self.connection.query(&statements.join("; ")).await?;
+        (self.last_batch, self.progress) =
+            self.read_progress(answer.pop_if(|row| row.len() == 2))?;
+        let layout = self.layout_of(&answer)?;
+        let (rows, mut staged) = self.encode(&layout, batch);
+        let refused = copy(
+            &self.connection,
+            &layout.copy_statement(&self.target),
+            &rows,
+        )
+        .await?;
+        if !refused.is_empty() {
+            // a unique index also refuses the rows that a former owner has just committed
+            let now = self.connection.query(&self.select_progress()).await?.pop();
+            if self.read_progress(now)?.0 != self.last_batch {
+                self.roll_back().await?;
+                return Err(Failure::Overtaken);
+            }
+        }
+        staged.written = (rows.ends.len() - refused.len()) as u64;
+        staged.refused.extend(refused);
+        staged.refused.sort_unstable();
+        Ok(staged)
+    }
+
+    fn read_progress(&self, row: Option<Vec<String>>) -> Result<(u64, Progress), Failure> {
+        let Some([batch, written]) = row.as_deref() else {
+            return Ok((0, Progress::default()));
+        };
+        let progress = hex::decode(written)
+            .ok()
+            .and_then(|bytes| Progress::decode(&bytes));
+        batch.parse().ok().zip(progress).ok_or_else(|| {
+            Failure::NotNow(format!(
+                "the sink's row in {} has an unknown format; upgrade this node, or delete the row",
+                progress_name(&self.target.table)
+            ))
+        })
+    }
+
+    fn encode(&mut self, layout: &Layout, batch: &[Entry]) -> (Rows, Staged) {
+        let mut text = Vec::with_capacity(batch.iter().map(Entry::size).sum());
+        let (mut ends, mut staged) = (Vec::with_capacity(batch.len()), Staged::default());
+        for (index, entry) in batch.iter().enumerate() {
+            let (stamp, start) = (entry.stamp(), text.len());
+            let is_new = stamp
+                .iter()
+                .all(|stamp| self.progress.insert(stamp.id, self.last_batch + 1));
+            if entry.is_set_aside || !is_new {
+                staged.repeats += u64::from(!entry.is_set_aside);
+                continue;
+            }
+            match stamp
+                .and_then(|stamp| layout.push_row(Reading::new(stamp, entry.payload()), &mut text))
+            {
+                Ok(()) => ends.push((text.len(), index)),
+                Err(why) => {
+                    text.truncate(start);
+                    staged.refused.push((index, why));
+                }
+            }
+        }
+        let text = text.into();
+        (Rows { text, ends }, staged)
+    }
+
+    pub(crate) async fn commit(&mut self) -> Result<(), Failure> {
+        self.end("COMMIT").await
+    }
+
+    pub(crate) async fn roll_back(&self) -> Result<(), Failure> {
+        self.connection.query("ROLLBACK").await.map(drop)
+    }
+
+    /// Writes the progress and ends the transaction in one request, so that a writer that pauses holds no lock on that row.
+    /// If the row has changed since it was read, `batch` becomes NULL, which fails the transaction.
+    async fn end(&mut self, command: &str) -> Result<(), Failure> {
+        let (last, next) = (self.last_batch, self.last_batch + 1);
+        self.progress.prune(next);
+        let statements = format!(
+            "INSERT INTO {} AS known (sink, batch, written) VALUES ({}, {next}, decode('{}', 'hex')) \
+             ON CONFLICT (sink) DO UPDATE SET batch = CASE known.batch WHEN {last} THEN {next} END, \
+             written = excluded.written; {command}",
+            progress_name(&self.target.table),
+            self.sink,
+            hex::encode(self.progress.encode()),
+        );
+        let ended = self.connection.client.batch_execute(&statements);
+        match self.connection.wait(ended).await? {
+            Err(error) if error.code() == Some(&SqlState::NOT_NULL_VIOLATION) => {
+                self.roll_back().await?;
+                Err(Failure::Overtaken)
+            }
+            ended => ended.map_err(advise),
+        }
+    }
+}

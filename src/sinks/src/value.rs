@@ -1,0 +1,248 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A value from a message, and its conversions. An error is the reason for a dead letter.
+
+use std::borrow::Cow;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use crate::json::{self, Text};
+use crate::shown;
+
+/// The largest whole number up to which an `f64` has them all.
+const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Value<'a> {
+    Null,
+    Bool(bool),
+    /// As JSON writes it.
+    Number(&'a str),
+    Text(Cow<'a, str>),
+    /// A JSON object or array.
+    Nested(&'a str),
+    Time(Timestamp),
+    /// A whole payload, which is read as its column's type says.
+    Payload(&'a [u8]),
+}
+
+pub(crate) fn utf8(payload: &[u8]) -> Result<&str, String> {
+    str::from_utf8(payload).map_err(|_| "the payload is not UTF-8".to_owned())
+}
+
+/// A payload without a byte order mark, and without the space around it.
+pub(crate) fn trimmed(payload: &[u8]) -> Result<&str, String> {
+    Ok(utf8(payload)?.trim_start_matches('\u{feff}').trim_ascii())
+}
+
+pub(crate) fn switch(text: &str) -> Option<bool> {
+    let is_any = |words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    let is_on = is_any(["on", "true"]);
+    (is_on || is_any(["off", "false"])).then_some(is_on)
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse().is_ok_and(f64::is_finite)
+}
+
+impl<'a> Value<'a> {
+    pub(crate) fn of_json(json: &'a str) -> Result<Self, String> {
+        Ok(match json.as_bytes().first() {
+            Some(b'"') => Self::Text(
+                serde_json::from_str::<Text<'_>>(json)
+                    .map_err(json::invalid)?
+                    .0,
+            ),
+            Some(b'{' | b'[') => Self::Nested(json),
+            Some(b't') => Self::Bool(true),
+            Some(b'f') => Self::Bool(false),
+            Some(b'n') | None => Self::Null,
+            Some(_) => Self::Number(json),
+        })
+    }
+
+    /// Reads a whole payload as JSON, as a number or a switch, or else as text.
+    pub(crate) fn plain(self) -> Result<Self, String> {
+        let Self::Payload(payload) = self else {
+            return Ok(self);
+        };
+        let text = trimmed(payload)?;
+        match (switch(text), json::whole(text)) {
+            (Some(is_on), _) => Ok(Self::Bool(is_on)),
+            (None, Ok(json)) => Self::of_json(json),
+            _ if is_number(text) => Ok(Self::Number(text)),
+            _ => Ok(Self::Text(text.into())),
+        }
+    }
+
+    pub(crate) fn text(self) -> Result<Cow<'a, str>, String> {
+        let text = match self {
+            Self::Null => "".into(),
+            Self::Bool(is_on) => if is_on { "true" } else { "false" }.into(),
+            Self::Number(text) | Self::Nested(text) => text.into(),
+            Self::Text(text) => text,
+            Self::Time(time) => time.to_string().into(),
+            Self::Payload(payload) => utf8(payload)?.into(),
+        };
+        match text.as_bytes().contains(&0) {
+            true => Err("the text has a NUL".to_owned()),
+            false => Ok(text),
+        }
+    }
+
+    pub(crate) fn json(self) -> Result<Cow<'a, str>, String> {
+        let json = match self {
+            Self::Payload(payload) => match trimmed(payload)? {
+                text if switch(text).is_some() && json::whole(text).is_err() => {
+                    return Self::Text(text.into()).json();
+                }
+                text => json::whole(text)?.into(),
+            },
+            Self::Text(_) | Self::Time(_) => {
+                serde_json::Value::from(self.text()?).to_string().into()
+            }
+            _ => self.text()?,
+        };
+        Ok(json)
+    }
+
+    pub(crate) fn boolean(&self) -> Result<bool, String> {
+        let found = match self.as_str() {
+            _ if matches!(self, Self::Bool(_)) => Some(*self == Self::Bool(true)),
+            Some("0") => Some(false),
+            Some("1") => Some(true),
+            other => other.and_then(switch),
+        };
+        found.ok_or_else(|| self.is_no("boolean"))
+    }
+
+    /// The digits of a finite number. A switch counts as 1 or 0.
+    pub(crate) fn number(&self) -> Result<&str, String> {
+        match (self.as_str(), self) {
+            (Some(text), _) if is_number(text) => Ok(text),
+            _ => match self.boolean() {
+                Ok(is_on) => Ok(if is_on { "1" } else { "0" }),
+                Err(_) => Err(self.is_no("number")),
+            },
+        }
+    }
+
+    /// Also of `21.0` and `1e3`.
+    pub(crate) fn integer(&self) -> Result<i64, String> {
+        let digits = self.number()?;
+        let whole = || {
+            let number = digits.parse::<f64>().ok()?;
+            (number.fract() == 0.0 && number.abs() < EXACT_MAX).then_some(number as i64)
+        };
+        let integer = digits.parse().ok().or_else(whole);
+        integer.ok_or_else(|| self.is_no("integer of 64 bits"))
+    }
+
+    /// Reads ISO 8601. A time without an offset is in `zone`.
+    pub(crate) fn time(&self, zone: &TimeZone) -> Result<Timestamp, String> {
+        match (self, self.as_str()) {
+            (Self::Time(time), _) => Ok(*time),
+            (_, Some(text)) if is_number(text) => Err(format!(
+                "{}; if it is an epoch, add its unit to the source, such as \"as epoch-ms\"",
+                self.is_no("ISO 8601 time")
+            )),
+            (_, text) => {
+                let local = |text: &str| zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+                let time = text.and_then(|text| text.parse().ok().or_else(|| local(text)));
+                time.ok_or_else(|| self.is_no("ISO 8601 time"))
+            }
+        }
+    }
+
+    /// Reads a count of `unit_ns` since 1970, exactly also with a fraction.
+    pub(crate) fn epoch(&self, unit_ns: u32) -> Result<Timestamp, String> {
+        let exact = |digits: &str| {
+            let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+            fraction
+                .bytes()
+                .all(|byte| byte.is_ascii_digit())
+                .then_some(())?;
+            let billionths: i128 = format!("{whole}{fraction:0<9.9}").parse().ok()?;
+            Some(billionths.checked_mul(unit_ns.into())? / 1_000_000_000)
+        };
+        let rounded =
+            |digits: &str| Some((digits.parse::<f64>().ok()? * f64::from(unit_ns)) as i128);
+        let digits = self.as_str().filter(|text| is_number(text));
+        let ns = digits.and_then(|digits| exact(digits).or_else(|| rounded(digits)));
+        let range = Timestamp::MIN.as_nanosecond()..=Timestamp::MAX.as_nanosecond();
+        let ns = ns.filter(|ns| range.contains(ns));
+        let time = ns.and_then(|ns| Timestamp::from_nanosecond(ns).ok());
+        time.ok_or_else(|| self.is_no("epoch in that unit"))
+    }
+
+    fn as_str(&self) -> Option<&str> {
+        match self {
+            Self::Number(text) => Some(text),
+            Self::Text(text) => Some(text.trim_ascii()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_no(&self, what: &str) -> String {
+        let text = self.clone().text().unwrap_or_else(Cow::Owned);
+        format!("{:?} is no {what}", shown(&text, 40))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plain(payload: &str) -> Value<'_> {
+        Value::Payload(payload.as_bytes()).plain().expect("UTF-8")
+    }
+
+    #[test]
+    fn a_plain_payload_is_a_number_a_switch_or_text() {
+        assert_eq!(plain("\u{feff} 21.50\r\n").number(), Ok("21.50"));
+        assert_eq!(plain("+007").integer(), Ok(7));
+        assert_eq!(plain("\"1e3\"").integer(), Ok(1000));
+        assert_eq!(plain("ON").boolean(), Ok(true));
+        assert_eq!(plain("off").number(), Ok("0"));
+        assert_eq!(plain("warm"), Value::Text("warm".into()));
+        for no_integer in [
+            "21.5",
+            "nan",
+            "inf",
+            "1e999",
+            "9223372036854775808",
+            "",
+            "[1]",
+        ] {
+            assert!(plain(no_integer).integer().is_err(), "{no_integer}");
+        }
+    }
+
+    #[test]
+    fn times_are_read_exactly() {
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let expected = "2026-01-02T03:04:05.25Z"
+            .parse::<Timestamp>()
+            .expect("valid");
+        for text in ["2026-01-02T05:04:05.250+02:00", "2026-01-02 04:04:05.25"] {
+            assert_eq!(plain(text).time(&zone), Ok(expected));
+        }
+        for (text, unit_ns) in [
+            ("1767323045.25", 1_000_000_000),
+            ("\"1767323045250\"", 1_000_000),
+            ("1767323045250000000", 1),
+        ] {
+            assert_eq!(plain(text).epoch(unit_ns), Ok(expected));
+        }
+        assert!(plain("20260102").time(&zone).is_err());
+        for wrong in [
+            "1e300",
+            "1767323045250000",
+            "true",
+            "99999999999999999999999999999999",
+        ] {
+            assert!(plain(wrong).epoch(1_000_000_000).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Points in InfluxDB."""
+
+import contextlib
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+from auth.databases import DATABASE
+from sinks.servers import TOKEN, Version2
+from sinks.site import flood, until
+
+
+def without_time(points):
+    return [{name: value for name, value in point.items() if name != "time"} for point in points]
+
+
+def test_every_member_becomes_a_field_and_no_text_changes_the_line(start, measurement):
+    site = start(measurement.sink())
+    document = {"a b,c=d": 21, 'q"': 'x" y=1 1\nother z=1\\', "in": {"list": [True, None, "é"]}, "time": "noon", "new\nline": 1}
+    site.publish("plant/a b,c=d\\e", json.dumps(document))
+    for payload in ("21", "21.5", "{}", "[" * 100 + "1" + "]" * 100, '{"ends\\\\": 1}'):
+        site.publish("plant/plain", payload)
+    site.publish("plant/ends\\", "1")
+    site.drain()
+    first = {"topic": "plant/a b,c=d\\e", "a b,c=d": 21, 'q"': 'x" y=1 1\\nother z=1\\', "in_list_0": True, "in_list_2": "é"}
+    plain = [{"topic": "plant/plain", "value": value} for value in (21, 21.5)]
+    assert without_time(measurement.rows()) == [first | {"payload_time": "noon", "new\\nline": 1}, *plain]
+    for letter, part in zip(site.letters(), ["no field", "too deeply", "cannot write", "cannot write"], strict=True):
+        assert part in letter["reason"]
+
+
+def test_tags_fields_and_time_are_mapped_as_columns_are(start, measurement):
+    fields = {"count": "payload.n as integer", "on": "payload.state as boolean", "version": "payload.v as string"}
+    site = start(measurement.sink(tags={"room": "topic.2", "by": "publisher"}, fields=fields, time="payload.ts as epoch-s"))
+    for count in (1, 2):
+        site.publish("plant/hall", json.dumps({"n": count, "state": "ON", "v": 1.5, "ts": 1767323045.25, "other": 1}))
+    site.publish("plant/hall", '{"n": 3}')
+    site.drain()
+    point = {"time": 1767323045250000000, "room": "hall", "by": "sensor", "count": 2, "on": True, "version": "1.5"}
+    assert measurement.rows() == [point]
+    types = {row["fieldKey"]: row["fieldType"] for row in measurement.server.sql(f"SHOW FIELD KEYS FROM {measurement.name}")}
+    assert types == {"count": "integer", "on": "boolean", "version": "string"}
+    assert [letter["reason"] for letter in site.letters()] == ["time: the message has none"]
+
+
+def test_messages_of_one_moment_do_not_overwrite_each_other(start, measurement):
+    site = start(measurement.sink(), shards=8)
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(lambda _: flood(site.broker, [b"1"] * 2000, qos=0), range(16)))
+    count = f"SELECT count(value) FROM {measurement.name}"
+    until(lambda: measurement.server.sql(count), lambda rows: rows == [{"time": 0, "count": 32_000}], "all points")
+
+
+def test_a_partial_write_costs_only_the_points_at_fault(start, measurement):
+    site = start(measurement.sink())
+    site.publish("plant/a", '{"n": -1}')
+    site.drain()
+    bad = [b'{"n": "warm"}', b'{"n": true, "m": 1}', b"{", b'{"n": "\xff"}']
+    messages = [b'{"n": %d}' % number for number in range(6000)]
+    for at, payload in enumerate(bad * 15):
+        messages.insert(100 * at, payload)
+    flood(site.broker, [*messages, b'{"long": "%s"}' % (b"x" * 1_000_000)])
+    site.drain()
+    assert [point["n"] for point in measurement.rows()] == list(range(-1, 6000))
+    parts = ["field type conflict", "field type conflict", "no JSON object", "not UTF-8"] * 15 + ["status 413"]
+    for letter, part in zip(site.letters(), parts, strict=True):
+        assert part in letter["reason"]
+
+
+def test_a_wrong_password_and_a_missing_database_make_messages_wait(start, measurement):
+    password, sink = measurement.password_file.read_text(), measurement.sink()
+    measurement.password_file.write_text("wrong")
+    sink["influxdb"]["database"] = measurement.name
+    site = start(sink)
+    site.publish("plant/a", "ON", qos=0)
+    site.await_problem("401")
+    measurement.password_file.write_text(password)
+    site.await_problem("create the database")
+    measurement.server.sql(f"CREATE DATABASE {measurement.name}")
+    site.drain()
+    points = measurement.server.sql(f"SELECT * FROM {measurement.name}", database=measurement.name)
+    assert without_time(points) == [{"topic": "plant/a", "value": True}]
+
+
+def test_the_write_api_of_version_2(start, measurement, tmp_path):
+    (tmp_path / "token").write_text(f"{TOKEN}\n")
+    with contextlib.closing(Version2(measurement.server)) as front:
+        site = start(measurement.sink(port=front.port, influxdb={"bucket": DATABASE, "org": "a & b", "token-file": f"{tmp_path}/token"}))
+        site.await_connected()
+        front.obstacle = 400
+        flood(site.broker, [b"1", b"ON", b"2"])
+        site.await_problem("Bad Request")
+        front.obstacle = None
+        site.drain()
+    assert [point["value"] for point in measurement.rows()] == [1, 2]
+    assert [letter["reason"][:10] for letter in site.letters()] == ["status 422"]
