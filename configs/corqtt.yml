@@ -588,7 +588,7 @@ events:
   # directory of the webhooks' buffers, the dead letters, and a single broker's record of reported connections
   # takes a path; default: <storage-path>/events
   #path:
-  # dead letters of all bridges and webhooks on a node; beyond it the oldest are dropped
+  # dead letters of all bridges, sinks and webhooks on a node; beyond it the oldest are dropped
   # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1125899906842624 bytes
   #dead-letter-bytes: 256MiB
   #webhooks:
@@ -648,6 +648,84 @@ events:
         # what a full buffer does; refuse turns QoS 1 and 2 publishes down, and drops other new events
         # takes drop-oldest, refuse
         #full: drop-oldest
+
+#sinks:
+    # name of a sink, which writes messages to a database; sinks are added, changed and removed at SIGHUP
+    # takes a text; default: none
+  #- name:
+    # topic filters of the messages that are written
+    # takes a list of MQTT topic filters without $share; default: none
+    #topics:
+    # tenant whose messages are written; * writes those of all clients
+    # takes a text; default: the clients without a tenant
+    #tenant:
+    # for PostgreSQL: the source of each column, such as arrived, topic.2 or payload.value
+    # takes a block of keys with texts; default: the default layout, which --check prints
+    #columns:
+    # for InfluxDB: the source of each tag
+    # takes a block of keys with texts; default: topic and tenant
+    #tags:
+    # for InfluxDB: the source of each field
+    # takes a block of keys with texts; default: every member of the payload
+    #fields:
+    # for InfluxDB: the source of the timestamp
+    # takes a text; default: arrived
+    #time:
+    # zone of the timestamps in payloads that have no offset, such as Europe/Berlin
+    # takes a text
+    #time-zone: UTC
+    # time for one answer of the database, after which the sink reconnects
+    # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
+    #timeout: 30s
+    #postgresql:
+      # the database, as postgresql://USER@HOST:PORT/DATABASE?sslmode=MODE
+      # takes a text; default: none
+      #url:
+      # file with the password, read for each connection
+      # takes a path; default: none
+      #password-file:
+      # the table, as TABLE or SCHEMA.TABLE
+      # takes a text; default: <name>
+      #table:
+    #influxdb:
+      # the server, as https://HOST:8086
+      # takes a URL that begins with http:// or https://; default: none
+      #url:
+      # measurement of all points
+      # takes a text; default: <name>
+      #measurement:
+      # database; selects the write API of version 1
+      # takes a text; default: none
+      #database:
+      # retention policy, in version 1
+      # takes a text; default: the database's default
+      #retention-policy:
+      # user name, in version 1
+      # takes a text; default: none
+      #username:
+      # file with that user's password, read for each connection
+      # takes a path; default: none
+      #password-file:
+      # bucket; selects the write API of version 2
+      # takes a text; default: none
+      #bucket:
+      # organisation of the bucket
+      # takes a text; default: none
+      #org:
+      # file with an API token, read for each connection
+      # takes a path; default: none
+      #token-file:
+    #tls:
+      # PEM file with the authorities of the database's certificate; for PostgreSQL it makes verify-full the
+      # default sslmode
+      # takes a path; default: the system's authorities
+      #ca-cert:
+      # PEM file with the certificate that the sink shows
+      # takes a path; default: none
+      #client-cert:
+      # PEM file with the key of client-cert
+      # takes a path; default: none
+      #client-key:
 
 redis:
   options:

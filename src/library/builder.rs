@@ -30,7 +30,6 @@ const PRESETS: [(&str, &str); 6] = [
 pub struct Builder {
     file: Option<PathBuf>,
     program: Program,
-
     hooks: Option<HookSet>,
     on_start: Option<Box<dyn FnOnce(Client) + Send>>,
 }

@@ -14,7 +14,7 @@ def test_a_bridge_shows_its_state_queue_and_error(page, tmp_path):
         site = bed.site(bridge(link.port, rule("#")))
         first_login(page, [site.spawned])
         visit(page, site, "bridges")
-        hub = row(page, "Bridges to other brokers", "hub")
+        hub = row(page, "Bridges to other brokers, and sinks", "hub")
         expect(hub).to_contain_text("Connected since")
         link.cut(stays_down=True)
         expect(hub).to_contain_text("closed without CONNACK")

@@ -12,11 +12,12 @@ from auth.databases import PgBouncer, Postgres
 from auth.relay import Relay
 from bridges.traffic import Publisher
 from cluster.figures import running
+from harness import V5
 from harness.backup import corqtt
 from harness.cluster import free_ports
 from harness.redis import store_flags
 from harness.transport import LOOPBACK, listener
-from harness.wire import CONNACK, PUBLISH
+from harness.wire import CONNACK, PUBLISH, opened, persistent
 from sinks.servers import Table
 from sinks.site import Site, flood, operator, until
 
@@ -82,7 +83,7 @@ def fixed_listener():
     return [("tcp", listener("tcp") | {"address": f"{LOOPBACK}:{free_ports(1)[0]}"})]
 
 
-@pytest.mark.parametrize(("store", "is_pooled"), [("fjall", True), pytest.param("redb", False, marks=pytest.mark.full)])
+@pytest.mark.parametrize(("store", "is_pooled"), [("fjall", False), pytest.param("redb", True, marks=pytest.mark.full)])
 def test_a_killed_database_a_lost_answer_and_a_killed_broker(start, table, tmp_path, store, is_pooled):
     with contextlib.ExitStack() as stack:
         front = stack.enter_context(contextlib.closing(PgBouncer(table.server, "transaction", 2))) if is_pooled else table.server
@@ -179,3 +180,28 @@ def test_a_restored_queue_has_its_stamps(start, new_table, tmp_path):
         site.broker.stop()
         written.append(table.rows(f"value, at < '{backed_up}' AS has_time"))
     assert written == [[{"value": 1, "has_time": True}, {"value": 2, "has_time": True}]] * 2
+
+
+def test_a_full_queue_on_another_shard_refuses_what_it_cannot_keep(start, new_table, tmp_path):
+    table, limits = new_table(), {"mqtt": {"limits": {"queue-full": "reject", "queue-messages": 5}}}
+    site = start(table.sink(SOURCES), more=limits, shards=8, arguments=store_flags("fjall", tmp_path / "store"))
+    acknowledged = []
+    for number in range(30):
+        with contextlib.closing(opened(site.broker, V5, **persistent(V5))[0]) as client:
+            if client.publish("plant/a", b"%d" % number, qos=2, retain=number % 2).reason == 0:
+                acknowledged.append(number)
+    table.create(f"CREATE TABLE {table.name} ({COLUMNS})")
+    site.drain()
+    assert [row["value"] for row in table.rows()] == acknowledged == list(range(5))
+
+
+def test_a_sink_that_cannot_write_opens_its_session_again_when_that_is_ended(start, new_table):
+    table = new_table("value bytea")
+    site = start(table.sink({"value": "payload"}))
+    session = site.await_connected()["session"]
+    with table.server.locked(table.name):
+        flood(site.broker, [bytes(500_000)] * 30)
+        site.api.delete("/api/v1/client/session", id=session)
+        until(lambda: site.publish("plant/a", "last").reason, (0).__eq__, "the sink has subscribed again")
+    site.drain()
+    assert table.rows("encode(value, 'escape')", "WHERE length(value) = 4") == [{"encode": "last"}]

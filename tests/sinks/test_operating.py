@@ -102,6 +102,7 @@ POSTGRES, INFLUX = {"postgresql": {"url": "postgresql://u:hush@h/d"}}, {"influxd
         ({"postgresql": {"url": "postgresql://u:hush@h/d?sslmode=always"}}, "sslmode is one of"),
         ({"postgresql": {"url": "postgresql://u:hush@h:x/d"}}, "port"),
         ({"postgresql": {"url": "postgresql://u@h/d", "password-file": "/nowhere"}}, "/nowhere"),
+        ({"postgresql": {"url": "postgresql://u@h/d?password=a@hush"}}, "%40"),
         ({"influxdb": {"url": "http://h"}}, "either database"),
         ({"influxdb": {"url": "http://u:hush@h", "database": "d"}}, "no credentials"),
         (INFLUX | {"tls": {"ca-cert": "ca.pem"}}, "would not be encrypted"),

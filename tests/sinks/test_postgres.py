@@ -24,7 +24,8 @@ def numbered(numbers):
     return [b'{"n": %d}' % number for number in numbers]
 
 
-def test_each_source_fills_a_column_as_its_type_says(start, new_table):
+@pytest.mark.parametrize(("exact", "uuid"), [("numeric", "uuid"), ("json", "char(36)")], ids=["text", "binary"])
+def test_each_source_fills_a_column_as_its_type_says(start, new_table, exact, uuid):
     columns = {
         "arrived timestamptz": "arrived",
         "topic text": "topic",
@@ -33,14 +34,17 @@ def test_each_source_fills_a_column_as_its_type_says(start, new_table):
         "whole text": "payload",
         "bytes bytea": "payload",
         "doc jsonb": "payload",
-        "exact numeric": "payload.exact",
+        f"exact {exact}": "payload.exact",
         "item smallint": 'payload."a.b".1',
         "part json": 'payload."a.b"',
+        "small real": "payload.small",
+        "wide float8": "payload.small",
+        "negative bigint": "payload.negative",
         "is_on bool": "payload.state",
         "absent real": "payload.state.below",
         "iso timestamptz": "payload.iso",
         "epoch timestamptz": "payload.ms as epoch-ms",
-        "id uuid": "payload.id",
+        f"id {uuid}": "payload.id",
         "note text": "payload.note",
         "unit varchar(60)": "property.unit",
         "publisher text": "publisher",
@@ -49,7 +53,7 @@ def test_each_source_fills_a_column_as_its_type_says(start, new_table):
     table = new_table(", ".join(columns))
     site = start(table.sink({name.split()[0]: source for name, source in columns.items()}))
     document = {"exact": 1 << 70, "a.b": [1, 21.0], "state": "ON", "iso": "2026-03-01T12:00:00+02:00", "ms": 1767323045250}
-    document |= {"id": "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "note": HOSTILE}
+    document |= {"id": "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "note": HOSTILE, "small": 1.5e-7, "negative": -(1 << 63)}
     payload, topic, before = json.dumps(document, indent=1), f"plant/7/{HOSTILE[:26]}\\", time.time()
     site.publish(topic, payload, client_id="it's me", block=wire.properties(user_property=("unit", HOSTILE)))
     site.drain()
@@ -58,6 +62,7 @@ def test_each_source_fills_a_column_as_its_type_says(start, new_table):
     expected = {"topic": topic, "line": 7, "deep": None, "whole": payload, "bytes": "\\x" + payload.encode().hex()}
     expected |= {"doc": document, "exact": 1 << 70, "item": 21, "part": [1, 21.0], "is_on": True, "absent": None}
     expected |= {"iso": "2026-03-01T10:00:00+00:00", "epoch": "2026-01-02T03:04:05.25+00:00", "id": document["id"]}
+    expected |= {"small": 1.5e-7, "wide": 1.5e-7, "negative": -(1 << 63)}
     assert row == expected | {"note": HOSTILE, "unit": HOSTILE, "publisher": "it's me", "tenant": None}
 
 
@@ -201,3 +206,11 @@ def test_large_messages_cross_32_shards(start, new_table, tmp_path):
         until(table.count, lambda count: count == 200, "all rows")
     sizes = sorted(row["length"] for row in table.rows("length(bytes)"))
     assert sizes == [number for number in range(200) if number % 50] + [6 << 20] * 4
+
+
+def test_a_value_that_its_type_cannot_read_costs_only_itself(start, new_table):
+    table = new_table("words tsquery")
+    site = start(table.sink({"words": "payload"}))
+    flood(site.broker, [b"a", b"a b", b"c"])
+    site.drain()
+    assert (table.rows(), len(site.letters())) == ([{"words": "'a'"}, {"words": "'c'"}], 1)

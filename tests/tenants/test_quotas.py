@@ -11,8 +11,8 @@ from cluster.sessions import leave
 from harness import V5, Deadline
 from harness.http import Api
 from harness.redis import store_flags
-from harness.wire import SUBACK, persistent, publish, subscribe
-from tenants.site import QUOTA_EXCEEDED, await_usage, put
+from harness.wire import SUBACK, persistent, publish, subscribe, will_of
+from tenants.site import QUOTA_EXCEEDED, await_usage, put, received
 
 KIB = b"x" * 1024
 
@@ -158,3 +158,14 @@ def test_the_nodes_share_a_quota(start_cluster, clients):
     deadline = Deadline("the room that other nodes have freed is used")
     while publishers[2].publish("t/2", KIB, qos=1).reason:
         deadline.pause()
+
+
+def test_wills_exceed_the_queued_bytes_by_a_tenth_at_most(node, clients):
+    put(node, "acme", queued_bytes=100_000)
+    away = clients.connect(node, "acme", "away", **persistent(V5))
+    away.subscribe("wills", 1)
+    leave(away)
+    for number in range(40):
+        clients.connect(node, "acme", f"mortal{number}", will=will_of(V5, "wills", bytes(5000)), will_qos=1).reset()
+    await_usage(node, "acme", connections=0)
+    assert 20 <= len(received(clients.connect(node, "acme", "away", **persistent(V5)))) <= 22

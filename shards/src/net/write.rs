@@ -4,6 +4,7 @@
 use std::cell::Cell;
 
 use compact_str::CompactString;
+use corqtt_session::View;
 use corqtt_topics::acl::Action;
 
 use crate::access::judge::names_of;
@@ -14,6 +15,7 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::STEPS_PER_LOOK;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::clean_up::Deleted;
 
 /// The most sockets that the end of a turn writes to; at one to two microseconds each this is well below a millisecond.
 const FLUSHES_MAX: usize = 512;
@@ -138,10 +140,14 @@ impl Shard {
         let limits = self.limits.session();
         let before = slot.session.inflight_len();
         let last_denied = Cell::new(CompactString::const_new(""));
+        // a back end's queue outlives a tenant, whose messages must not pass for those of the next with that name
+        let deleted = (slot.session.view() == View::AllTenants)
+            .then(|| Deleted::new(self.limits.admission().tenants()));
         let sent = slot.session.pump_allowed(
             |session, topic| {
-                let is_allowed =
-                    acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed);
+                let is_allowed = acl
+                    .is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
+                    && deleted.as_ref().is_none_or(|deleted| !deleted.has(topic));
                 if !is_allowed {
                     last_denied.set(topic.into());
                 }

@@ -67,17 +67,16 @@ impl Shard {
                 id.is_some(),
             )
         });
-        let routed = if admitted.is_err() {
+        let mut routed = if admitted.is_err() {
             Routed {
                 refused: true,
                 ..Routed::default()
             }
         } else {
             let source = Source::Client(self.connections.key(slot));
-            let mut routed = self.route(message, publisher, source, None, || Next::Nothing);
-            self.copy_to_sinks(&message, Sender::Client(session, publisher), &mut routed);
-            routed
+            self.route(message, publisher, source, None, || Next::Nothing)
         };
+        let copies = self.copy_to_sinks(&message, Sender::Client(session, publisher), &mut routed);
         self.trace_routed(session, message.topic, &routed);
         // QoS 0 has no refusal: a subscriber's full queue loses its own copy only
         if routed.refused && id.is_some() {
@@ -94,9 +93,9 @@ impl Shard {
                 .spend(1 + (message.size() / BYTES_PER_WORK) as i64);
             let expiry_secs = publish.properties.message_expiry_secs;
             let kind = published(&message, id.map_or(0, PacketId::value), expiry_secs);
-            self.feed_and_acknowledge(slot, publish, audience, kind, routed);
+            self.feed_and_acknowledge(slot, publish, audience, kind, routed, copies);
         } else {
-            self.acknowledge(slot, qos, id, routed);
+            self.acknowledge_with_copies(slot, publish, routed, copies, 0);
         }
     }
 
@@ -107,6 +106,7 @@ impl Shard {
         audience: Audience,
         kind: Kind<'_>,
         routed: Routed,
+        copies: Vec<store::IntentRecord>,
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
         let session = self.connections[slot].session;
@@ -116,13 +116,10 @@ impl Shard {
             .is_some_and(|feed| feed.acks_wait(audience));
         let asks_others =
             !routed.awaited.is_empty() || !routed.outboxes.is_empty() || routed.intent.is_some();
-        let may_be_refused = id.is_some() && (asks_others || routed.continues);
-        let waiter = if id.is_some() && acks_wait || may_be_refused {
-            self.acknowledge_later(slot, qos, id, routed, 1)
-        } else {
-            self.acknowledge(slot, qos, id, routed);
-            None
-        };
+        let may_be_refused =
+            id.is_some() && (asks_others || !copies.is_empty() || routed.continues);
+        let waits = id.is_some() && acks_wait || may_be_refused;
+        let waiter = self.acknowledge_with_copies(slot, publish, routed, copies, waits.into());
         let Some(feed) = self.observers.feed() else {
             return;
         };

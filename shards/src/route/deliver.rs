@@ -96,7 +96,7 @@ impl Shard {
         }
         if qos > QoS::AtMostOnce
             && self.access.has_tenants()
-            && !self.tenant_takes(session, outgoing.message().size(), outgoing.is_accepted())
+            && !self.tenant_takes(session, outgoing, grant.group.is_some(), routed)
         {
             routed.refused = true;
             let topic = outgoing.message().topic.as_str();

@@ -4,17 +4,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corqtt_codec::{MessageRef, PublishProperties, QoS, TopicFilter, TopicName, namespace};
+use corqtt_codec::{
+    MessageRef, Publish, PublishProperties, QoS, TopicFilter, TopicName, namespace,
+};
 use corqtt_port::kernel;
+use corqtt_port::store::IntentRecord;
 use corqtt_session::DropReason;
 use corqtt_topics::Publisher;
 use smallvec::SmallVec;
 
 use super::{Id, Stamped, queue_topic};
+use crate::persist::forwards::Forward;
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
+use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::slot::SessionSlot;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A stamp's time is unique in the cluster, because its lowest bits are the node's rank and the shard.
 const SHARD_BITS: u32 = 6;
@@ -107,20 +112,22 @@ impl Shard {
     }
 
     /// Routes the sinks' copies of a message that was just `routed`, and makes its acknowledgement wait for them too.
+    /// Returns the intent records of a client's copies, for [`Self::acknowledge_with_copies`].
     pub(crate) fn copy_to_sinks(
         &mut self,
         message: &MessageRef<'_>,
         sender: Sender<'_>,
         routed: &mut Routed,
-    ) {
+    ) -> Vec<IntentRecord> {
+        let mut intents = Vec::new();
         let Some(captures) = self.observers.captures() else {
-            return;
+            return intents;
         };
         // a publisher that is refused sends its message again, or gives it up
         let is_told = matches!(sender, Sender::Client(..)) && message.qos > QoS::AtMostOnce;
         let topics = captures.topics_for(message.topic);
         if topics.is_empty() || routed.refused && is_told {
-            return;
+            return intents;
         }
         let node_rank = self.limits.admission().node_rank().load(Relaxed);
         let at_ns = captures.next_time_ns(kernel::wall_ns(), node_rank, self.me.0);
@@ -166,19 +173,50 @@ impl Shard {
                 expires_at_ms: None,
                 payload: message.payload,
             };
-            let of_copy = self.route(copy, publisher, source, None, || Next::Nothing);
-            // only a client is told whether anybody has its message
-            routed.matched |= of_copy.matched && is_told;
-            self.join_copy(of_copy, is_told, routed);
+            let mut of_copy = self.route(copy, publisher, source, None, || Next::Nothing);
+            if is_told {
+                routed.matched |= of_copy.matched;
+                intents.extend(of_copy.intent.take().map(|intent| *intent));
+            }
+            self.join_copy(of_copy, routed);
         }
+        intents
+    }
+
+    /// As [`Self::acknowledge_later`]. Also forwards the copies with these `intents` after the next commit, and waits for the
+    /// sinks' shards, which may refuse them.
+    pub(crate) fn acknowledge_with_copies(
+        &mut self,
+        slot: ConnectionSlot,
+        publish: &Publish<'_>,
+        mut routed: Routed,
+        intents: Vec<IntentRecord>,
+        more: u16,
+    ) -> Option<Waiter> {
+        let (qos, id) = (publish.qos, publish.packet_id);
+        if intents.is_empty() && more == 0 {
+            self.acknowledge(slot, qos, id, routed);
+            return None;
+        }
+        let answers: u32 = intents.iter().map(|of| of.receivers().count_ones()).sum();
+        routed.stored |= answers > 0;
+        routed.needs_commit |= answers > 0;
+        let waiter = self.acknowledge_later(slot, qos, id, routed, more + answers as u16);
+        for intent in intents {
+            self.persistence.push_intent(&intent, None);
+            self.persistence.forward(Forward {
+                intent,
+                waiter,
+                recorded: true,
+                retained: None,
+                label: None,
+            });
+        }
+        waiter
     }
 
     /// Adds what a copy waits for to what its message waits for.
-    fn join_copy(&mut self, mut copy: Routed, is_told: bool, routed: &mut Routed) {
-        // a publisher's packet id has one intent record
-        if is_told && routed.intent.is_none() && routed.retained.is_none() {
-            routed.intent = copy.intent.take();
-        }
+    fn join_copy(&mut self, mut copy: Routed, routed: &mut Routed) {
         self.forward_with_own_intent(&mut copy);
         if let Some(receipt) = copy.receipt {
             self.persistence.receipts_mut().close(receipt);

@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Disconnects the clients of suspended tenants, and frees the data of deleted ones, in steps.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
+use compact_str::CompactString;
 use corqtt_codec::{ReasonCode, namespace};
 
 use super::record::TenantState;
+use super::table::Tenants;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::retained::set::cleared;
@@ -18,6 +21,34 @@ const STEP_SESSIONS: usize = 512;
 const STEP_ENDED: usize = 16;
 /// One step removes so many retained messages, or skips so many tenants.
 const STEP_RETAINED: usize = 128;
+
+/// Recognises the topics of deleted tenants in a queue.
+pub(crate) struct Deleted<'a> {
+    tenants: &'a Tenants,
+    /// The last namespace with its answer, which saves the table's lock.
+    last: RefCell<(CompactString, bool)>,
+}
+
+impl<'a> Deleted<'a> {
+    pub(crate) fn new(tenants: &'a Tenants) -> Self {
+        Self {
+            tenants,
+            last: RefCell::default(),
+        }
+    }
+
+    #[inline(never)]
+    pub(crate) fn has(&self, topic: &str) -> bool {
+        let Some(own) = namespace::split_topic(topic).0 else {
+            return false;
+        };
+        let mut last = self.last.borrow_mut();
+        if last.0 != own {
+            *last = (own.into(), self.tenants.is_deleted(own));
+        }
+        last.1
+    }
+}
 
 impl Shard {
     /// Begins a pass if a tenant was suspended or deleted, or data of a deleted one has arrived.

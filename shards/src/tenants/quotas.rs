@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, TopicFilter, namespace};
-use corqtt_session::View;
+use corqtt_session::{Outgoing, View};
 use corqtt_topics::Stamp;
 
 use super::member::Reservation;
 use super::record::{Quota, TenantState};
 use super::table::Tenants;
 use super::tenant::Tenant;
+use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -166,29 +167,40 @@ impl Shard {
         }
     }
 
-    /// Whether the tenant's quota lets a session take a QoS 1 or 2 message. `is_accepted`: nobody can be told of a refusal.
+    /// Whether the tenant's quota lets a session take a QoS 1 or 2 message.
     #[inline]
     pub(crate) fn tenant_takes(
         &mut self,
         session: SessionSlot,
-        bytes: usize,
-        is_accepted: bool,
+        outgoing: &Outgoing<'_>,
+        is_for_group: bool,
+        routed: &Routed,
     ) -> bool {
         match &self.sessions[session].member {
             Some(member) if member.tenant().limit(Quota::QueuedBytes) > 0 => {
-                self.has_quota_for(session, &member.tenant().clone(), bytes as u64, is_accepted)
+                // it was acknowledged before it moved from an outbox, a moved session or a group's other member
+                let has_moved =
+                    is_for_group || routed.label.as_ref().is_some_and(|of| of.will().is_none());
+                let tenths = match (outgoing.is_accepted(), has_moved) {
+                    (true, true) => 20,
+                    (true, false) => 11,
+                    (false, _) => 0,
+                };
+                let bytes = outgoing.message().size() as u64;
+                self.has_quota_for(session, &member.tenant().clone(), bytes, tenths)
             }
             _ => true,
         }
     }
 
+    /// `tenths`: how far a message whose refusal nobody would hear may fill the quota.
     #[inline(never)]
     fn has_quota_for(
         &mut self,
         session: SessionSlot,
         tenant: &Arc<Tenant>,
         bytes: u64,
-        is_accepted: bool,
+        tenths: u64,
     ) -> bool {
         let (quota, state) = (Quota::QueuedBytes, &self.sessions[session].session);
         // a subscriber that keeps up has the quota's last tenth, beside the queues that have filled it
@@ -207,7 +219,7 @@ impl Shard {
         let fits = used + bytes <= ceiling
             || bytes <= free && used + bytes <= ceiling + overdraft
             || keeps_up && total <= limit + limit / 10
-            || is_accepted && total <= limit.saturating_mul(2);
+            || total <= limit.saturating_mul(tenths) / 10;
         if !fits {
             self.quota_reached(tenant, quota);
         }

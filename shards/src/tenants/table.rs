@@ -168,6 +168,18 @@ impl Tenants {
         self.read().get(name)?.current().cloned()
     }
 
+    /// Whether this generation was deleted, whether or not its name has been used again.
+    pub(super) fn is_deleted(&self, namespace: &str) -> bool {
+        let by_name = self.read();
+        let record = by_name
+            .get(namespace::tenant(namespace))
+            .and_then(Named::current);
+        record.is_some_and(|record| match record.namespace().as_str().cmp(namespace) {
+            std::cmp::Ordering::Equal => record.state == TenantState::Deleted,
+            order => order.is_gt(),
+        })
+    }
+
     /// The number of tenants that are not deleted.
     #[must_use]
     pub fn count(&self) -> usize {

@@ -5,7 +5,6 @@
 mod worker;
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ use super::subscriptions::Change;
 const TICK: Duration = Duration::from_millis(100);
 /// Half of the usual `maximum-inflight`, so that the next batch arrives while one is written.
 const BATCH_MAX: usize = 4096;
-/// The sink stops reading while so many bytes wait beside the batch.
+/// The session sends nothing more while so many bytes wait beside the batch.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The least time between the starts of two batches, unless the second is full.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -110,7 +109,12 @@ impl<'a> Sink<'a> {
             } else if self.idle.is_some() {
                 due.as_mut().reset(at);
             }
-            let (is_idle, reads) = (self.idle.is_some(), self.waiting_bytes < WAITING_BYTES_MAX);
+            // the sink never stops reading instead, or it would not see its connection end
+            let has_room = self.is_connected && self.waiting_bytes < WAITING_BYTES_MAX;
+            self.local
+                .window
+                .set(if has_room { usize::MAX } else { 0 }, usize::MAX);
+            let is_idle = self.idle.is_some();
             tokio::select! {
                 biased;
                 Ok(()) = orders.changed() => match orders.borrow_and_update().clone() {
@@ -132,7 +136,7 @@ impl<'a> Sink<'a> {
                     }
                 }
                 Some(resend) = resends.recv(), if is_idle && self.is_connected => self.begin(Work::Resend(resend)),
-                exchanged = poll_fn(|cx| self.local.link.poll_exchange(cx, reads)) => exchanged.map_err(|_| CLOSED)?,
+                exchanged = self.local.link.exchange() => exchanged.map_err(|_| CLOSED)?,
                 () = &mut due, if is_idle => {}
             }
         }
@@ -240,11 +244,7 @@ impl<'a> Sink<'a> {
         let was_connected = std::mem::replace(&mut self.is_connected, outcome.is_ok());
         match outcome {
             Ok(()) if was_connected => self.failures = 0,
-            Ok(()) => {
-                self.status.connected(self.settings.address());
-                // the session's own limits and `WAITING_BYTES_MAX` bound what is in flight
-                self.local.window.set(usize::MAX, usize::MAX);
-            }
+            Ok(()) => self.status.connected(self.settings.address()),
             Err(why) => {
                 self.status.failed(why);
                 let pause = BACKOFF.jittered(self.failures, kernel::random().unwrap_or_default());

@@ -72,8 +72,11 @@ impl SinkSettings {
             Target::Influx(of) => of.url.as_str(),
         };
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        let place = rest.rsplit('@').next().unwrap_or_default();
-        format!("{scheme}://{}", place.split('?').next().unwrap_or_default())
+        let place = rest.split('?').next().unwrap_or_default();
+        format!(
+            "{scheme}://{}",
+            place.rsplit('@').next().unwrap_or_default()
+        )
     }
 
     /// What the shards need to know of these sinks.

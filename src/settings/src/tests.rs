@@ -199,6 +199,33 @@ fn full_with_sources() -> Tree {
         .with("auth.sources[].conf-path", "users.yml")
 }
 
+/// As [`full`], with a sink of the kind that takes this key.
+fn full_with_sink(key: &str) -> Tree {
+    let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
+    let target: &[_] = if has(&["postgresql", "columns"]) {
+        &[("postgresql.url", "postgresql://u@a")]
+    } else if has(&["bucket", "org", "token"]) {
+        &[("influxdb.url", "https://b"), ("influxdb.bucket", "b")]
+    } else {
+        &[
+            ("influxdb.url", "https://b"),
+            ("influxdb.database", "d"),
+            ("influxdb.username", "u"),
+            ("influxdb.password-file", "p"),
+        ]
+    };
+    let common = [
+        ("name", "s"),
+        ("topics", "t"),
+        ("tls.client-cert", "cert.pem"),
+        ("tls.client-key", "key.pem"),
+    ];
+    let pairs = common.iter().chain(target);
+    pairs.fold(full(), |tree, (key, value)| {
+        tree.with(&format!("sinks[].{key}"), value)
+    })
+}
+
 /// A value for a setting that differs from `now`, or from the default if `now` is `None`.
 fn other_value(row: &Row, now: Option<&str>) -> String {
     let now = now.or(match row.default {
@@ -210,6 +237,9 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Some("mqtt.bridges[].address") => return "wss://hub.example".into(),
         Some("events.webhooks[].events") => return "message.publish".into(),
         Some("mqtt.listeners[].sources") => return "file".into(),
+        Some("sinks[].postgresql.url") => return "postgresql://u@b".into(),
+        Some("sinks[].columns" | "sinks[].tags" | "sinks[].fields") => return "{a: topic}".into(),
+        Some("sinks[].time") => return "payload.time".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),
@@ -412,6 +442,8 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         let key = row.key.unwrap_or("");
         let full = if key.contains("sources") {
             full_with_sources()
+        } else if key.starts_with("sinks") {
+            full_with_sink(key)
         } else {
             full()
         };
@@ -564,7 +596,7 @@ fn the_documented_defaults_are_the_defaults() {
             }
         })
         .collect();
-    // a source, a bridge and a webhook have keys without a default
+    // a source, a bridge, a sink and a webhook have keys without a default
     let uncommented = uncommented
         .replace("    - name:\n      datasource:\n      conf-path:\n", "")
         .replacen(
@@ -573,6 +605,11 @@ fn the_documented_defaults_are_the_defaults() {
             1,
         )
         .replace("- filter:", "- filter: a")
+        .replace("- name:\n    topics:", "- name: s\n    topics: t")
+        .replace(
+            "postgresql:\n      url:",
+            "postgresql:\n      url: postgresql://u@a",
+        )
         .replace("- name:\n      url:", "- name: a\n      url: http://a");
     let mut documented = from_yaml(&uncommented);
     let mut default = from_yaml("cluster:");

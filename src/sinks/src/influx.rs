@@ -29,6 +29,8 @@ const OF_POINTS: [&str; 7] = [
     "parsing failed",
     "line protocol",
 ];
+/// A line can be hundreds of times as long as its payload.
+const TEXT_BYTES_MAX: usize = 2 << 20;
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 const SUSPECTS_MAX: usize = 64;
 /// Below the keep-alive time of common servers, so that few requests meet a connection that is being closed.
@@ -142,7 +144,24 @@ impl Influx {
                     staged.refused.push((index, why));
                 }
             }
+            if text.len() >= TEXT_BYTES_MAX {
+                self.send(&text, std::mem::take(&mut points), &mut staged)
+                    .await?;
+                text.clear();
+            }
         }
+        self.send(&text, points, &mut staged).await?;
+        staged.refused.sort_unstable();
+        Ok(staged)
+    }
+
+    /// Writes the points whose lines are in `text`, and finds those that the server refuses.
+    async fn send(
+        &mut self,
+        text: &str,
+        points: Vec<Point>,
+        staged: &mut Staged,
+    ) -> Result<(), Failure> {
         let mut parts = by_key(points, |point| self.suspects.get(&point.shape).copied());
         while let Some(mut part) = parts.pop() {
             let lines = part.iter().map(|point| &text[point.line.clone()]);
@@ -174,8 +193,7 @@ impl Influx {
                 parts.push(part);
             }
         }
-        staged.refused.sort_unstable();
-        Ok(staged)
+        Ok(())
     }
 
     /// Returns the status, and the error that the answer names.

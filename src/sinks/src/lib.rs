@@ -75,7 +75,7 @@ pub struct Staged {
 /// Why a batch has to be written again. No message is at fault.
 #[derive(Debug)]
 pub enum Failure {
-    /// Another writer has recorded progress for this sink meanwhile. The connection can be used again.
+    /// Another writer has recorded progress for this sink meanwhile, or the table has changed. The connection can be used again.
     Overtaken,
     /// With the next step. The connection is to be dropped.
     NotNow(String),

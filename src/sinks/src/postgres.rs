@@ -4,6 +4,7 @@
 
 mod copy;
 pub(crate) mod dial;
+mod field;
 pub(crate) mod layout;
 mod names;
 
@@ -97,14 +98,14 @@ impl Postgres {
             }
         }
         // an empty batch needs the rights that any other does
-        this.stage(&[]).await?;
-        this.end("ROLLBACK")
-            .await
-            .or_else(|failure| match failure {
-                Failure::Overtaken => Ok(()),
-                failure => Err(failure),
-            })?;
-        Ok(this)
+        let tried = match this.stage(&[]).await {
+            Ok(_) => this.end("ROLLBACK").await,
+            Err(failure) => Err(failure),
+        };
+        match tried {
+            Ok(()) | Err(Failure::Overtaken) => Ok(this),
+            Err(failure) => Err(failure),
+        }
     }
 
     pub(crate) async fn layout(&self) -> Result<Layout, Failure> {
@@ -119,24 +120,19 @@ impl Postgres {
         self.layout().await.map(drop)
     }
 
-    fn select_progress(&self) -> String {
-        let table = progress_name(&self.target.table);
-        format!(
-            "SELECT batch, encode(written, 'hex') FROM {table} WHERE sink = {}",
-            self.sink
-        )
-    }
-
     /// Reads the types for each batch, so that a changed table makes no dead letters.
     pub(crate) async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
-        let statements = [
-            self.connection.begin(),
+        let select = format!(
+            "{}; SELECT batch, encode(written, 'hex') FROM {} WHERE sink = {}",
             describe(&self.target),
-            self.select_progress(),
-        ];
-        let mut answer = self.connection.query(&statements.join("; ")).await?;
-        (self.last_batch, self.progress) =
-            self.read_progress(answer.pop_if(|row| row.len() == 2))?;
+            progress_name(&self.target.table),
+            self.sink
+        );
+        let answer = self
+            .connection
+            .query(&format!("{}; {select}", self.connection.begin()))
+            .await?;
+        (self.last_batch, self.progress) = self.read_progress(answer.last())?;
         let layout = self.layout_of(&answer)?;
         let (rows, mut staged) = self.encode(&layout, batch);
         let refused = copy(
@@ -145,13 +141,10 @@ impl Postgres {
             &rows,
         )
         .await?;
-        if !refused.is_empty() {
-            // a unique index also refuses the rows that a former owner has just committed
-            let now = self.connection.query(&self.select_progress()).await?.pop();
-            if self.read_progress(now)?.0 != self.last_batch {
-                self.roll_back().await?;
-                return Err(Failure::Overtaken);
-            }
+        // a type may have changed before COPY locked the table, and a unique index also refuses a former owner's new rows
+        if self.connection.query(&select).await? != answer {
+            self.roll_back().await?;
+            return Err(Failure::Overtaken);
         }
         staged.written = (rows.ends.len() - refused.len()) as u64;
         staged.refused.extend(refused);
@@ -159,8 +152,8 @@ impl Postgres {
         Ok(staged)
     }
 
-    fn read_progress(&self, row: Option<Vec<String>>) -> Result<(u64, Progress), Failure> {
-        let Some([batch, written]) = row.as_deref() else {
+    fn read_progress(&self, row: Option<&Vec<String>>) -> Result<(u64, Progress), Failure> {
+        let Some([batch, written]) = row.map(Vec::as_slice) else {
             return Ok((0, Progress::default()));
         };
         let progress = hex::decode(written)
@@ -175,10 +168,10 @@ impl Postgres {
     }
 
     fn encode(&mut self, layout: &Layout, batch: &[Entry]) -> (Rows, Staged) {
-        let mut text = Vec::with_capacity(batch.iter().map(Entry::size).sum());
+        let mut bytes = Vec::with_capacity(batch.iter().map(Entry::size).sum());
         let (mut ends, mut staged) = (Vec::with_capacity(batch.len()), Staged::default());
         for (index, entry) in batch.iter().enumerate() {
-            let (stamp, start) = (entry.stamp(), text.len());
+            let (stamp, start) = (entry.stamp(), bytes.len());
             let is_new = stamp
                 .iter()
                 .all(|stamp| self.progress.insert(stamp.id, self.last_batch + 1));
@@ -187,17 +180,24 @@ impl Postgres {
                 continue;
             }
             match stamp
-                .and_then(|stamp| layout.push_row(Reading::new(stamp, entry.payload()), &mut text))
+                .and_then(|stamp| layout.push_row(Reading::new(stamp, entry.payload()), &mut bytes))
             {
-                Ok(()) => ends.push((text.len(), index)),
+                Ok(()) => ends.push((bytes.len(), index)),
                 Err(why) => {
-                    text.truncate(start);
+                    bytes.truncate(start);
                     staged.refused.push((index, why));
                 }
             }
         }
-        let text = text.into();
-        (Rows { text, ends }, staged)
+        let is_binary = layout.is_binary();
+        (
+            Rows {
+                is_binary,
+                bytes,
+                ends,
+            },
+            staged,
+        )
     }
 
     pub(crate) async fn commit(&mut self) -> Result<(), Failure> {

@@ -86,12 +86,12 @@ pub async fn preview(settings: &SinkSettings, topic: TopicName<'_>, payload: &[u
                 Layout::untyped(target, zone)
             });
             layout
-                .cells(Reading::new(stamp, payload))
+                .fields(Reading::new(stamp, payload))
                 .try_for_each(|cell| {
                     let (name, value) = cell?;
                     preview.columns.push(Cell {
                         name: name.to_owned(),
-                        value: value.map(Into::into),
+                        value: value.text().map(Into::into),
                     });
                     Ok(())
                 })

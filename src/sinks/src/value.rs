@@ -128,6 +128,13 @@ impl<'a> Value<'a> {
         }
     }
 
+    pub(crate) fn float(&self) -> Result<f64, String> {
+        match self.as_str().and_then(|text| text.parse().ok()) {
+            Some(float) if f64::is_finite(float) => Ok(float),
+            _ => self.number().map(|switch| f64::from(switch == "1")),
+        }
+    }
+
     /// Also of `21.0` and `1e3`.
     pub(crate) fn integer(&self) -> Result<i64, String> {
         let digits = self.number()?;

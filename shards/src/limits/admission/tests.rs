@@ -21,6 +21,8 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         packet_bytes_max_before_login: u32::MAX,
         reverse_proxies: Vec::new(),
         lines: Lines::default(),
+        sinks: Vec::new(),
+        node_rank: 0.into(),
         broker_id: OnceLock::new(),
         shares: Shares::new(1),
         holders: Holders::new(1, 0),

@@ -16,11 +16,14 @@ use super::scope::Scope;
 use super::sources::Sources;
 
 impl Sources {
-    /// Whether `bridge/NAME` or `webhook/NAME` belongs to the request's tenant. A request without one has them all.
+    /// Whether a receiver belongs to the request's tenant. A request without one has them all.
     pub(crate) fn has_receiver(&self, receiver: &str) -> bool {
-        let Some(tenant) = self.scope.tenant() else {
-            return true;
-        };
+        let tenant = self.scope.tenant();
+        tenant.is_none_or(|tenant| self.is_receiver_of(tenant, receiver))
+    }
+
+    /// Whether `bridge/NAME`, `sink/NAME` or `webhook/NAME` belongs to a tenant.
+    pub(crate) fn is_receiver_of(&self, tenant: &str, receiver: &str) -> bool {
         let settings = self.settings.borrow();
         let (blocks, name) = match receiver.split_once('/') {
             Some(("bridge", name)) => (&settings["mqtt"]["bridges"], name),

@@ -114,6 +114,14 @@ fn postgres(name: &str, values: &Values) -> Result<PostgresTarget, String> {
         url.starts_with("postgresql://") || url.starts_with("postgres://"),
         "postgresql.url: expected a URL like postgresql://USER@HOST/DATABASE",
     )?;
+    // or a part of the password could be shown as the host
+    require(
+        url.matches('@').count() <= 1
+            && url
+                .split_once('?')
+                .is_none_or(|(_, query)| !query.contains('@')),
+        "postgresql.url: write @ and ? in a user or a password as %40 and %3F, or use password-file",
+    )?;
     let columns = columns(values, "columns")?;
     let is_typed = |column: &Column| !matches!(column.cast, None | Some(Cast::Epoch(_)));
     require(

@@ -15,21 +15,36 @@ use crate::{Failure, shown};
 
 /// The classes of SQLSTATE for a row's own fault: a value, a constraint, a view's check, a limit of size, and a trigger's RAISE.
 const OF_ROW: [&str; 5] = ["22", "23", "44", "54", "P0"];
-/// After a refusal, the next COPY has at least so many rows.
-const STEP_MIN: usize = 32;
+/// What types such as `ltree`, `tsvector` and PostGIS's say of a value that they cannot read.
+const OF_VALUE: [&str; 3] = ["42601", "42704", "XX000"];
+/// After a refusal, the next COPY has at least so many rows. Beginning one costs about as much as these.
+const STEP_MIN: usize = 256;
 
-/// Rows in the text format.
-#[derive(Default)]
+/// What stands before and behind the rows of the binary format.
+const BINARY_FRAME: [&[u8]; 2] = [b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff"];
+
 pub(super) struct Rows {
-    pub(super) text: Bytes,
-    /// Of each row: where it ends in `text`, and the index of its entry.
+    pub(super) is_binary: bool,
+    pub(super) bytes: Vec<u8>,
+    /// Of each row: where it ends in `bytes`, and the index of its entry.
     pub(super) ends: Vec<(usize, usize)>,
 }
 
 impl Rows {
     fn slice(&self, rows: Range<usize>) -> Bytes {
         let start_of = |row: usize| row.checked_sub(1).map_or(0, |before| self.ends[before].0);
-        self.text.slice(start_of(rows.start)..start_of(rows.end))
+        let [header, trailer] = if self.is_binary {
+            BINARY_FRAME
+        } else {
+            [&[][..]; 2]
+        };
+        [
+            header,
+            &self.bytes[start_of(rows.start)..start_of(rows.end)],
+            trailer,
+        ]
+        .concat()
+        .into()
     }
 }
 
@@ -55,15 +70,15 @@ pub(super) async fn copy(
         match connection.wait(sent).await? {
             Ok(()) => {
                 (at, before) = (end, "RELEASE rows; SAVEPOINT rows");
-                step = rows
-                    .ends
-                    .len()
-                    .min(if planned.is_empty() { 2 * step } else { step });
+                if planned.is_empty() {
+                    step = rows.ends.len().min(2 * step);
+                }
             }
             Err(error) => {
-                let is_of_row =
-                    |reply: &&DbError| OF_ROW.iter().any(|of| reply.code().code().starts_with(of));
-                let Some(reply) = error.as_db_error().filter(|_| end > at).filter(is_of_row) else {
+                let Some(reply) = error
+                    .as_db_error()
+                    .filter(|reply| end > at && is_of_row(reply))
+                else {
                     return Err(advise(error));
                 };
                 before = "ROLLBACK TO rows";
@@ -94,13 +109,22 @@ async fn send(
     connection: &Connection,
     before: &str,
     statement: &Statement,
-    text: Bytes,
+    rows: Bytes,
 ) -> Result<(), Error> {
     let client = &connection.client;
     let ((), sink) = try_join(client.batch_execute(before), client.copy_in(statement)).await?;
     let mut sink = pin!(sink);
-    sink.feed(text).await?;
+    sink.feed(rows).await?;
     sink.finish().await.map(drop)
+}
+
+fn is_of_row(reply: &DbError) -> bool {
+    let code = reply.code().code();
+    // an error in a trigger has that trigger's context first
+    let is_reading = reply
+        .where_()
+        .is_some_and(|context| context.starts_with("COPY "));
+    OF_ROW.iter().any(|class| code.starts_with(class)) || is_reading && OF_VALUE.contains(&code)
 }
 
 /// The line in a context like `COPY readings, line 7, column …`, in any language. It is only a hint: the context quotes

@@ -236,7 +236,7 @@ fn store(sources: &Sources) -> Result<Arc<DeadLetters>, Failure> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn unreadable(error: anyhow::Error) -> Failure {
+pub(super) fn unreadable(error: anyhow::Error) -> Failure {
     Failure::unavailable(
         "the dead letters cannot be used",
         format!("{error:#}; check events.path"),

@@ -5,7 +5,7 @@ use std::array;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corqtt_shards::tenants::{Holding, Quota, Tenant, TenantRecord, Wants};
+use corqtt_shards::tenants::{Holding, Quota, Tenant, TenantRecord, TenantState, Wants};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -88,7 +88,16 @@ pub(super) async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failur
         }
     };
     let behind = |_| Failure::unavailable("the node is behind its cluster", "check its /readyz");
-    timeout(REPLY_MAX, applied).await.map_err(behind)
+    timeout(REPLY_MAX, applied).await.map_err(behind)?;
+    if let (TenantState::Deleted, Some(letters)) = (record.state, &sources.dead_letters) {
+        let mut own = letters.sizes();
+        own.retain(|receiver, _| sources.is_receiver_of(&record.name, receiver));
+        for receiver in own.into_keys() {
+            let removed = letters.clone().remove(receiver, 0..=u64::MAX).await;
+            removed.map_err(super::dead_letters::unreadable)?;
+        }
+    }
+    Ok(())
 }
 
 /// Answers the round of the node with the Raft id `node`. The higher id goes first.
