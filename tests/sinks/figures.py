@@ -23,7 +23,13 @@ from sinks.site import Site, flood, settings, until
 COLUMNS = "time timestamptz NOT NULL, sensor text NOT NULL, celsius float8 CHECK (celsius > -273), note text"
 SOURCES = {"time": "arrived", "sensor": "topic.2", "celsius": "payload.value", "note": "payload.note"}
 TOPIC = "plant/boiler-7/temperature"
-BAD = [b'{"value": 2', b'{"value": "warm"}', b'{"value": 1, "note": "\\u0000"}', b'{"value": 1, "note": "\xff"}', b'{"value": -300}']
+BAD = [
+    b'{"value": 2',
+    b'{"value": "warm"}',
+    b'{"value": 1, "note": "\\u0000"}',
+    b'{"value": 1, "note": "\xff"}',
+    b'{"value": -300}',
+]
 
 
 class Usual(Postgres):
@@ -138,7 +144,9 @@ def influxdb(directory, count, rounds):
             return found
 
         bad = payloads(count, BAD[:-1])
-        show([{"InfluxDB": rate(payloads(count), count), "1 % bad": rate(bad, count * 99 // 100)} for _ in range(rounds)], "InfluxDB")
+        show(
+            [{"InfluxDB": rate(payloads(count), count), "1 % bad": rate(bad, count * 99 // 100)} for _ in range(rounds)], "InfluxDB"
+        )
 
 
 def outage(directory, _count, _rounds):

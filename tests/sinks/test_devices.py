@@ -28,7 +28,11 @@ CASES = {
         ("numeric", "payload.DS18B20-1.Temperature", 19.4),
         ("int", "payload.ENERGY.Power.0", 45),
     ]),
-    "tasmota-power": ("stat/plug/POWER", "OFF", [("bool", "payload", False), ("text", "payload", "OFF"), ("jsonb", "payload", "OFF")]),
+    "tasmota-power": ("stat/plug/POWER", "OFF", [
+        ("bool", "payload", False),
+        ("text", "payload", "OFF"),
+        ("jsonb", "payload", "OFF"),
+    ]),
     "shelly": ("shellyplus1pm-a8/events/rpc", SHELLY, [
         ("timestamptz", "payload.params.ts as epoch-s", "2026-07-01T10:00:00.25+00:00"),
         ("float8", "payload.params.switch:0.apower", 8.9),

@@ -85,7 +85,9 @@ def test_a_wrong_password_and_a_missing_database_make_messages_wait(start, measu
 def test_the_write_api_of_version_2(start, measurement, tmp_path):
     (tmp_path / "token").write_text(f"{TOKEN}\n")
     with contextlib.closing(Version2(measurement.server)) as front:
-        site = start(measurement.sink(port=front.port, influxdb={"bucket": DATABASE, "org": "a & b", "token-file": f"{tmp_path}/token"}))
+        site = start(
+            measurement.sink(port=front.port, influxdb={"bucket": DATABASE, "org": "a & b", "token-file": f"{tmp_path}/token"})
+        )
         site.await_connected()
         front.obstacle = 400
         flood(site.broker, [b"1", b"ON", b"2"])

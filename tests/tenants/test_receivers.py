@@ -122,7 +122,10 @@ def test_a_back_end_gets_nothing_of_a_deleted_tenant_whose_name_is_used_again(sp
     publish("bolt", b"other")
     api.delete("/api/v1/tenants/acme")
     publish("acme", b"later")
-    assert received(clients.connect(node, None, "back-end", **login)) == [("$tenants/bolt/t", b"other"), ("$tenants/acme/t", b"later")]
+    assert received(clients.connect(node, None, "back-end", **login)) == [
+        ("$tenants/bolt/t", b"other"),
+        ("$tenants/acme/t", b"later"),
+    ]
 
 
 def test_deleting_a_tenant_deletes_the_dead_letters_of_its_bridge(spawn, clients, tmp_path):
