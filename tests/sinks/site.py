@@ -68,7 +68,12 @@ class Site:
 
     def drain(self):
         """Returns once the sink has written, or set aside, all that this node has accepted."""
-        until(self.report, lambda report: report["state"] == "connected" and not report["queued"], "the queue is empty", 60)
+        session = self.await_connected()["session"]
+
+        def is_empty(answer):
+            return answer.status == 200 and answer.json["client"]["queue"] + answer.json["client"]["inflight_count"] == 0
+
+        until(lambda: self.api.request("GET", "/api/v1/client", id=session), is_empty, "the queue is empty", 60)
 
     def letters(self):
         return self.api.get(f"{LETTERS}/messages", source="sink/readings", page_size=1000)["items"]

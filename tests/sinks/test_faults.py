@@ -197,7 +197,7 @@ def test_a_full_queue_on_another_shard_refuses_what_it_cannot_keep(start, new_ta
 
 def test_a_sink_that_cannot_write_opens_its_session_again_when_that_is_ended(start, new_table):
     table = new_table("value bytea")
-    site = start(table.sink({"value": "payload"}))
+    site = start(table.sink({"value": "payload"}), shards=1)
     session = site.await_connected()["session"]
     with table.server.locked(table.name):
         flood(site.broker, [bytes(500_000)] * 30)

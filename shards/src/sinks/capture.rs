@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corqtt_codec::{
-    MessageRef, Publish, PublishProperties, QoS, TopicFilter, TopicName, namespace,
-};
+use corqtt_codec::{MessageRef, Publish, QoS, TopicFilter, TopicName, namespace};
 use corqtt_port::kernel;
 use corqtt_port::store::IntentRecord;
 use corqtt_session::DropReason;
@@ -149,14 +147,13 @@ impl Shard {
                 Sender::Broker => ("", Publisher::default(), Source::Broker),
             };
             let stamp = id.and_then(|id| {
-                let properties = PublishProperties::from_forwarded(message.properties);
                 let stamped = Stamped {
                     id,
                     at_ns,
                     topic: written,
                     publisher: namespace::split_id(client_id).1,
                     tenant: own.map(namespace::tenant),
-                    user_properties: properties.user_properties(),
+                    properties: message.properties,
                 };
                 stamped.write()
             });

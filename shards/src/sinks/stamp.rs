@@ -8,11 +8,13 @@
 //! | First User Property | The topic as its name, and the publisher as its value |
 //! | Further User Properties | The publisher's |
 
-use corqtt_codec::{PropertiesBuf, PublishProperties, UserProperties};
+use corqtt_codec::{PropertiesBuf, PublishProperties};
 
 const FORMAT: u8 = 1;
-/// Behind the first property's identifier and length, and the format.
-const ORIGIN_AT: usize = 4;
+/// The identifier and length of Correlation Data, and the format.
+const START: [u8; 4] = [0x09, 0, 25, FORMAT];
+const CONTENT_TYPE: u8 = 0x03;
+const USER_PROPERTY: u8 = 0x26;
 
 /// Names a message for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,8 +36,8 @@ pub struct Stamped<'a> {
     /// The client id; empty for a message of the broker or of an operator.
     pub publisher: &'a str,
     pub tenant: Option<&'a str>,
-    /// After [`Self::read`], the first one is the stamp's own.
-    pub user_properties: UserProperties<'a>,
+    /// The publisher's, of which a stamp keeps the user properties.
+    pub properties: &'a [u8],
 }
 
 impl<'a> Stamped<'a> {
@@ -51,7 +53,7 @@ impl<'a> Stamped<'a> {
             properties.content_type(tenant).ok()?;
         }
         properties.user_property(self.topic, self.publisher).ok()?;
-        for (name, value) in self.user_properties {
+        for (name, value) in PublishProperties::from_forwarded(self.properties).user_properties() {
             properties.user_property(name, value).ok()?;
         }
         Some(properties)
@@ -60,20 +62,22 @@ impl<'a> Stamped<'a> {
     /// `None`: these properties have no stamp of a known format.
     #[must_use]
     pub fn read(properties: &'a [u8]) -> Option<Self> {
-        let properties = PublishProperties::from_forwarded(properties);
-        let numbers = properties.correlation_data()?.strip_prefix(&[FORMAT])?;
-        let (&[origin, number, at_ns], []) = numbers.as_chunks() else {
-            return None;
-        };
-        let [origin, number, at_ns] = [origin, number, at_ns].map(u64::from_be_bytes);
-        let (topic, publisher) = properties.user_properties().iter().next()?;
+        let mut rest = properties.strip_prefix(&START)?;
+        let mut number = || rest.split_off(..8)?.try_into().ok().map(u64::from_be_bytes);
+        let (origin, number, at_ns) = (number()?, number()?, number()?);
+        let mut tenant = None;
+        if let Some(behind) = rest.strip_prefix(&[CONTENT_TYPE]) {
+            rest = behind;
+            tenant = Some(take_text(&mut rest)?);
+        }
+        rest = rest.strip_prefix(&[USER_PROPERTY])?;
         Some(Self {
             id: Id { origin, number },
             at_ns,
-            topic,
-            publisher,
-            tenant: properties.content_type(),
-            user_properties: properties.user_properties(),
+            topic: take_text(&mut rest)?,
+            publisher: take_text(&mut rest)?,
+            tenant,
+            properties: rest,
         })
     }
 
@@ -81,7 +85,7 @@ impl<'a> Stamped<'a> {
     #[must_use]
     pub fn for_resending(properties: &[u8]) -> Vec<u8> {
         let mut derived = properties.to_vec();
-        let origin = derived.iter_mut().skip(ORIGIN_AT).take(size_of::<u64>());
+        let origin = derived.iter_mut().skip(START.len()).take(size_of::<u64>());
         origin.for_each(|byte| *byte = !*byte);
         derived
     }
@@ -89,9 +93,16 @@ impl<'a> Stamped<'a> {
     /// The first value of one of the publisher's user properties.
     #[must_use]
     pub fn user_property(&self, name: &str) -> Option<&'a str> {
-        let mut own = self.user_properties.iter().skip(1);
+        let mut own = PublishProperties::from_forwarded(self.properties)
+            .user_properties()
+            .iter();
         own.find_map(|(own, value)| (own == name).then_some(value))
     }
+}
+
+fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let length = u16::from_be_bytes(bytes.split_off(..2)?.try_into().ok()?);
+    str::from_utf8(bytes.split_off(..usize::from(length))?).ok()
 }
 
 #[cfg(test)]
@@ -114,7 +125,7 @@ mod tests {
             topic: "a/b",
             publisher: "p",
             tenant: Some("acme"),
-            user_properties: own.user_properties(),
+            properties: own.as_bytes(),
         };
         assert_eq!(stamped.write().expect("valid").as_bytes(), FORMAT_1);
         let read = Stamped::read(FORMAT_1).expect("a stamp");
@@ -122,13 +133,7 @@ mod tests {
         let resent = Stamped::for_resending(FORMAT_1);
         let Id { origin, number } = Stamped::read(&resent).expect("a stamp").id;
         assert_eq!((origin, number), (!7, 8));
-        let user_properties = stamped.user_properties;
-        assert_eq!(
-            Stamped {
-                user_properties,
-                ..read
-            },
-            stamped
-        );
+        assert_eq!(read, stamped);
+        assert!((0..41).all(|cut| Stamped::read(&FORMAT_1[..cut]).is_none()));
     }
 }

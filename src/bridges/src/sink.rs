@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use corqtt_codec::packet_type::PUBREL;
 use corqtt_codec::{Ack, Packet, PacketId, QoS, ReasonCode};
 use corqtt_platform::backoff::Backoff;
@@ -54,6 +55,7 @@ pub(super) struct Sink<'a> {
     placement: Placement,
     waiting: VecDeque<(Entry, QoS, PacketId)>,
     waiting_bytes: usize,
+    arena: BytesMut,
     /// Of the worker's batch.
     unacknowledged: Vec<(QoS, PacketId)>,
     /// The worker is either here or in `job`.
@@ -84,6 +86,7 @@ impl<'a> Sink<'a> {
             placement,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            arena: BytesMut::new(),
             unacknowledged: Vec::new(),
             job: None,
             began: Instant::now(),
@@ -168,7 +171,11 @@ impl<'a> Sink<'a> {
         while let Some(packet) = link.input.next_packet().map_err(|_| CLOSED)? {
             match packet {
                 Incoming::Publish(publish) => {
-                    let entry = Entry::new(&publish.properties.forwarded(), publish.payload);
+                    let entry = Entry::new(
+                        &publish.properties.forwarded(),
+                        publish.payload,
+                        &mut self.arena,
+                    );
                     self.waiting_bytes += entry.size();
                     let id = publish.packet_id.ok_or(CLOSED)?;
                     self.waiting.push_back((entry, publish.qos, id));
@@ -191,6 +198,7 @@ impl<'a> Sink<'a> {
                             handshake::describe(code, None)
                         ));
                     }
+                    self.local.changes_open = 0;
                     self.status.settle();
                 }
                 _ => return Err(CLOSED.to_owned()),
@@ -204,6 +212,8 @@ impl<'a> Sink<'a> {
         let is_full =
             self.waiting.len() >= BATCH_MAX / 4 || self.waiting_bytes >= WAITING_BYTES_MAX;
         match self.is_connected {
+            // `connected` tells an operator that messages are collected
+            _ if self.local.changes_open > 0 => (Work::Connect, Instant::now() + TICK),
             false => (Work::Connect, self.began),
             true if is_full || !self.unacknowledged.is_empty() => (Work::Write, self.began),
             true if self.waiting.is_empty() => (Work::Probe, self.began + PROBE_INTERVAL),

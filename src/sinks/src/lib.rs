@@ -14,6 +14,7 @@ mod value;
 use std::path::Path;
 
 use anyhow::Context;
+use bytes::{Bytes, BytesMut};
 use corqtt_settings::sinks::{SinkSettings, Target};
 use corqtt_shards::sinks::Stamped;
 use jiff::tz::TimeZone;
@@ -23,20 +24,29 @@ use self::postgres::Postgres;
 pub use self::postgres::create_statements;
 pub use self::preview::{Cell, Preview, preview};
 
+const ARENA_BYTES: usize = 32 << 10;
+
 /// A sink's copy of a message.
 #[derive(Debug)]
 pub struct Entry {
     /// The properties, then the payload.
-    bytes: Box<[u8]>,
+    bytes: Bytes,
     payload_at: usize,
     /// It has become a dead letter, so only its id is recorded.
     pub is_set_aside: bool,
 }
 
 impl Entry {
-    pub fn new(properties: &[u8], payload: &[u8]) -> Self {
+    /// Entries that follow each other share the allocations of `arena`.
+    pub fn new(properties: &[u8], payload: &[u8], arena: &mut BytesMut) -> Self {
+        let size = properties.len() + payload.len();
+        if arena.capacity() < size {
+            *arena = BytesMut::with_capacity(ARENA_BYTES.max(size));
+        }
+        arena.extend_from_slice(properties);
+        arena.extend_from_slice(payload);
         Self {
-            bytes: [properties, payload].concat().into(),
+            bytes: arena.split().freeze(),
             payload_at: properties.len(),
             is_set_aside: false,
         }
@@ -75,7 +85,7 @@ pub struct Staged {
 /// Why a batch has to be written again. No message is at fault.
 #[derive(Debug)]
 pub enum Failure {
-    /// Another writer has recorded progress for this sink meanwhile, or the table has changed. The connection can be used again.
+    /// Another writer has recorded progress for this sink meanwhile. The connection can be used again.
     Overtaken,
     /// With the next step. The connection is to be dropped.
     NotNow(String),

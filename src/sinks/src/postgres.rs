@@ -7,17 +7,18 @@ pub(crate) mod dial;
 mod field;
 pub(crate) mod layout;
 mod names;
+mod rows;
 
 use corqtt_settings::sinks::{PostgresTarget, SinkSettings, Target};
 use jiff::tz::TimeZone;
 use tokio_postgres::error::SqlState;
 
-use self::copy::{Rows, copy};
+use self::copy::copy;
 use self::dial::{Connection, Dialer, advise};
 use self::layout::{DEFAULT, Layout, describe};
 use self::names::{literal, progress_name, table_name};
+use self::rows::Rows;
 use crate::progress::Progress;
-use crate::reading::Reading;
 use crate::{Entry, Failure, Staged, not_now, zone};
 
 pub(crate) struct Postgres {
@@ -123,32 +124,41 @@ impl Postgres {
     /// Reads the types for each batch, so that a changed table makes no dead letters.
     pub(crate) async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
         let select = format!(
-            "{}; SELECT batch, encode(written, 'hex') FROM {} WHERE sink = {}",
-            describe(&self.target),
+            "SELECT batch, encode(written, 'hex') FROM {} WHERE sink = {}",
             progress_name(&self.target.table),
             self.sink
         );
-        let answer = self
-            .connection
-            .query(&format!("{}; {select}", self.connection.begin()))
-            .await?;
+        // no type may change between its description and COPY
+        let lock = format!(
+            "LOCK TABLE {} IN ROW EXCLUSIVE MODE",
+            table_name(&self.target.table)
+        );
+        let statements = [
+            &*self.connection.begin(),
+            &lock,
+            &describe(&self.target),
+            &select,
+        ]
+        .join("; ");
+        let answer = self.connection.query(&statements).await?;
         (self.last_batch, self.progress) = self.read_progress(answer.last())?;
         let layout = self.layout_of(&answer)?;
-        let (rows, mut staged) = self.encode(&layout, batch);
-        let refused = copy(
+        let mut rows = Rows::new(&layout, batch, &mut self.progress, self.last_batch + 1);
+        copy(
             &self.connection,
             &layout.copy_statement(&self.target),
-            &rows,
+            &mut rows,
         )
         .await?;
-        // a type may have changed before COPY locked the table, and a unique index also refuses a former owner's new rows
-        if self.connection.query(&select).await? != answer {
-            self.roll_back().await?;
-            return Err(Failure::Overtaken);
+        let staged = rows.into_staged();
+        if !staged.refused.is_empty() {
+            // a unique index also refuses the rows that a former owner has just committed
+            let now = self.connection.query(&select).await?;
+            if self.read_progress(now.last())?.0 != self.last_batch {
+                self.roll_back().await?;
+                return Err(Failure::Overtaken);
+            }
         }
-        staged.written = (rows.ends.len() - refused.len()) as u64;
-        staged.refused.extend(refused);
-        staged.refused.sort_unstable();
         Ok(staged)
     }
 
@@ -165,39 +175,6 @@ impl Postgres {
                 progress_name(&self.target.table)
             ))
         })
-    }
-
-    fn encode(&mut self, layout: &Layout, batch: &[Entry]) -> (Rows, Staged) {
-        let mut bytes = Vec::with_capacity(batch.iter().map(Entry::size).sum());
-        let (mut ends, mut staged) = (Vec::with_capacity(batch.len()), Staged::default());
-        for (index, entry) in batch.iter().enumerate() {
-            let (stamp, start) = (entry.stamp(), bytes.len());
-            let is_new = stamp
-                .iter()
-                .all(|stamp| self.progress.insert(stamp.id, self.last_batch + 1));
-            if entry.is_set_aside || !is_new {
-                staged.repeats += u64::from(!entry.is_set_aside);
-                continue;
-            }
-            match stamp
-                .and_then(|stamp| layout.push_row(Reading::new(stamp, entry.payload()), &mut bytes))
-            {
-                Ok(()) => ends.push((bytes.len(), index)),
-                Err(why) => {
-                    bytes.truncate(start);
-                    staged.refused.push((index, why));
-                }
-            }
-        }
-        let is_binary = layout.is_binary();
-        (
-            Rows {
-                is_binary,
-                bytes,
-                ends,
-            },
-            staged,
-        )
     }
 
     pub(crate) async fn commit(&mut self) -> Result<(), Failure> {

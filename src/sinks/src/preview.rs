@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use corqtt_codec::{TopicFilter, TopicName, UserProperties, namespace};
+use corqtt_codec::{TopicFilter, TopicName, namespace};
 use corqtt_port::kernel::wall_ns;
 use corqtt_settings::sinks::{SinkSettings, Target};
 use corqtt_shards::sinks::{Id, Stamped};
@@ -56,7 +56,7 @@ pub async fn preview(settings: &SinkSettings, topic: TopicName<'_>, payload: &[u
             .tenant
             .as_deref()
             .filter(|name| namespace::is_name(name)),
-        user_properties: UserProperties::EMPTY,
+        properties: &[],
     };
     let below = topic.as_str().strip_prefix(namespace::ALL_TENANTS);
     if let Some((tenant, own)) = below.and_then(|below| below.split_once('/')) {

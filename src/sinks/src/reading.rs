@@ -39,7 +39,7 @@ impl<'a> Reading<'a> {
                 return Ok(time.map_or(Value::Null, Value::Time));
             }
             Source::Topic => text(Some(topic)),
-            Source::Level(index) => text(topic.split('/').nth(*index)),
+            Source::Level(index) => text(topic.split(['/']).nth(*index)),
             Source::Path(path) => self.at(path)?,
             Source::Property(name) => text(self.stamp.user_property(name)),
             Source::Publisher => text(Some(self.stamp.publisher).filter(|id| !id.is_empty())),

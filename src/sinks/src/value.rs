@@ -33,7 +33,12 @@ pub(crate) fn utf8(payload: &[u8]) -> Result<&str, String> {
 
 /// A payload without a byte order mark, and without the space around it.
 pub(crate) fn trimmed(payload: &[u8]) -> Result<&str, String> {
-    Ok(utf8(payload)?.trim_start_matches('\u{feff}').trim_ascii())
+    utf8(
+        payload
+            .strip_prefix(b"\xef\xbb\xbf")
+            .unwrap_or(payload)
+            .trim_ascii(),
+    )
 }
 
 pub(crate) fn switch(text: &str) -> Option<bool> {

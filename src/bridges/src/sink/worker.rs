@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
 use corqtt_port::kernel::wall_ms;
@@ -129,7 +130,11 @@ fn letter(entry: &Entry, reason: String) -> DeadLetter {
 async fn resend(writer: &mut Writer, message: &Message) -> Result<Result<(), String>, Failure> {
     let properties = Stamped::for_resending(&message.properties);
     let mut staged = writer
-        .stage(&[Entry::new(&properties, &message.payload)])
+        .stage(&[Entry::new(
+            &properties,
+            &message.payload,
+            &mut BytesMut::new(),
+        )])
         .await?;
     match staged.refused.pop() {
         Some((_, why)) => writer.roll_back().await.map(|()| Err(why)),

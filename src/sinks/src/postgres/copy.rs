@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends rows by COPY inside a transaction, and finds the ones that the server refuses.
 
-use std::ops::Range;
+use std::iter;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tokio_postgres::error::DbError;
 use tokio_postgres::{Error, Statement};
 
 use super::dial::{Connection, advise};
+use super::rows::Rows;
 use crate::{Failure, shown};
 
 /// The classes of SQLSTATE for a row's own fault: a value, a constraint, a view's check, a limit of size, and a trigger's RAISE.
@@ -19,72 +20,40 @@ const OF_ROW: [&str; 5] = ["22", "23", "44", "54", "P0"];
 const OF_VALUE: [&str; 3] = ["42601", "42704", "XX000"];
 /// After a refusal, the next COPY has at least so many rows. Beginning one costs about as much as these.
 const STEP_MIN: usize = 256;
+const UNDO: &str = "ROLLBACK TO rows";
 
-/// What stands before and behind the rows of the binary format.
-const BINARY_FRAME: [&[u8]; 2] = [b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff"];
-
-pub(super) struct Rows {
-    pub(super) is_binary: bool,
-    pub(super) bytes: Vec<u8>,
-    /// Of each row: where it ends in `bytes`, and the index of its entry.
-    pub(super) ends: Vec<(usize, usize)>,
-}
-
-impl Rows {
-    fn slice(&self, rows: Range<usize>) -> Bytes {
-        let start_of = |row: usize| row.checked_sub(1).map_or(0, |before| self.ends[before].0);
-        let [header, trailer] = if self.is_binary {
-            BINARY_FRAME
-        } else {
-            [&[][..]; 2]
-        };
-        [
-            header,
-            &self.bytes[start_of(rows.start)..start_of(rows.end)],
-            trailer,
-        ]
-        .concat()
-        .into()
-    }
-}
-
-/// Returns the entries whose rows were refused, with the reasons. All other rows are in the transaction.
+/// Afterwards, all rows that were not refused are in the transaction.
 pub(super) async fn copy(
     connection: &Connection,
     statement: &str,
-    rows: &Rows,
-) -> Result<Vec<(usize, String)>, Failure> {
+    rows: &mut Rows<'_>,
+) -> Result<(), Failure> {
     // a named statement stays on one server connection, since it ends within the transaction
     let prepared = connection
         .wait(connection.client.prepare(statement))
         .await?;
-    let statement = prepared.map_err(advise)?;
-    let (mut refused, mut before) = (Vec::new(), "SAVEPOINT rows");
+    let (statement, frame) = (prepared.map_err(advise)?, rows.frame());
+    let all = iter::from_fn(|| rows.next_chunk());
+    let mut outcome = connection
+        .wait(send(connection, "SAVEPOINT rows", &statement, &frame, all))
+        .await?;
+    while rows.next_chunk().is_some() {}
     // `planned` has the ends of the next parts, the nearest last
-    let (mut at, mut step, mut planned) = (0, rows.ends.len(), Vec::new());
+    let (mut at, mut end, mut step, mut planned) = (0, rows.len(), STEP_MIN, Vec::new());
     loop {
-        let end = planned
-            .pop()
-            .unwrap_or_else(|| rows.ends.len().min(at + step));
-        let sent = send(connection, before, &statement, rows.slice(at..end));
-        match connection.wait(sent).await? {
-            Ok(()) => {
-                (at, before) = (end, "RELEASE rows; SAVEPOINT rows");
-                if planned.is_empty() {
-                    step = rows.ends.len().min(2 * step);
-                }
-            }
+        match &outcome {
+            Ok(()) if planned.is_empty() => (at, step) = (end, rows.len().min(2 * step)),
+            Ok(()) => at = end,
             Err(error) => {
-                let Some(reply) = error
+                let reply = error
                     .as_db_error()
-                    .filter(|reply| end > at && is_of_row(reply))
-                else {
-                    return Err(advise(error));
+                    .filter(|reply| end > at && is_of_row(reply));
+                let Some(reply) = reply else {
+                    return outcome.map_err(advise);
                 };
-                before = "ROLLBACK TO rows";
                 match line_of(reply).filter(|line| (1..=end - at).contains(line)) {
                     _ if end - at == 1 => {
-                        refused.push((rows.ends[at].1, shown(reply.message(), 300)));
+                        rows.refuse(at, shown(reply.message(), 300));
                         at = end;
                     }
                     Some(line) => {
@@ -96,25 +65,38 @@ pub(super) async fn copy(
                 }
             }
         }
-        if at == rows.ends.len() {
-            if before.starts_with("ROLLBACK") {
-                connection.query(before).await?;
-            }
-            return Ok(refused);
-        }
+        let before = match outcome {
+            Ok(()) if at == rows.len() => return Ok(()),
+            Ok(()) => "RELEASE rows; SAVEPOINT rows",
+            Err(_) if at == rows.len() => return connection.query(UNDO).await.map(drop),
+            Err(_) => UNDO,
+        };
+        end = planned.pop().unwrap_or_else(|| rows.len().min(at + step));
+        let part = iter::once(rows.slice(at..end));
+        outcome = connection
+            .wait(send(connection, before, &statement, &frame, part))
+            .await?;
     }
 }
 
+/// Runs the statements `before`, and one COPY.
 async fn send(
     connection: &Connection,
     before: &str,
     statement: &Statement,
-    rows: Bytes,
+    [header, trailer]: &[Bytes; 2],
+    chunks: impl Iterator<Item = Bytes>,
 ) -> Result<(), Error> {
     let client = &connection.client;
     let ((), sink) = try_join(client.batch_execute(before), client.copy_in(statement)).await?;
     let mut sink = pin!(sink);
-    sink.feed(rows).await?;
+    sink.feed(header.clone()).await?;
+    for chunk in chunks {
+        sink.feed(chunk).await?;
+        // lets the connection's task write it, and the other sinks and bridges work
+        tokio::task::yield_now().await;
+    }
+    sink.feed(trailer.clone()).await?;
     sink.finish().await.map(drop)
 }
 
