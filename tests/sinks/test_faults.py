@@ -57,18 +57,20 @@ class Traffic(contextlib.AbstractContextManager):
         self.await_sent()
         until(self.target.count, (sum(each.sent for each in self.publishers)).__le__, "the rows go on", 60)
 
-    def verify(self, site):
+    def verify(self, site, once=()):
+        """`once` are the topics and values of further messages."""
         for publisher in self.publishers:
             publisher.goes_on = False
         until(lambda: [each.topic for each in self.publishers if each.open], [].__eq__, "all is acknowledged", 60)
-        expected = {(each.topic, number): each for each in self.publishers for number in range(each.sent)}
+        allowed = dict.fromkeys(once, 1)
+        for each in self.publishers:
+            allowed |= {(each.topic, number): 1 + each.repeats[number] * (each.qos == 1) for number in range(each.sent)}
 
         def found():
             return collections.Counter((row["topic"], row["value"]) for row in self.target.rows())
 
-        until(lambda: expected.keys() - found().keys(), set().__eq__, "no message is missing", 60)
+        until(lambda: allowed.keys() - found().keys(), set().__eq__, "no message is missing", 60)
         site.drain()
-        allowed = {key: 1 + of.repeats[key[1]] * (of.qos == 1) for key, of in expected.items()}
         assert {key: count for key, count in found().items() if count > allowed.get(key, 0)} == {}
         assert site.letters() == []
 
@@ -138,11 +140,12 @@ def test_another_node_goes_on(table, tmp_path, fault):
                     runner.stop()
                 else:
                     runner.process.send_signal(signal.SIGSTOP)
+                flood(others[0], [b"%d" % number for number in range(100)], "plant/qos0", qos=0)
             traffic.await_rows()
             if fault == "pause":
                 runner.process.send_signal(signal.SIGCONT)
                 traffic.await_rows()
-            traffic.verify(Site(others[0]))
+            traffic.verify(Site(others[0]), once=[("plant/qos0", number) for number in range(100)])
 
 
 def test_a_former_owner_cannot_commit_what_its_successor_has_written(start, table, tmp_path):
