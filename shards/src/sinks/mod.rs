@@ -2,10 +2,12 @@
 //! The shard's part of sinks. docs/internals/sinks.md has the design.
 
 mod capture;
+mod copies;
 mod stamp;
 
 pub use self::capture::Capture;
-pub(crate) use self::capture::{Captures, Sender};
+pub(crate) use self::capture::Captures;
+pub(crate) use self::copies::Sender;
 pub use self::stamp::{Id, Stamped};
 
 /// The start of the client id of a sink's session. No bridge has a name with `$`.
