@@ -17,7 +17,7 @@ from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
 from sinks.servers import Table
-from sinks.site import Site, until
+from sinks.site import Site, operator, until
 
 
 @pytest.fixture
@@ -70,9 +70,10 @@ def test_tenants_wait_for_the_last_node_of_the_release(previous, tmp_path):
 def test_sinks_wait_for_the_last_node_of_the_release(previous, tmp_path):
     with contextlib.closing(Postgres()) as server, running(tmp_path, store="fjall", program=previous) as cluster:
         table = Table(server, tmp_path, "value int")
+        more = {"sinks": [table.sink({"value": "payload"})], **operator().settings}
         for place in cluster.places:
             cluster.nodes[place].stop()
-            cluster.nodes[place] = cluster.spawn(place, program=None, more={"sinks": [table.sink({"value": "payload"})]})
+            cluster.nodes[place] = cluster.spawn(place, program=None, more=more)
             cluster.await_copies(place)
             if place < 2:
                 Site(cluster.nodes[place]).await_problem("upgrade them")
