@@ -173,7 +173,7 @@ const SHAPES: &[Flag] = &[
         "publishers",
         "N",
         "50",
-        "fan-in: publishers; shared: the default is 20",
+        "fan-in: publishers; shared: the default is 20; fan-out: the default is 1",
     ),
     flag("subscribers", "N", "50", "fan-out: subscribers"),
     flag("members", "N", "20", "shared: members of the group"),
@@ -320,7 +320,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "fan-out",
-        about: "one publisher, many subscribers",
+        about: "few publishers, and many subscribers to each",
         positional: "",
         flags: &[SHAPES, LOAD, TIMES, PROTOCOL, TRANSPORT, ROUNDS, TARGETS],
     },
@@ -706,6 +706,22 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]],
     },
     Command {
+        name: "hops",
+        about: "what a request costs that only passes through shards (s), links (l) and disks (d) of nodes, as s0,l0,l1,d1,l1,l0,s0",
+        positional: "DIR PATH...",
+        flags: &[&[
+            flag(
+                "needed",
+                "N",
+                "",
+                "paths that an answer waits for; the default is all",
+            ),
+            flag("rate", "N", "1000", "requests per second"),
+            flag("seconds", "SECONDS", "3", "how long"),
+            flag("cpu", "LIST", "none", "CPUs that the client is pinned to"),
+        ]],
+    },
+    Command {
         name: "certificates",
         about: "make a CA, a server's and a client's certificate (ECDSA P-256) for the brokers of a bench",
         positional: "DIR",
@@ -724,7 +740,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "relay",
-        about: "the bare relay that is the floor: QoS 0, exact topics, no sessions; with TLS the bare rustls loop",
+        about: "the bare relay that is the floor: QoS 0 and 1, exact topics, shared groups, no sessions; with TLS the bare rustls loop",
         positional: "",
         flags: &[&[
             flag("listen", "host:port", "127.0.0.1:1883", "where to listen"),

@@ -46,8 +46,8 @@ const LATENCY_MAX_NS: u64 = 60 * SECOND_NS;
 pub(crate) enum Shape {
     /// Each publisher has its own topic and one subscriber; `one_client`: both are the same client.
     Pairs { pairs: u32, one_client: bool },
-    /// One publisher, one topic, everyone subscribed.
-    FanOut { subscribers: u32 },
+    /// A topic per publisher, and everyone subscribed to each.
+    FanOut { publishers: u32, subscribers: u32 },
     /// A topic per publisher, and one subscriber: with a wildcard, or with every topic's name if `exact`.
     FanIn { publishers: u32, exact: bool },
     /// A topic per publisher, and one shared group.
@@ -216,7 +216,10 @@ impl<'a> Engine<'a> {
         let run = rustix::process::getpid().as_raw_nonzero().get() as u32 ^ clock::now_ns() as u32;
         let (publishers, subscribers) = match load.shape {
             Shape::Pairs { pairs, .. } => (pairs, pairs),
-            Shape::FanOut { subscribers } => (1, subscribers),
+            Shape::FanOut {
+                publishers,
+                subscribers,
+            } => (publishers, subscribers),
             Shape::FanIn { publishers, .. } => (publishers, 1),
             Shape::Shared {
                 publishers,
@@ -235,7 +238,7 @@ impl<'a> Engine<'a> {
             streams: Vec::new(),
             tallies: Vec::new(),
             copies: match load.shape {
-                Shape::FanOut { subscribers } => u64::from(subscribers),
+                Shape::FanOut { subscribers, .. } => u64::from(subscribers),
                 _ => 1,
             },
             ready: Vec::new(),
@@ -276,8 +279,7 @@ impl<'a> Engine<'a> {
     fn add_subscriber(&mut self, subscriber: u32, publishers: u32) -> Result<()> {
         let (first_publisher, heard, filters) = match self.load.shape {
             Shape::Pairs { .. } => (subscriber, 1, vec![self.topic(subscriber)]),
-            Shape::FanOut { .. } => (0, 1, vec![self.topic(0)]),
-            Shape::FanIn { exact: true, .. } => (
+            Shape::FanOut { .. } | Shape::FanIn { exact: true, .. } => (
                 0,
                 publishers,
                 (0..publishers).map(|at| self.topic(at)).collect(),
@@ -702,7 +704,7 @@ impl<'a> Engine<'a> {
             1 => wire::ack(&mut conn.link.out, kind::PUBACK, delivery.packet_id),
             _ => wire::ack(&mut conn.link.out, kind::PUBREC, delivery.packet_id),
         }
-        let stamp = Stamp::read(delivery.payload).filter(|stamp| stamp.run == self.run);
+        let stamp = Stamp::read(delivery.payload).filter(|stamp| stamp.is_of(self.run));
         let (Some(stamp), Some(subscriber)) = (stamp, conn.subscriber) else {
             self.faults.foreign += 1;
             return Ok(());

@@ -16,6 +16,7 @@
 //! storm: a fleet connects to a cluster
 //! backlog: fills and drains the queues of offline sessions
 //! fsync: the disk's sync rate, without a broker
+//! hops: the cost of a request's wake-ups, datagrams and syncs, without a broker
 //! quic-stream: the cost of a QUIC stream, without a broker
 //! kafka: the cost of a Kafka producer, without a broker
 //! quic-tunnel: carries the TCP connections of any scenario over QUIC
@@ -35,6 +36,7 @@ mod cost;
 mod credentials;
 mod disturb;
 mod fsync;
+mod hops;
 mod idle;
 mod kafka;
 mod link;
@@ -111,6 +113,7 @@ fn run() -> Result<bool> {
         "storm" => storm::run(&args),
         "backlog" => backlog::run(&args),
         "fsync" => run_fsync(&args),
+        "hops" => run_hops(&args),
         "quic-stream" => run_quic_stream(&args),
         "kafka" => run_kafka(&args),
         "certificates" => make_certificates(&args),
@@ -169,6 +172,23 @@ fn run_fsync(args: &Args) -> Result<bool> {
         "p50_us": micros(0.5),
         "p99_us": micros(0.99),
         "max_us": outcome.latency.max() as f64 / 1000.0,
+    });
+    println!("{figures}");
+    Ok(true)
+}
+
+/// The figures of a request's bare system calls as one line of JSON.
+fn run_hops(args: &Args) -> Result<bool> {
+    let [dir, paths @ ..] = args.positional.as_slice() else {
+        anyhow::bail!("hops wants a directory and paths");
+    };
+    let rate = scenario::rate(args, "rate")?.context("--rate is missing")?;
+    let for_ns = scenario::seconds_ns(args, "seconds")?;
+    let hops = hops::Hops::parse(paths, args.optional("needed")?)?;
+    let outcome = hops.run(Path::new(dir), rate, for_ns, &args.cpus("cpu")?)?;
+    let figures = json!({
+        "cpu_us": outcome.cpu_ns_per_request / 1000.0,
+        "p50_us": outcome.latency.value_at_quantile(0.5) as f64 / 1000.0,
     });
     println!("{figures}");
     Ok(true)

@@ -127,7 +127,7 @@ pub(crate) fn run(endpoint: &Endpoint, probe: &Probe) -> Result<Figures> {
                             let body = &scratch[at + packet.body..at + packet.end];
                             at += packet.end;
                             let stamp = stamp_of(packet.first, body, probe.protocol)?;
-                            if stamp.run != run || stamp.sequence < received {
+                            if !stamp.is_of(run) || stamp.sequence < received {
                                 bail!("the probe received a message twice, or one of others");
                             }
                             // skipped sequence numbers count as lost

@@ -3,9 +3,10 @@
 //! The bare relay, which shows the least that a broker could cost on this kernel. It is not for real use.
 //!
 //! One thread, one epoll set, one read per ready socket, one write per socket and turn; exact topics in a hash map.
-//! It answers CONNECT, SUBSCRIBE and PINGREQ and forwards PUBLISH packets of QoS 0 byte for byte, so publishers and
-//! subscribers must speak the same version. No sessions, no wildcards, no retained messages, no QoS 1 or 2: a client
-//! that asks for them is closed, so that nothing is measured that was not done.
+//! It answers CONNECT, SUBSCRIBE and PINGREQ and forwards PUBLISH packets byte for byte, so publishers and subscribers
+//! must have the same version and QoS. At QoS 1 it sends and reads the PUBACKs, and remembers nothing. The only wildcard
+//! is that of a shared group, as `$share/NAME/PARENT/+`. No sessions, no retained messages, no QoS 2: a client that asks
+//! for them is closed, so that nothing is measured that was not done.
 //!
 //! A second listener may speak TLS, with one bare rustls connection per client and with session tickets. It shows the
 //! least that a handshake could cost.
@@ -48,7 +49,10 @@ pub(crate) struct Relay {
     epoll: OwnedFd,
     clients: Vec<Option<Client>>,
     free: Vec<usize>,
+    /// The subscribers by topic, and the members of a group by its `PARENT/`.
     topics: HashMap<Vec<u8>, Vec<usize>>,
+    /// Counts the messages for groups, whose members take turns.
+    turn: usize,
     dirty: Vec<usize>,
     shed: u64,
 }
@@ -81,6 +85,7 @@ impl Relay {
             clients: Vec::new(),
             free: Vec::new(),
             topics: HashMap::new(),
+            turn: 0,
             dirty: Vec::new(),
             shed: 0,
         };
@@ -229,6 +234,7 @@ impl Relay {
             at += packet.end;
             match packet.first >> 4 {
                 kind::PUBLISH => self.publish(slot, packet.first, whole, body)?,
+                kind::PUBACK => continue,
                 kind::CONNECT => {
                     let client = self.clients[slot].as_mut()?;
                     client.protocol = if *body.get(6)? == 5 {
@@ -267,15 +273,26 @@ impl Relay {
 
     fn publish(&mut self, slot: usize, first: u8, whole: &[u8], body: &[u8]) -> Option<()> {
         let delivery = wire::delivery(first, body, self.clients[slot].as_ref()?.protocol).ok()?;
-        if delivery.qos > 0 {
-            return None;
+        match delivery.qos {
+            0 => {}
+            1 => {
+                wire::ack(
+                    &mut self.clients[slot].as_mut()?.out,
+                    kind::PUBACK,
+                    delivery.packet_id,
+                );
+                self.mark_dirty(slot);
+            }
+            _ => return None,
         }
-        for &subscriber in self
-            .topics
-            .get(delivery.topic)
-            .map(Vec::as_slice)
-            .unwrap_or_default()
-        {
+        let member = || {
+            let end = delivery.topic.iter().rposition(|byte| *byte == b'/')?;
+            let members = self.topics.get(&delivery.topic[..=end])?;
+            self.turn += 1;
+            Some(std::slice::from_ref(&members[self.turn % members.len()]))
+        };
+        let subscribers = self.topics.get(delivery.topic).map(Vec::as_slice);
+        for &subscriber in subscribers.or_else(member).unwrap_or_default() {
             let Some(client) = &mut self.clients[subscriber] else {
                 continue;
             };
@@ -303,11 +320,13 @@ impl Relay {
         }
         while let Some((length, after)) = rest.split_first_chunk::<2>() {
             let length = usize::from(u16::from_be_bytes(*length));
-            let topic = after.get(..length)?;
+            let filter = after.get(..length)?;
+            let topic = group_parent(filter).unwrap_or(filter);
             if topic.iter().any(|byte| matches!(byte, b'+' | b'#' | b'$')) {
                 return None;
             }
-            if after.get(length)? & 3 != 0 {
+            let qos = after.get(length)? & 3;
+            if qos > 1 {
                 return None;
             }
             let subscribers = self.topics.entry(topic.to_vec()).or_default();
@@ -315,7 +334,7 @@ impl Relay {
                 subscribers.push(slot);
                 client.subscribed.push(topic.to_vec());
             }
-            answer.push(0);
+            answer.push(qos);
             rest = &after[length + 1..];
         }
         let length = u8::try_from(answer.len())
@@ -359,6 +378,12 @@ impl Relay {
         }
         self.free.push(slot);
     }
+}
+
+/// The `PARENT/` of `$share/NAME/PARENT/+`.
+fn group_parent(filter: &[u8]) -> Option<&[u8]> {
+    let named = filter.strip_prefix(b"$share/")?.strip_suffix(b"+")?;
+    named.splitn(2, |byte| *byte == b'/').nth(1)
 }
 
 impl Client {

@@ -398,7 +398,7 @@ impl<'a> Run<'a> {
         }
         self.received += 1;
         let stamp = Stamp::read(delivery.payload).filter(|stamp| {
-            stamp.run == self.run && stamp.publisher == number && number < self.retained.topics
+            stamp.is_of(self.run) && stamp.publisher == number && number < self.retained.topics
         });
         let stamp = stamp.context("a message came on the topic of another")?;
         let number = number as usize;

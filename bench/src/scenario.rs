@@ -93,6 +93,10 @@ impl Scenario {
 }
 
 fn parse_load(name: &str, args: &Args) -> Result<Load> {
+    let publishers_or = |default| match args.is_given("publishers") {
+        true => positive(args, "publishers"),
+        false => Ok(default),
+    };
     let shape = match name {
         "p2p" => Shape::Pairs {
             pairs: positive(args, "pairs")?,
@@ -103,6 +107,7 @@ fn parse_load(name: &str, args: &Args) -> Result<Load> {
             },
         },
         "fan-out" => Shape::FanOut {
+            publishers: publishers_or(1)?,
             subscribers: positive(args, "subscribers")?,
         },
         "fan-in" => Shape::FanIn {
@@ -114,11 +119,7 @@ fn parse_load(name: &str, args: &Args) -> Result<Load> {
             },
         },
         _ => Shape::Shared {
-            publishers: if args.is_given("publishers") {
-                positive(args, "publishers")?
-            } else {
-                20
-            },
+            publishers: publishers_or(20)?,
             members: positive(args, "members")?,
         },
     };

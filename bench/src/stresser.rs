@@ -28,7 +28,7 @@ const STALL_NS: u64 = 10 * SECOND_NS;
 const SCRATCH_BYTES: usize = 128 * 1024;
 
 /// The smallest payload that holds a stamp, close in size to mqtt-stresser's "this is msg #42!".
-const PAYLOAD_BYTES: usize = wire::STAMP_BYTES;
+const PAYLOAD_BYTES: usize = 24;
 
 /// Messages that a client writes, one by one, before the next client does.
 const BURST: u32 = 4;
@@ -209,7 +209,7 @@ fn run_builtin(endpoint: &Endpoint, stresser: &Stresser) -> Result<Run> {
                     }
                     let delivery = wire::delivery(packet.first, body, Protocol::V311)?;
                     let client = &mut clients[token / 2];
-                    let stamp = Stamp::read(delivery.payload).filter(|stamp| stamp.run == run);
+                    let stamp = Stamp::read(delivery.payload).filter(|stamp| stamp.is_of(run));
                     let Some(stamp) = stamp.filter(|stamp| stamp.publisher as usize == token / 2)
                     else {
                         bail!("a client received a message that was not its own");

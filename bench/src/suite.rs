@@ -36,6 +36,11 @@ struct Line {
 /// The glommio driver's limit in the line `unbatched`: without batching, its io_uring costs extra.
 const GLOMMIO_UNBATCHED: f64 = 0.85;
 
+const AT_A_RATE: &[(&str, Limit)] = &[
+    ("cpu_ns_per_message", Limit::Share(1.0)),
+    ("p99_us", Limit::Share(1.2)),
+];
+
 const LINES: &[Line] = &[
     Line {
         name: "p2p-qos0",
@@ -169,6 +174,38 @@ const LINES: &[Line] = &[
         rounds: None,
         apart: false,
         limits: &[("rss_bytes_per_connection", Limit::AtMost(1.5 * 1024.0))],
+    },
+    // The Open MQTT Benchmark. All but its fan-out are scaled down to 20,000 descriptors, at the same rate per client.
+    Line {
+        name: "omb-connections",
+        command: "idle --connections=18000 --opening=50 --watch=5",
+        rounds: None,
+        apart: false,
+        limits: &[
+            ("rss_bytes_per_connection", Limit::Share(1.0)),
+            ("open_cpu_us_per_connection", Limit::Share(1.2)),
+        ],
+    },
+    Line {
+        name: "omb-fan-out",
+        command: "fan-out --publishers=5 --subscribers=1000 --rate=250 --qos=1 --payload=16",
+        rounds: None,
+        apart: false,
+        limits: AT_A_RATE,
+    },
+    Line {
+        name: "omb-p2p",
+        command: "p2p --pairs=9000 --rate=9000 --qos=1 --payload=16",
+        rounds: None,
+        apart: false,
+        limits: AT_A_RATE,
+    },
+    Line {
+        name: "omb-shared",
+        command: "shared --publishers=18000 --members=180 --rate=18000 --qos=1 --payload=16",
+        rounds: None,
+        apart: false,
+        limits: AT_A_RATE,
     },
     // a broker with two shards against the same broker with one; half of the pairs cross shards
     Line {
@@ -304,10 +341,9 @@ fn for_floor(scenario: &Scenario) -> Option<Scenario> {
     if let Scenario::Load(load) = &mut scenario {
         match &mut load.shape {
             Shape::FanIn { exact, .. } => *exact = true,
-            Shape::Shared { .. } => return None,
-            Shape::Pairs { .. } | Shape::FanOut { .. } => {}
+            Shape::Pairs { .. } | Shape::FanOut { .. } | Shape::Shared { .. } => {}
         }
-        if load.publish_qos > 0 {
+        if load.publish_qos > 1 {
             return None;
         }
     }
@@ -486,8 +522,8 @@ mod tests {
             for_floor(&parse_line(line, "--warmup=0 --duration=1", None).expect("parses"))
         };
         assert!(floor("p2p-qos0").is_some());
-        assert!(floor("p2p-qos1").is_none());
-        assert!(floor("shared-20").is_none());
+        assert!(floor("shared-20").is_some());
+        assert!(floor("p2p-qos2").is_none());
         let Some(Scenario::Load(load)) = floor("fan-in-50") else {
             panic!("the relay carries fan-in")
         };

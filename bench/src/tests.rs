@@ -168,7 +168,13 @@ fn a_client_may_be_both_ends_of_a_pair() {
 
 #[test]
 fn every_subscriber_of_a_fan_out_gets_every_message() {
-    run(&load(Shape::FanOut { subscribers: 20 }, Pace::Window(8)));
+    run(&load(
+        Shape::FanOut {
+            publishers: 3,
+            subscribers: 20,
+        },
+        Pace::Window(8),
+    ));
 }
 
 #[test]
@@ -210,14 +216,28 @@ fn an_open_loop_keeps_its_rate() {
 }
 
 #[test]
+fn a_group_gets_each_message_of_16_bytes_once_at_qos_1() {
+    let shape = Shape::Shared {
+        publishers: 5,
+        members: 3,
+    };
+    run(&Load {
+        publish_qos: 1,
+        subscribe_qos: 1,
+        payload_bytes: 16,
+        ..load(shape, Pace::Window(4))
+    });
+}
+
+#[test]
 fn what_the_relay_cannot_do_fails_the_run() {
     let shape = Shape::Pairs {
         pairs: 1,
         one_client: false,
     };
     let quality = Load {
-        publish_qos: 1,
-        subscribe_qos: 1,
+        publish_qos: 2,
+        subscribe_qos: 2,
         ..load(shape, Pace::Window(1))
     };
     assert!(load::run(&Served::new().endpoint, &quality).is_err());
@@ -357,7 +377,10 @@ fn a_load_over_tls_loses_nothing_either() {
 fn a_certificate_that_the_ca_did_not_sign_is_not_trusted() {
     let served = Served::new();
     let others = Certificates::new();
-    let shape = Shape::FanOut { subscribers: 1 };
+    let shape = Shape::FanOut {
+        publishers: 1,
+        subscribers: 1,
+    };
     let stranger = Load {
         dialer: Dialer::tls(others.path("ca.pem")),
         ..load(shape, Pace::Window(1))

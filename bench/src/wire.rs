@@ -29,7 +29,7 @@ const RETAIN: u8 = 0x01;
 pub(crate) const DISCONNECT: [u8; 2] = [kind::DISCONNECT << 4, 0];
 
 /// Bytes of the stamp that opens every payload: run, publisher, sequence number, intended send time.
-pub(crate) const STAMP_BYTES: usize = 24;
+pub(crate) const STAMP_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -371,7 +371,7 @@ pub(crate) fn delivery(
 /// The header of every payload: the run, the publisher, the message's sequence number and its intended send time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    pub(crate) run: u32,
+    run: u16,
     pub(crate) publisher: u32,
     pub(crate) sequence: u64,
     pub(crate) intended_ns: u64,
@@ -381,25 +381,32 @@ impl Stamp {
     /// `None` when the payload is too short to carry a stamp.
     #[inline]
     pub(crate) fn read(payload: &[u8]) -> Option<Self> {
-        let (run, rest) = payload.split_first_chunk::<4>()?;
-        let (publisher, rest) = rest.split_first_chunk::<4>()?;
-        let (sequence, rest) = rest.split_first_chunk::<8>()?;
-        let intended = rest.first_chunk::<8>()?;
+        let bits = u128::from_be_bytes(*payload.first_chunk()?);
         Some(Self {
-            run: u32::from_be_bytes(*run),
-            publisher: u32::from_be_bytes(*publisher),
-            sequence: u64::from_be_bytes(*sequence),
-            intended_ns: u64::from_be_bytes(*intended),
+            run: (bits >> 112) as u16,
+            publisher: (bits >> 88) as u32 & 0xff_ffff,
+            sequence: u64::from((bits >> 56) as u32),
+            intended_ns: bits as u64 & TIME_MASK,
         })
     }
+
+    #[inline]
+    pub(crate) const fn is_of(&self, run: u32) -> bool {
+        self.run == run as u16
+    }
 }
+
+/// A stamp has 16 bits of the run, 24 of the publisher, 32 of the sequence number, and 56 of the time, which last two years.
+const TIME_MASK: u64 = (1 << 56) - 1;
 
 /// The bytes of one publisher's PUBLISH; each message is a copy with packet id, sequence number and time patched in.
 #[derive(Clone, Debug)]
 pub(crate) struct Template {
     bytes: Vec<u8>,
     packet_id_at: Option<usize>,
-    sequence_at: usize,
+    stamp_at: usize,
+    /// The stamp's bits for the run and the publisher.
+    sender: u128,
 }
 
 impl Template {
@@ -423,8 +430,6 @@ impl Template {
             body.push(0);
         }
         let stamp_at = body.len();
-        body.extend_from_slice(&run.to_be_bytes());
-        body.extend_from_slice(&publisher.to_be_bytes());
         body.resize(stamp_at + STAMP_BYTES, 0);
         body.extend((STAMP_BYTES..payload_bytes).map(|at| b'a' + (at % 26) as u8));
 
@@ -434,7 +439,8 @@ impl Template {
         Self {
             bytes,
             packet_id_at: packet_id_at.map(|at| head + at),
-            sequence_at: head + stamp_at + 8,
+            stamp_at: head + stamp_at,
+            sender: u128::from(run as u16) << 112 | u128::from(publisher) << 88,
         }
     }
 
@@ -452,9 +458,9 @@ impl Template {
         if let Some(at) = self.packet_id_at {
             packet[at..at + 2].copy_from_slice(&packet_id.to_be_bytes());
         }
-        let stamp = &mut packet[self.sequence_at..self.sequence_at + 16];
-        stamp[..8].copy_from_slice(&sequence.to_be_bytes());
-        stamp[8..].copy_from_slice(&intended_ns.to_be_bytes());
+        let bits =
+            self.sender | u128::from(sequence as u32) << 56 | u128::from(intended_ns & TIME_MASK);
+        packet[self.stamp_at..][..STAMP_BYTES].copy_from_slice(&bits.to_be_bytes());
     }
 }
 

@@ -358,8 +358,8 @@ def relay(text: str, load: Load) -> Floor:
     return Floor(f"relay {text}", measure)
 
 
-def bare(asked: argparse.Namespace, *words: str) -> dict[str, float]:
-    command = [*PINNED, os.environ["CORQTT_BENCH"], *words, f"--seconds={asked.seconds / 3}"]
+def bare(asked: argparse.Namespace, name: str, *words: str, is_pinned: bool = True) -> dict[str, float]:
+    command = [*PINNED * is_pinned, os.environ["CORQTT_BENCH"], name, f"--seconds={asked.seconds / 3}", *words]
     return json.loads(subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=True).stdout)
 
 
@@ -369,6 +369,29 @@ QUIC = Floor(
     lambda _, asked: bare(asked, "quic-stream", f"--bytes={asked.payload + FRAME_BYTES}")["cpu_ns_per_message"],
 )
 FSYNC = Floor("fsync {}/s", lambda directory, asked: bare(asked, "fsync", str(directory))["per_s"])
+
+
+def hops(figure: str, *paths: str, needed: int | None = None, is_lone: bool = False, name: str = "bare") -> Floor:
+    """The system calls of a request that takes these paths; `corqtt-bench hops` has their form."""
+
+    def measure(directory: Path, asked: argparse.Namespace) -> float:
+        pace_words = (f"--rate={1 / LONE_PAUSE_SECONDS}",) if is_lone else (f"--rate={FLEET_PAIRS}", "--cpu=1")
+        words = ("hops", str(directory), *paths, f"--needed={needed or len(paths)}", f"--seconds={asked.seconds}", *pace_words)
+        return bare(asked, *words, is_pinned=not is_lone)[figure]
+
+    return Floor(f"{name} {{}} µs", measure)
+
+
+def hops_three_to_one(figure: str, three: tuple[str, ...], one: str) -> tuple[Floor, Floor]:
+    return hops(figure, *three, name="bare three"), hops(figure, one, name="one")
+
+
+STORED = "s0,d0,s0"
+RETAINED = (STORED, *(f"s0,l0,l{peer},s{peer},d{peer},s{peer},l{peer},l0,s0" for peer in (1, 2)))
+# The holder's log, and then the log of one follower.
+STORED_ACROSS = ("s0,l0,l2,s2,d2,l2,l1,d1,l1,l2,s2,l2,l0,s0",)
+# An entry of the main Raft from a follower: the leader's log, and both followers' logs meanwhile.
+AGREED = ("s0,l0,l1,d1,l1,l0,s0", "s0,l0,l1,l0,d0,l0,l1,l0,s0", "s0,l0,l1,l2,d2,l2,l1,l0,s0")
 
 
 @dataclass(frozen=True)
@@ -466,16 +489,18 @@ def commands(where: str, setup: Setup) -> Row:
     return Row(title, command_wait(is_online=True), "µs", (setup, setup), at_most=1.5, second_load=offline)
 
 
-def three_to_one(title: str, load: Load, unit: str, **goal: float) -> Row:
-    return Row(f"{title}: three nodes / one", load, unit, (THREE, ONE), **goal)
+def three_to_one(title: str, load: Load, unit: str, floors: tuple[Floor, ...] = (), **goal: float) -> Row:
+    return Row(f"{title}: three nodes / one", load, unit, (THREE, ONE), floors, **goal)
 
 
 def idle_cluster(what: str, read: Callable[[int], float], unit: str, at_most: float) -> Row:
     return Row(f"Three idle nodes, {what}", per_idle_second(read), unit, (FREE_THREE,), at_most=at_most, is_steady=True)
 
 
-def lone_request(what: str, request: Callable[[SpawnedBroker], float]) -> Row:
-    return Row(f"One at a time in a cluster: {what}", lone(request), "µs", (FREE_THREE,), share_of_first=1 / 2)
+def lone_request(what: str, request: Callable[[SpawnedBroker], float], then: str = "") -> Row:
+    """`then` is the way that the request takes after its entry."""
+    floor = hops("p50_us", *(path + then for path in AGREED), needed=2, is_lone=True)
+    return Row(f"One at a time in a cluster: {what}", lone(request), "µs", (FREE_THREE,), (floor,), share_of_first=1 / 2)
 
 
 PACE_ROWS = {
@@ -484,16 +509,22 @@ PACE_ROWS = {
     "fleet-p50": Row("Distant devices, PUBACK p50", steady("p50"), "µs", (ONE,)),
     "fleet-p99": Row("Distant devices, PUBACK p99", steady("p99"), "µs", (ONE,), share_of_first=1 / 6),
     "fleet-clean": three_to_one("Clean devices, CPU", steady("cpu", is_persistent=False), "µs", at_most=3),
-    "fleet-persistent": three_to_one("Distant devices, CPU", steady("cpu"), "µs", at_most=3.5),
-    "fleet-retained": three_to_one("Retained messages, CPU", steady("cpu", retain=True), "µs", at_most=3),
-    "fleet-retained-p50": three_to_one("Retained messages, PUBACK p50", steady("p50", retain=True), "µs", at_most=5),
+    "fleet-persistent": three_to_one(
+        "Distant devices, CPU", steady("cpu"), "µs", hops_three_to_one("cpu_us", STORED_ACROSS, STORED), at_most=3.5
+    ),
+    "fleet-retained": three_to_one(
+        "Retained messages, CPU", steady("cpu", retain=True), "µs", hops_three_to_one("cpu_us", RETAINED, STORED), at_most=3
+    ),
+    "fleet-retained-p50": three_to_one(
+        "Retained messages, PUBACK p50", steady("p50", retain=True), "µs", hops_three_to_one("p50_us", RETAINED, STORED), at_most=5
+    ),
     "retained-rate": three_to_one("Retained flat out, rate", retained_rate, "messages/s", at_least=0.25),
     "retained-bytes": three_to_one("Retained flat out, written", retained_bytes, "bytes", at_most=4),
     "idle-wake-ups": idle_cluster("wake-ups", wake_ups, "per second", 200),
     "idle-cpu": idle_cluster("CPU", lambda pid: cpu_ns(pid) / 1e6, "ms per second", 30),
-    "lone-subscribe": lone_request("SUBSCRIBE", pace.time_subscribe),
+    "lone-subscribe": lone_request("SUBSCRIBE", pace.time_subscribe, ",l0,l2,s2,l2,l0,s0"),
     "lone-will": lone_request("CONNECT with a will", pace.time_connect_with_will),
-    "lone-session": lone_request("new persistent session", pace.time_new_session),
+    "lone-session": lone_request("new persistent session", pace.time_new_session, ",d0,l0,l2,d2,l2,l0,s0"),
 }
 SCALING_ROWS = {
     "filters": filter_memory(f"N shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
@@ -522,7 +553,7 @@ ROWS = {
     "durable-across-qos1": durable_across(1, at_least=0.5),
     "durable-across-qos2": durable_across(2),
     "durable-qos1": durable(1, at_least=0.7),
-    "durable-qos2": durable(2, at_least=0.15),
+    "durable-qos2": durable(2, at_least=0.25),
     "connect": Row("Clean client, CPU: cluster / one node", connect_cpu, "µs", ACROSS, (relay("{} µs", connect_cpu),), at_most=2),
     "stresser": Row("Stresser, CPU: two nodes / one", stresser_cpu, "ms", ACROSS, (relay("{} ms", stresser_cpu),), at_most=1.8),
     "idle": Row("Memory per idle connection", idle_bytes, "bytes", (Setup(),), (relay("{} bytes", idle_bytes),), at_most=630),
