@@ -101,6 +101,30 @@ def test_an_adopted_node_gets_its_store_back_and_keeps_its_retained_messages(own
     assert_whole(third, *session)
 
 
+def log_bytes(cluster, place):
+    """The size of the logs of all copies on a node."""
+    return sum(path.stat().st_size for path in (cluster.directory / str(place) / "store").glob("replicas/*/log/*"))
+
+
+@pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
+def test_retained_messages_skip_the_logs_and_survive_a_kill_of_all_nodes(own_cluster, store):
+    cluster = own_cluster(store=store, cluster=dict(HASTY))
+    publisher, _ = admitted(cluster.nodes[0], V5, unique("c"))
+    payloads = [bytes([number]) * 10_000 for number in range(100)]
+    before = log_bytes(cluster, 1)
+    # a start applies the log again, which has the first of these and not the last
+    for payload in payloads:
+        assert publisher.publish("state", payload, qos=1, retain=True).reason == NO_SUBSCRIBERS
+    assert 0 < log_bytes(cluster, 1) - before < sum(map(len, payloads))
+    for node in cluster.nodes:
+        node.kill()
+    cluster.bring_back(0, 1, 2)
+    for node in cluster.nodes:
+        subscriber, _ = admitted(node, V5, unique("c"))
+        subscriber.subscribe("state")
+        assert subscriber.expect_message().payload == payloads[-1]
+
+
 def test_the_store_commands_know_of_copies_and_a_missing_store_comes_back_from_them(own_cluster):
     cluster = own_cluster()
     first, second, third = cluster.nodes

@@ -185,10 +185,20 @@ impl Shard {
     }
 
     fn room_for_retained(&self, message: &Message, stamp: Stamp) -> Result<(), Limited> {
-        let (messages, bytes) = self.retained.growth(message, stamp);
-        if (messages, bytes) == (0, 0) {
-            return Ok(());
-        }
+        // the topic is looked up only near a limit
+        self.room_for_growth(message, 1, message.size())
+            .or_else(|_| match self.retained.growth(message, stamp) {
+                (0, 0) => Ok(()),
+                (messages, bytes) => self.room_for_growth(message, messages, bytes),
+            })
+    }
+
+    fn room_for_growth(
+        &self,
+        message: &Message,
+        messages: usize,
+        bytes: usize,
+    ) -> Result<(), Limited> {
         let held = self.limits.shares().retained();
         let exceeds = |held: u64, more: usize, maximum: u64| {
             maximum > 0 && more > 0 && held.saturating_add(more as u64) > maximum

@@ -5,6 +5,7 @@
 //! whole levels that cannot match.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -207,39 +208,38 @@ impl Retained {
     /// so old that the message must have been deleted and its tombstone evicted. A deletion with the message's own stamp is
     /// accepted, which is how an expired message is deleted.
     pub fn set(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
-        if let Some(entry) = self.messages.get_mut(&message.topic) {
-            if stamp < entry.stamp || stamp == entry.stamp && !message.payload.is_empty() {
+        let is_deletion = message.payload.is_empty();
+        let new = || Entry {
+            message: message.clone(),
+            stamp,
+        };
+        let old = match self.messages.entry(message.topic.clone()) {
+            Occupied(old) if stamp < old.get().stamp => return false,
+            Occupied(old) if is_deletion => Some(old.remove()),
+            Occupied(old) if stamp == old.get().stamp => return false,
+            Occupied(mut old) => Some(old.insert(new())),
+            Vacant(_) if self.removed.is_after(&message.topic, stamp) => return false,
+            Vacant(_) if self.removed.is_forgotten(stamp) => {
+                if !is_deletion {
+                    // make a new tombstone, so that the node that still has the message deletes it
+                    self.removed.note(&message.topic, stamp.next());
+                }
                 return false;
             }
-            if message.payload.is_empty() {
-                if let Some(entry) = self.messages.remove(&message.topic) {
-                    self.discount(&entry.message, entry.stamp);
-                }
-                self.removed.note(&message.topic, stamp);
-                return true;
-            }
-            let new = Entry {
-                message: message.clone(),
-                stamp,
-            };
-            let old = std::mem::replace(entry, new);
-            self.discount(&old.message, old.stamp);
-            self.count(&message, stamp);
-        } else if self.removed.is_after(&message.topic, stamp) {
-            return false;
-        } else if self.removed.is_forgotten(stamp) {
-            if !message.payload.is_empty() {
-                // make a new tombstone, so that the node that still has the message deletes it
-                self.removed.note(&message.topic, stamp.next());
-            }
-            return false;
-        } else if message.payload.is_empty() {
             // [MQTT-3.3.1-11] [MQTT5-3.3.1-7] a message with an empty payload is never retained
+            Vacant(_) if is_deletion => None,
+            Vacant(place) => {
+                place.insert(new());
+                None
+            }
+        };
+        if let Some(old) = old {
+            self.discount(&old.message, old.stamp);
+        }
+        if is_deletion {
             self.removed.note(&message.topic, stamp);
         } else {
             self.count(&message, stamp);
-            self.messages
-                .insert(message.topic.clone(), Entry { message, stamp });
         }
         true
     }

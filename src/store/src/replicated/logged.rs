@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An engine whose commits go through its store's Raft group, for the store's own node or its adopter.
+//! An engine that commits through its store's Raft group, for the store's own node or its adopter.
 //!
 //! The own node applies an entry as soon as its own log has it, while the followers sync. An adopter applies only what is
 //! committed, because its engine goes on as a follower's.
+//!
+//! Every node stores all retained messages by itself, so a commit of nothing else skips the log, and syncs the engine instead.
 
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
 
 use corqtt_cluster::{LogWriter, Proposed, WriteError};
 use corqtt_port::simulation::reached;
@@ -15,6 +18,10 @@ use crate::engine::{
     Table, Walk,
 };
 use crate::row_list;
+use crate::row_scope::{is_clock, is_retained};
+
+/// No commit skips the log once it has had no entry for this long, because an adopter reads when the owner last lived.
+const SKIP_MAX: Duration = Duration::from_millis(500);
 
 /// Where a follower's engine is kept while no adopter has it.
 pub(super) type Home = Arc<Mutex<Option<Applier>>>;
@@ -35,6 +42,8 @@ pub(super) struct Logged {
     /// Commits release acknowledgements, and so wait for a majority.
     serves: bool,
     unfinished: Option<Unfinished>,
+    /// When the last entry reached its majority.
+    logged_at: Option<Instant>,
 }
 
 /// An entry in the log whose commit has returned an error.
@@ -66,6 +75,7 @@ impl Logged {
             serves: matches!(user, User::Adopter(_)),
             user,
             unfinished: None,
+            logged_at: None,
         }
     }
 
@@ -80,9 +90,19 @@ impl Logged {
     fn await_commit(&mut self, entry: Proposed) -> Result<()> {
         if let Some(writer) = self.writer.as_ref().filter(|_| self.serves) {
             writer.await_commit(entry)?;
+            self.logged_at = Some(Instant::now());
         }
         self.unfinished = None;
         Ok(())
+    }
+
+    fn skips_log(&self, rows: &[Row<'_>]) -> bool {
+        let is_own = |&(table, key, _): &Row<'_>| is_retained(table, key);
+        matches!(self.user, User::Owner(_))
+            && self.logged_at.is_some_and(|at| at.elapsed() < SKIP_MAX)
+            && !self.applier.as_ref().expect(HELD).is_behind()
+            && rows.iter().all(|row| is_own(row) || is_clock(row.0, row.1))
+            && rows.iter().any(is_own)
     }
 }
 
@@ -147,9 +167,9 @@ impl Engine for Logged {
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
-        let Some(writer) = &mut self.writer else {
+        if self.writer.is_none() {
             return self.applier().engine.commit(rows, durable);
-        };
+        }
         if let Some(Unfinished::Uncommitted(entry)) = self.unfinished {
             reached("a commit waits again for its majority");
             return self.await_commit(entry);
@@ -159,6 +179,12 @@ impl Engine for Logged {
             self.unfinished.is_none(),
             "rule 5: no entry follows one whose outcome is open"
         );
+        let skips_log = self.skips_log(&rows);
+        let Some(writer) = self.writer.as_mut().filter(|_| !skips_log) else {
+            // a checkpoint, so that no start applies an older entry over these rows
+            let applier = self.applier();
+            return applier.checkpoint(&rows, applier.own(), applier.applied());
+        };
         let entry = match self.serves {
             true => writer.propose(row_list::encode(&rows))?,
             false => writer.append_locally(row_list::encode(&rows))?,

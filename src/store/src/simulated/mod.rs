@@ -19,12 +19,12 @@ use corqtt_port::store::Store;
 use corqtt_settings::{ExtendedSettings, StorageWay};
 use corqtt_shards::{Restored, ToShard};
 
-use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::damage::Embedded;
 use crate::engine::{Result, Table, read_all};
 use crate::paging::Pagers;
 use crate::reads::{PageReader, Request};
 use crate::replicated::{self, Local};
+use crate::row_scope::{is_clock, is_replicated};
 use crate::writer::{AnswerSender, ToWriter, Writer};
 use crate::{Opened, PersistentCounters};
 pub(crate) use journal::{open_engine, salvage, verify_engine};
@@ -148,8 +148,7 @@ pub fn replicated_rows(way: StorageWay, directory: &Path) -> anyhow::Result<Vec<
     for table in Table::ALL {
         read_all(&*engine, table, &[], |key, value| {
             // an idle store goes on committing its heartbeat
-            let is_heartbeat = table == Table::Meta && [ALIVE, ALIVE_WALL].contains(&key);
-            if crate::row_scope::is_replicated(table, key) && !is_heartbeat {
+            if is_replicated(table, key) && !is_clock(table, key) {
                 rows.push((table.name(), key.to_vec(), value.to_vec()));
             }
             Result::Ok(())
