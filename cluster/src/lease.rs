@@ -71,9 +71,16 @@ impl Lease {
 
     /// If a request to the leader is due, records it and returns its number.
     pub fn poll_question(&mut self, now_ns: u64) -> Option<u64> {
-        if now_ns < self.next_ask_ns {
-            return None;
-        }
+        (now_ns >= self.next_ask_ns).then(|| self.ask(now_ns))
+    }
+
+    /// The time between two requests.
+    pub(crate) const fn period(&self) -> Duration {
+        Duration::from_nanos(self.lease_ns / QUESTIONS_PER_LEASE)
+    }
+
+    /// Records a request to the leader, and returns its number.
+    pub(crate) fn ask(&mut self, now_ns: u64) -> u64 {
         self.next_ask_ns = now_ns + self.lease_ns / QUESTIONS_PER_LEASE;
         let number = self.next_question;
         self.next_question += 1;
@@ -82,7 +89,7 @@ impl Lease {
         if self.asked.len() as u64 > QUESTIONS_PER_LEASE {
             self.asked.pop_front();
         }
-        Some(number)
+        number
     }
 
     /// When to call [`Self::poll_question`] again.

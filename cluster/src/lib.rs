@@ -29,6 +29,7 @@ mod replication;
 #[path = "../tests/common/scaffold.rs"]
 mod testing;
 mod threads;
+mod tick;
 
 pub use carrier::{Carrier, StreamMetrics};
 pub use compat::{

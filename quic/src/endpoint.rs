@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig,
-    VarInt,
+    AckFrequencyConfig, ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    ServerConfig, TransportConfig, VarInt,
 };
 
 use quinn_proto::HashedConnectionIdGenerator;
@@ -39,6 +40,13 @@ const _: () = assert!(LINK_WINDOW_BYTES / 8 * 7 > SHARDS_MAX * STREAM_WINDOW_BYT
 /// The upper bound of MTU discovery. quinn passes ten packets to the kernel in one call. With the headers of UDP, IPv6 and
 /// Ethernet they must stay below a device's usual `gso_max_size` of 64 KiB, or the kernel handles them one by one.
 const PACKET_BYTES_MAX: u16 = (u16::MAX - (8 + 40 + 14)) / 10;
+/// A packet is sent just for an ACK once this many have had none. With QUIC's default of two, every other request or small
+/// frame would cost one, although an answer is about to carry the ACK.
+const PACKETS_PER_ACK: u32 = 4;
+/// After losses a congestion window can have fewer packets than that, and then each window waits this long for its ACK.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(10);
+/// Ten of the largest packets, so that a new link does not wait for delayed ACKs.
+const FIRST_WINDOW_BYTES: u64 = 10 * PACKET_BYTES_MAX as u64;
 /// How many QUIC streams the dialer may have open on a link: one per shard, plus one per request.
 const STREAMS_MAX: u32 = 1024;
 /// The timeout of a dial, and of an accepted link's handshake and hello.
@@ -274,7 +282,14 @@ fn transport() -> Arc<TransportConfig> {
     let idle = IdleTimeout::try_from(SILENCE_MAX).expect("seconds are milliseconds of 62 bits");
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold((PACKETS_PER_ACK - 1).into())
+        .max_ack_delay(Some(ACK_DELAY_MAX));
+    let mut congestion = CubicConfig::default();
+    congestion.initial_window(FIRST_WINDOW_BYTES);
     transport
+        .ack_frequency_config(Some(acks))
+        .congestion_controller_factory(Arc::new(congestion))
         .mtu_discovery_config(Some(discovery))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(KEEP_ALIVE))

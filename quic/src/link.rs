@@ -47,7 +47,9 @@ const COPIED_BYTES_MAX: usize = 2 << 10;
 /// The most bytes that one read returns.
 const READ_BYTES: usize = 64 << 10;
 /// An ack that nobody waits for leaves no sooner than this after the previous ack. Each ack wakes two threads of the peer.
-const UNAWAITED_ACK_INTERVAL: Duration = Duration::from_millis(4);
+const UNAWAITED_ACK_INTERVAL: Duration = Duration::from_millis(10);
+/// An ack for this many entries does not wait, because they take room in the sender's stream.
+const UNAWAITED_ENTRIES_MAX: u64 = 8192;
 
 /// The sending end of an ordered stream, shared between the code that pushes entries and the link that carries them.
 pub struct Stream {
@@ -455,13 +457,19 @@ struct PendingAck {
 struct NextAck {
     ack: CumulativeAck,
     is_awaited: bool,
+    /// `done` of the first ack that was merged into this one.
+    from: u64,
 }
 
 impl PendingAck {
     fn new(ack: CumulativeAck) -> Self {
-        let is_awaited = true;
+        let (is_awaited, from) = (true, ack.done);
         Self {
-            next: Mutex::new(Some(NextAck { ack, is_awaited })),
+            next: Mutex::new(Some(NextAck {
+                ack,
+                is_awaited,
+                from,
+            })),
             set: Notify::new(),
         }
     }
@@ -472,8 +480,13 @@ impl PendingAck {
 
     fn set(&self, done: u64, durable: u64, verdicts: &[(u64, u8)], is_awaited: bool) {
         let mut next = self.next();
-        let wakes = is_awaited || next.is_none();
-        let pending = next.get_or_insert_default();
+        let is_first = next.is_none();
+        let pending = next.get_or_insert_with(|| NextAck {
+            from: done,
+            ..NextAck::default()
+        });
+        let is_awaited = is_awaited || done.saturating_sub(pending.from) >= UNAWAITED_ENTRIES_MAX;
+        let wakes = is_awaited || is_first;
         pending.ack.done = done;
         pending.ack.kept = durable;
         pending.ack.verdicts.extend_from_slice(verdicts);
@@ -504,6 +517,7 @@ impl PendingAck {
         let NextAck {
             mut ack,
             is_awaited,
+            from,
         } = next.take()?;
         if ack.verdicts.len() > VERDICTS_MAX {
             // an ack must have the verdicts of all entries that it calls durable, so `kept` stops before the first verdict
@@ -518,6 +532,7 @@ impl PendingAck {
             *next = Some(NextAck {
                 ack: rest,
                 is_awaited,
+                from,
             });
             ack.kept = ack.kept.min(upto);
         }
@@ -712,6 +727,20 @@ mod tests {
         acks.due(ends).await;
         assert!(Instant::now() >= ends);
         assert_eq!((sent(&acks), sent(&acks)), (Some((3, 2)), None));
+    }
+
+    #[tokio::test]
+    async fn an_ack_for_many_entries_ends_the_hold() {
+        let acks = opened();
+        let mut due = std::pin::pin!(acks.due(Instant::now() + HOUR));
+        for (done, leaves) in [
+            (1, false),
+            (UNAWAITED_ENTRIES_MAX, false),
+            (UNAWAITED_ENTRIES_MAX + 1, true),
+        ] {
+            acks.set(done, done, &[], false);
+            assert_eq!(has_ended(&mut due).await, leaves);
+        }
     }
 
     #[tokio::test]

@@ -222,7 +222,7 @@ impl Announcer {
 
     /// Adds newly pushed deltas to `waiting` until the next entry is due, or `DELTAS_MAX` deltas wait.
     async fn gather(&mut self, waiting: &mut Vec<Delta>, pace: &mut Pace) {
-        pace.add(waiting);
+        pace.add(waiting, Instant::now());
         while waiting.len() < DELTAS_MAX {
             let pushed = match (self.deltas.try_recv(), pace.due_at()) {
                 (Ok(pushed), _) => Some(pushed),
@@ -233,7 +233,7 @@ impl Announcer {
             };
             let Some(pushed) = pushed else { break };
             let more = self.take(pushed);
-            pace.add(&more);
+            pace.add(&more, Instant::now());
             waiting.extend(more);
         }
         pace.handle_proposed(Instant::now());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use corqtt_quic::{CumulativeAck, Endpoint, Link, LinkError, SILENCE_MAX};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison;
 use super::hello::{Greeting, Hello};
@@ -21,6 +21,7 @@ use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::raft::{Peers, RaftNode};
 use crate::threads::lock;
+use crate::tick::{TICK, next_tick};
 
 /// The first pause before an unreachable peer is dialled again. The pause doubles up to `REDIAL_MAX`.
 const REDIAL: Duration = Duration::from_millis(50);
@@ -33,7 +34,7 @@ const DIAL_RESTART_AFTER: Duration = Duration::from_millis(500);
 const COMPARE_SOON: Duration = Duration::from_millis(250);
 const COMPARED_SOON: u32 = 20;
 const COMPARE_PERIOD: Duration = Duration::from_secs(30);
-const WATCH_PERIOD: Duration = Duration::from_millis(500);
+const WATCH_PERIOD: Duration = TICK.saturating_mul(2);
 
 /// The state that the tasks of all outgoing links share.
 #[derive(Clone)]
@@ -201,7 +202,7 @@ async fn exchange(
         let mut carrying = carry(&dialler.carrier, me, peer, link);
         let watch_stalls = async {
             loop {
-                tokio::time::sleep(WATCH_PERIOD).await;
+                next_tick(WATCH_PERIOD).await;
                 dialler.carrier.watch(peer, Instant::now());
             }
         };
@@ -256,7 +257,7 @@ async fn await_silence(heard: &Heard, peer: NodeId, link: &Link) {
         } else if now.saturating_duration_since(heard_at) >= SILENCE_MAX {
             return;
         }
-        tokio::time::sleep(WATCH_PERIOD / 2).await;
+        next_tick(TICK).await;
     }
 }
 
@@ -269,12 +270,8 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
     // the quick rounds are limited, because a peer with lower limits for retained messages never gets in sync
     let mut soon = COMPARED_SOON;
     loop {
-        let (at, sums) = dialler.carrier.sums();
-        let answer = comparison::ask(&dialler.peers, peer, &sums).await;
-        // free the digests before the long pause, because each peer has a task like this one
-        drop(sums);
-        match answer {
-            Ok(answer) => {
+        match comparison::differing(&dialler.peers, peer, &*dialler.carrier).await {
+            Ok((at, answer)) => {
                 let members = dialler.raft.look(|tables| {
                     let others = tables.nodes().filter(|row| row.node != me);
                     others.map(|row| row.node).collect::<Vec<_>>()
@@ -287,15 +284,12 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
                 log::debug!(error:% = error; "cannot compare retained messages with a peer")
             }
         }
-        let mut left = pause;
+        let due_at = Instant::now() + pause;
         if soon == 0 {
             pause = (pause * 2).min(COMPARE_PERIOD);
         }
         soon = soon.saturating_sub(1);
-        while !left.is_zero() {
-            let step = left.min(WATCH_PERIOD);
-            tokio::time::sleep(step).await;
-            left -= step;
+        while timeout_at(due_at, next_tick(WATCH_PERIOD)).await.is_ok() {
             if dialler.carrier.has_missed(peer) {
                 pause = COMPARE_SOON;
                 break;

@@ -10,12 +10,11 @@ use std::time::Duration;
 use compact_str::CompactString;
 use corqtt_quic::Endpoint;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, interval, timeout};
 
 use super::accept::Called;
 use super::dial::{Dialler, Dialling};
 use super::event::CoreEvent;
-use super::leader::LEAD_PERIOD;
 use super::local_node::LocalNode;
 use super::not_ready::JoinFailures;
 use super::peer_cache::PeerCache;
@@ -26,10 +25,11 @@ use crate::entry::NodeId;
 use crate::gossip::{Event, NodeMetadata};
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
+use crate::tick::{TICK, next_tick};
 
 /// How often gossip rejoins the seeds and the members that are not seen alive, and silent non-members are forgotten.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
-/// For this long after its start, and whenever it knows no leader, this node also rejoins the peers that are seen alive.
+/// For this long after a restart, and whenever it knows no leader, this node also rejoins the peers that are seen alive.
 /// Those peers may know only this node's previous address.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
@@ -158,12 +158,12 @@ impl Shared {
     }
 
     pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
-        let began = Instant::now();
+        let back_until = (!self.is_new()).then(|| Instant::now() + BACK_WITHIN);
         let mut failures = JoinFailures::default();
         let cache = PeerCache::read(&self.settings.directory);
         let mut orders = self.admin.joins();
         loop {
-            let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
+            let is_back = self.raft.leader().is_none() || Some(Instant::now()) < back_until;
             let seeds = self.settings.seeds.iter().cloned();
             let known = self.known(&cache, is_back);
             // a set, because most seeds are in `known` too, and a join costs a TLS handshake and an exchange of all members
@@ -189,7 +189,7 @@ impl Shared {
                     log::warn!(error:% = error; "the raft directory cannot be written: the next start needs a seed");
                 }
             }
-            sleep(LEAD_PERIOD).await;
+            next_tick(TICK).await;
         }
     }
 

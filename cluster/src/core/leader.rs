@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::deaths::{self, Deaths};
 use super::lease::LEASES_TO_SETTLE;
@@ -18,10 +17,8 @@ use super::voters::{self, Member};
 use crate::entry::{Entry, NodeId};
 use crate::machine::NodeRow;
 use crate::raft::RaftFailure;
+use crate::tick::{TICK, next_tick};
 
-/// How often the leader checks its members, and each node updates its peer cache.
-pub(super) const LEAD_PERIOD: Duration = Duration::from_millis(250);
-const QUORUM_PERIOD: Duration = Duration::from_millis(50);
 /// A learner that lacks no more entries than this has caught up.
 const BEHIND_MAX: u64 = 1000;
 
@@ -42,7 +39,7 @@ impl Shared {
                 log::info!(leader = name.as_str(); "found raft leader");
             }
             led_by = leader;
-            sleep(QUORUM_PERIOD).await;
+            next_tick(TICK).await;
         }
     }
 
@@ -63,7 +60,7 @@ impl Shared {
             } else {
                 leads_since = None;
             }
-            sleep(LEAD_PERIOD).await;
+            next_tick(TICK).await;
         }
     }
 

@@ -23,6 +23,7 @@ use crate::entry::NodeId;
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::threads::lock;
+use crate::tick::next_tick;
 
 /// The longest wait for other members to apply a change, in leases: one, plus a margin for the drift between two clocks.
 pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
@@ -67,22 +68,19 @@ impl Shared {
         });
         let mut asking = JoinSet::new();
         loop {
-            let now_ns = boottime_ns();
-            let (question, next_ns) = {
+            let (number, period) = {
                 let mut lease = lock(&self.lease);
-                (lease.poll_question(now_ns), lease.next_question_ns())
+                (lease.ask(boottime_ns()), lease.period())
             };
-            if let Some(number) = question {
-                let shared = self.clone();
-                asking.spawn(async move {
-                    // a failed request needs no retry, because the next one follows within the lease
-                    if let Ok(index) = shared.raft.confirmed_index(TRY_MAX).await {
-                        shared.with_lease(|lease| lease.handle_answer(number, index));
-                    }
-                });
-            }
+            let shared = self.clone();
+            asking.spawn(async move {
+                // a failed request needs no retry, because the next one follows within the lease
+                if let Ok(index) = shared.raft.shared_index(TRY_MAX).await {
+                    shared.with_lease(|lease| lease.handle_answer(number, index));
+                }
+            });
             while asking.try_join_next().is_some() {}
-            sleep(Duration::from_nanos(next_ns.saturating_sub(now_ns))).await;
+            next_tick(period).await;
         }
     }
 

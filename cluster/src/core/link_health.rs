@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::shared::Shared;
 use crate::entry::NodeId;
 use crate::threads::lock;
+use crate::tick::next_tick;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// A link that sends smaller datagrams than this (UDP payload) has lost larger ones. Common tunnels carry more.
@@ -58,7 +57,7 @@ impl Shared {
     pub(super) async fn watch_link_health(self: Arc<Self>) {
         let mut streaks: BTreeMap<NodeId, Streak> = BTreeMap::new();
         loop {
-            sleep(LOOK_PERIOD).await;
+            next_tick(LOOK_PERIOD).await;
             let alive: Vec<NodeId> = lock(&self.seen)
                 .iter()
                 .filter(|(node, seen)| seen.is_alive && **node != self.me)

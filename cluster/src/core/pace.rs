@@ -2,7 +2,7 @@
 //! Spaces the entries with this node's rows. An entry costs every member a sync and several round trips, however few rows it
 //! has.
 //!
-//! A single change is proposed at once. Only changes that keep coming are batched.
+//! A single change that a client may wait for is proposed at once.
 
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ const GAP_PER_PUSH: Duration = Duration::from_millis(2);
 /// to a leaky bucket that drains in real time, and the pause grows once the bucket holds more than [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);
 const BURST: Duration = Duration::from_secs(1);
+/// A connect waits this long for its client's SUBSCRIBE, which would otherwise wait for the connect's entry.
+const LINGER: Duration = Duration::from_millis(5);
 
 /// How soon a delta is needed in the tables, from the least urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +49,8 @@ pub(super) struct Pace {
     /// How many pushes with routes the next entry has; `last_pushes` is the same for the previous entry.
     pushes: u32,
     last_pushes: u32,
+    /// When the next entry got its first delta.
+    begun_at: Option<Instant>,
     /// When the last entry was proposed.
     last_at: Option<Instant>,
     /// When the leaky bucket of low-urgency entries will be empty.
@@ -59,13 +63,15 @@ impl Pace {
             urgency: Urgency::default(),
             pushes: 0,
             last_pushes: 0,
+            begun_at: None,
             last_at: None,
             drained_at: now,
         }
     }
 
     /// Notes deltas that were pushed together and wait for the next entry.
-    pub(super) fn add(&mut self, deltas: &[Delta]) {
+    pub(super) fn add(&mut self, deltas: &[Delta], now: Instant) {
+        self.begun_at.get_or_insert(now);
         let urgency = deltas.iter().map(Urgency::of).max().unwrap_or_default();
         self.urgency = self.urgency.max(urgency);
         self.pushes += u32::from(urgency == Urgency::Awaited);
@@ -73,6 +79,11 @@ impl Pace {
 
     /// When the next entry is due; `None`: at once.
     pub(super) fn due_at(&self) -> Option<Instant> {
+        let lingers = self.begun_at.filter(|_| self.urgency == Urgency::Low);
+        self.spaced_at().max(lingers.map(|at| at + LINGER))
+    }
+
+    fn spaced_at(&self) -> Option<Instant> {
         let last_at = self.last_at?;
         match self.urgency {
             Urgency::Awaited if self.last_pushes <= 1 => None,
@@ -92,7 +103,7 @@ impl Pace {
             self.drained_at = self.drained_at.clamp(now, now + BURST) + SUSTAINED_GAP;
         }
         self.last_pushes = std::mem::take(&mut self.pushes);
-        self.last_at = Some(now);
+        (self.begun_at, self.last_at) = (None, Some(now));
     }
 }
 
@@ -117,7 +128,7 @@ mod tests {
     /// Proposes an entry of `pushes` such deltas as soon as it is due. Returns how long it has waited (ms).
     fn propose(pace: &mut Pace, now: &mut Instant, delta: &Delta, pushes: usize) -> u128 {
         for _ in 0..pushes {
-            pace.add(std::slice::from_ref(delta));
+            pace.add(std::slice::from_ref(delta), *now);
         }
         let due_at = pace.due_at().map_or(*now, |at| at.max(*now));
         pace.handle_proposed(due_at);
@@ -134,12 +145,21 @@ mod tests {
     }
 
     #[test]
+    fn a_route_takes_a_waiting_connect_along_at_once() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        pace.add(&[disconnected()], now);
+        assert_eq!(pace.due_at(), Some(now + LINGER));
+        assert_eq!(propose(&mut pace, &mut now, &route(), 1), 0);
+    }
+
+    #[test]
     fn a_stream_of_connections_takes_ten_entries_a_second_and_holds_up_nothing_else() {
         let mut now = Instant::now();
         let mut pace = Pace::new(now);
         let mut waits = [0; 20];
         waits.fill_with(|| propose(&mut pace, &mut now, &disconnected(), 1));
-        assert_eq!((waits[0], waits[10], waits[19]), (0, 20, 100));
+        assert_eq!((waits[0], waits[10], waits[19]), (5, 20, 100));
         let will = Delta::Will {
             client_id: "c".into(),
             will: None,
@@ -149,7 +169,7 @@ mod tests {
         now += BURST;
         assert_eq!(
             [1, 1].map(|pushes| propose(&mut pace, &mut now, &disconnected(), pushes)),
-            [0, 20]
+            [5, 20]
         );
     }
 }

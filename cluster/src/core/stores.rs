@@ -22,11 +22,15 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, NodeRow, Role};
 use crate::raft::{Peers, RaftFailure, RaftNode, network};
 use crate::replication::{MainRaft, Readiness, Replication, View};
+use crate::tick::{TICK, next_tick};
 
 /// `cluster.replicas` of a new cluster with embedded stores.
 pub const DEFAULT_REPLICAS: u8 = 3;
-/// A view is made this often, and at once after a death or the change of a record.
+/// While views change, one is made this often. One is also made at once after a death or the change of a record.
 const VIEW_PERIOD: Duration = Duration::from_millis(100);
+/// Each view wakes all replicas. One that has not changed for `REST_AFTER` is therefore repeated only at the first tick after `REST_PERIOD`.
+const REST_AFTER: Duration = Duration::from_secs(2);
+const REST_PERIOD: Duration = Duration::from_millis(900);
 
 struct Links {
     raft: RaftNode,
@@ -97,6 +101,8 @@ impl Since {
 impl Shared {
     pub(super) async fn serve_replicas(self: Arc<Self>, replication: Arc<Replication>) {
         let stopping = async {
+            let mut reception = self.reception.subscribe();
+            while !self.is_stopping() && reception.changed().await.is_ok() {}
             loop {
                 if self.is_stopping() {
                     replication.check_stranded(self.is_member());
@@ -130,6 +136,7 @@ impl Shared {
         );
         let (began, mut dead, mut unlinked) = (Instant::now(), Since::default(), Since::default());
         let version = |tables: &Machine| (tables.latest_record_version(), tables.last_death());
+        let (mut last, mut changed_at, mut shown_at) = (None, began, began);
         loop {
             let shown = self.raft.look(version);
             if let Some(mut view) = self.raft.look(|tables| View::new(self.me, tables)) {
@@ -146,11 +153,22 @@ impl Shared {
                     of.unlinked_for = unlinked.measure(node, self.peers.link(node).is_none());
                 }
                 (view.is_stopping, view.is_leaving) = (self.is_stopping(), self.is_leaving());
-                replication.update(&main, view)?;
+                if last.as_ref() != Some(&view) {
+                    (last, changed_at) = (Some(view.clone()), Instant::now());
+                }
+                if changed_at.elapsed() < REST_AFTER || shown_at.elapsed() >= REST_PERIOD {
+                    shown_at = Instant::now();
+                    replication.update(&main, view)?;
+                }
             }
+            let is_at_rest = changed_at.elapsed() >= REST_AFTER;
             let changed = self.await_tables(|tables| (version(tables) != shown).then_some(()));
-            if timeout(VIEW_PERIOD, changed).await == Ok(None) {
-                return Ok(());
+            tokio::select! {
+                biased;
+                changed = changed => if changed.is_none() {
+                    return Ok(());
+                },
+                () = next_tick(if is_at_rest { TICK } else { VIEW_PERIOD }) => {}
             }
         }
     }

@@ -3,17 +3,12 @@
 //!
 //! What such a node sends may be stale or uncommitted, and what it is sent belongs to its adopter.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::entry::NodeId;
 use crate::raft::RaftNode;
 use crate::replication::Readiness;
-
-/// How often the tables are asked who leads a peer's store.
-const LOOK_PERIOD: Duration = Duration::from_millis(200);
+use crate::tick::{TICK, next_tick};
 
 #[derive(Clone)]
 pub(super) struct StreamGate {
@@ -36,7 +31,11 @@ impl StreamGate {
             {
                 return;
             }
-            drop(timeout(LOOK_PERIOD, readiness.changed()).await);
+            tokio::select! {
+                biased;
+                Ok(()) = readiness.changed() => {}
+                () = next_tick(TICK) => {}
+            }
         }
     }
 }

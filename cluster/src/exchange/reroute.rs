@@ -19,16 +19,16 @@ use corqtt_port::routes::{Batch, Item, Label, Publish};
 use corqtt_quic::Outgoing;
 use corqtt_topics::ShardId;
 use corqtt_wire::{decode_publishes, encode_publishes};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::groups::{LinkState, Search, is_online};
 use super::state::{Exchange, Origin, State, applied};
 use super::streams::OUTSTANDING_MAX;
 use crate::entry::NodeId;
+use crate::tick::{TICK, next_tick};
 
 /// How long a link must be down before its messages are rerouted. A link that is back earlier causes no duplicate.
 const DOWN_MIN: Duration = Duration::from_millis(500);
-const SEARCH_PERIOD: Duration = Duration::from_millis(200);
 /// A search stops decoding a stream once it has read this many bytes, so that Raft on the same thread is not held up.
 const SEARCH_BYTES_MAX: usize = 2 << 20;
 
@@ -36,7 +36,7 @@ impl Exchange {
     /// Reroutes group messages for as long as the cluster thread runs.
     pub(crate) async fn keep_rerouting(self: Arc<Self>) {
         loop {
-            sleep(SEARCH_PERIOD).await;
+            next_tick(TICK).await;
             let slots = self.state().slots.clone();
             for (peer, slot) in slots {
                 for (shard, batch) in self.search(peer, usize::from(slot), Instant::now()) {

@@ -25,8 +25,9 @@ use crate::entry::{Delta, Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, Move};
 use crate::threads::lock;
+use crate::tick::{TICK, next_tick};
 
-/// How often the links are checked for silence.
+/// How often a hand-over that waits for a member checks it for silence.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 /// The shortest silence after which a member is bypassed. Even an idle link carries a keep-alive every second.
 const SILENCE_MIN: Duration = Duration::from_millis(1500);
@@ -67,7 +68,7 @@ impl HandOvers {
             for node in members {
                 self.silence(node);
             }
-            sleep(LOOK_PERIOD).await;
+            next_tick(TICK).await;
         }
     }
 

@@ -43,7 +43,7 @@ use corqtt_port::orphan::OrphanedStores;
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::bytes_at_once;
 use crate::core::{HAND_OVER, HandOverService, Proposer};
@@ -54,6 +54,7 @@ use crate::machine::{Answer, Machine, Move};
 use crate::own::{OwnClients, OwnWills};
 use crate::raft::{Agreed, network};
 use crate::threads::lock;
+use crate::tick::next_tick;
 
 /// How many sessions a node takes at a time. The same limit applies to each adoption, and to a node that gives its sessions
 /// away.
@@ -416,7 +417,7 @@ impl HandOvers {
     /// messages have arrived.
     async fn tend(self: Arc<Self>) {
         loop {
-            sleep(TIDY_PERIOD).await;
+            next_tick(TIDY_PERIOD).await;
             if self.holder.lease.is_current() {
                 self.abort_stuck().await;
                 self.advance_horizon(self.forwarding_until.load(Ordering::Relaxed))
@@ -430,7 +431,7 @@ impl HandOvers {
     async fn keep_tidy(self: Arc<Self>) {
         let mut was_full = false;
         loop {
-            sleep(TIDY_PERIOD).await;
+            next_tick(TIDY_PERIOD).await;
             self.watch_links();
             self.pages.forget_old_waiting();
             if self.has_current_tables() {

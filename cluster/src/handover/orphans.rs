@@ -17,8 +17,9 @@ use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
+use crate::tick::{TICK, next_tick};
 
-/// How often the members are looked at.
+/// How often the members are looked at while one of them is dead or unlinked.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 /// A node that has committed since its link ended must be silent for this many pulse periods, which outlasts a hung
 /// connection to its store. So must a node of an older release.
@@ -33,7 +34,12 @@ impl HandOvers {
         let began = Instant::now();
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
-            sleep(LOOK_PERIOD).await;
+            let is_away = |node: &NodeId| {
+                !self.is_linked(*node)
+                    || self.proposer.look(|tables| tables.died_at(*node).is_some())
+            };
+            let is_calm = !self.members().iter().any(is_away);
+            next_tick(if is_calm { TICK } else { LOOK_PERIOD }).await;
             watched.retain(|_, task| !task.is_finished());
             for node in self
                 .members()

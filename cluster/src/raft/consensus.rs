@@ -18,10 +18,12 @@ use super::compaction::{Compaction, SNAPSHOT_ENTRIES};
 use super::network::{self, InvalidQuestion, Network, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::{Applied, Tables};
+use super::synced::Synced;
 use super::timing::RaftTiming;
 use super::{LogStore, Proposal, StateMachine, Types};
 use crate::entry::NodeId;
 use crate::machine::{Answer, Machine};
+use crate::tick::next_tick;
 
 /// The size and time limit of one snapshot chunk. Chunks are small so that they do not delay heartbeats by much.
 const SNAPSHOT_PART_BYTES: u64 = 256 << 10;
@@ -95,9 +97,7 @@ pub(super) struct Openraft {
     me: NodeId,
     raft: Raft<Types>,
     tables: Tables,
-    /// Held from handing a proposal to openraft until it is in the log. openraft syncs the log for each proposal, and handles
-    /// nothing else before its queue is empty. With one proposal in that queue, heartbeats and leases wait for one sync at most.
-    appending: tokio::sync::Mutex<()>,
+    synced: Synced,
     /// [`allow_elections`] and [`maintain`], which end when this is dropped.
     _tasks: JoinSet<()>,
 }
@@ -140,19 +140,21 @@ impl Openraft {
             ..Config::default()
         };
         let config = config.validate().expect("the timers fit each other");
-        let raft = Raft::new(me.0.get(), Arc::new(config), Network(peers), log, state)
+        let synced = log.synced();
+        let network = Network(peers, synced.clone());
+        let raft = Raft::new(me.0.get(), Arc::new(config), network, log, state)
             .await
             .map_err(|error| StartError(format!("raft cannot start: {error}")))?;
         let mut tasks = JoinSet::new();
         tasks.spawn(allow_elections(raft.clone(), timing));
-        let maintaining = maintain(raft.clone(), tables.clone(), timing);
+        let maintaining = maintain(raft.clone(), tables.clone(), synced.clone(), timing);
         // the task fails only when Raft has stopped, which every other caller learns too
         tasks.spawn(async { drop(maintaining.await) });
         Ok(Self {
             me,
             raft,
             tables,
-            appending: tokio::sync::Mutex::default(),
+            synced,
             _tasks: tasks,
         })
     }
@@ -161,17 +163,7 @@ impl Openraft {
         &self,
         entry: Bytes,
     ) -> Result<Agreed, RaftError<u64, ClientWriteError<u64, EmptyNode>>> {
-        let turn = self.appending.lock().await;
-        let written = self.raft.client_write_ff(Proposal(entry)).await?;
-        // openraft handles its queue in order, so this returns after the sync
-        self.raft.with_raft_state(|_| ()).await?;
-        drop(turn);
-        let Ok(written) = written.await else {
-            // Raft has stopped; any further request returns the cause as its error
-            self.raft.with_raft_state(|_| ()).await?;
-            return Err(Fatal::Stopped.into());
-        };
-        let written = written.map_err(RaftError::APIError)?;
+        let written = self.raft.client_write(Proposal(entry)).await?;
         Ok(Agreed {
             index: written.log_id.index,
             answer: written.data.unwrap_or(Answer::Done),
@@ -183,7 +175,7 @@ impl Openraft {
 /// the snapshot was read, so the node would otherwise stand at once, and its higher term would depose a healthy leader.
 async fn allow_elections(raft: Raft<Types>, timing: RaftTiming) {
     // sleep in steps, so that one stall of this thread does not use up the whole delay
-    const HEARTBEATS: u32 = 8;
+    const HEARTBEATS: u32 = 6;
     for _ in 0..HEARTBEATS {
         tokio::time::sleep(timing.heartbeat_period()).await;
         let members = raft.metrics().borrow().membership_config.clone();
@@ -194,11 +186,20 @@ async fn allow_elections(raft: Raft<Types>, timing: RaftTiming) {
     raft.runtime_config().elect(true);
 }
 
-/// Sends a leader's heartbeats and compacts the log, until Raft has stopped.
-async fn maintain(raft: Raft<Types>, tables: Tables, timing: RaftTiming) -> Result<(), Fatal<u64>> {
+/// Sends a leader's heartbeats and compacts the log, until Raft has stopped or the log has failed.
+async fn maintain(
+    raft: Raft<Types>,
+    tables: Tables,
+    synced: Synced,
+    timing: RaftTiming,
+) -> Result<(), Fatal<u64>> {
     let mut purged_behind = None;
     loop {
-        tokio::time::sleep(timing.heartbeat_period()).await;
+        next_tick(timing.heartbeat_period()).await;
+        if synced.failure().is_some() {
+            // openraft would notice only at its next commit or vote; it never returns an error here
+            drop(raft.shutdown().await);
+        }
         // does nothing on a follower
         raft.trigger().heartbeat().await?;
         if tables.compaction(Compaction::is_snapshot_due) {
@@ -277,7 +278,10 @@ impl Consensus for Openraft {
                 Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                     Err(RaftFailure::NoLeader)
                 }
-                Err(RaftError::Fatal(error)) => Err(RaftFailure::Ended(error.to_string())),
+                Err(RaftError::Fatal(error)) => {
+                    let cause = self.synced.failure().unwrap_or_else(|| error.to_string());
+                    Err(RaftFailure::Ended(cause))
+                }
             }
         })
     }
@@ -311,7 +315,7 @@ impl Consensus for Openraft {
         kind: u8,
         question: &'a [u8],
     ) -> BoxFuture<'a, Result<Option<Vec<u8>>, InvalidQuestion>> {
-        Box::pin(network::answer(&self.raft, kind, question))
+        Box::pin(network::answer(&self.raft, &self.synced, kind, question))
     }
 
     fn stand(&self) -> BoxFuture<'_, ()> {

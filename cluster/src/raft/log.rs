@@ -3,7 +3,7 @@
 //! entry that a quorum has is never lost (Ongaro and Ousterhout 2014, section 5.4).
 //!
 //! A dedicated thread writes. Everything that arrives during one commit forms the next commit. Entries can be read at once,
-//! because those that are not on disk yet are kept in memory.
+//! because those that are not on disk yet are kept in memory. [`Synced`] says who waits for them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 
 use super::full_disk::with_room;
+use super::synced::{Synced, Unsynced};
 use super::{LOG_FILE, Types, any, indexes};
 use crate::threads::lock;
 
@@ -62,8 +63,8 @@ impl std::error::Error for OpenError {}
 
 /// An operation for the writer thread, which executes them in order.
 enum Op {
-    /// The sequence number of this append, the encoded entries by index, and openraft's callback.
-    Append(u64, Vec<(u64, Vec<u8>)>, LogFlushed<Types>),
+    /// The sequence number of this append, and the encoded entries by index.
+    Append(u64, Vec<(u64, Vec<u8>)>),
     /// Deletes the entries from this index on.
     Truncate(u64),
     /// Deletes the entries up to and including this one.
@@ -85,11 +86,24 @@ struct Tail {
 struct Shared {
     database: Database,
     tail: Mutex<Tail>,
+    unsynced: watch::Sender<Unsynced>,
 }
 
 impl Shared {
     fn tail(&self) -> MutexGuard<'_, Tail> {
         lock(&self.tail)
+    }
+
+    fn change_tail<T>(&self, change: impl FnOnce(&mut Tail) -> T) -> T {
+        let mut tail = self.tail();
+        let outcome = change(&mut tail);
+        let first = tail.entries.keys().next().copied();
+        self.unsynced.send_if_modified(|unsynced| {
+            unsynced
+                .as_mut()
+                .is_ok_and(|before| std::mem::replace(before, first) != first)
+        });
+        outcome
     }
 
     fn meta<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, String> {
@@ -234,6 +248,7 @@ impl LogStore {
         let shared = Arc::new(Shared {
             database,
             tail: Mutex::default(),
+            unsynced: watch::Sender::new(Ok(None)),
         });
         let purged: Option<Id> = shared.meta(PURGED).map_err(failed)?;
         let last = || -> Result<Option<Vec<u8>>, redb::Error> {
@@ -275,6 +290,16 @@ impl LogStore {
         self.shared.tail().purged
     }
 
+    pub(super) fn synced(&self) -> Synced {
+        Synced(self.shared.unsynced.subscribe())
+    }
+
+    /// Keeps the writer thread from committing until the result is dropped.
+    #[cfg(test)]
+    pub(super) fn stall(&self) -> redb::WriteTransaction {
+        self.shared.database.begin_write().expect("a disk")
+    }
+
     fn ask(&self, op: Op) {
         if let Some(ops) = &self.writer.ops {
             // the writer runs until the last sender is dropped
@@ -303,16 +328,13 @@ fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
         };
         if let Err(cause) = &committed {
             failed = Some(cause.clone());
+            drop(shared.unsynced.send_replace(Err(cause.clone())));
         } else {
-            forget(&mut shared.tail(), &ops);
+            shared.change_tail(|tail| forget(tail, &ops));
         }
         for op in ops {
-            match op {
-                Op::Append(_, _, flushed) => {
-                    flushed.log_io_completed(committed.clone().map_err(std::io::Error::other));
-                }
-                Op::Put(_, _, done) => drop(done.send(committed.clone())),
-                Op::Truncate(_) | Op::Purge(_) => {}
+            if let Op::Put(_, _, done) = op {
+                drop(done.send(committed.clone()));
             }
         }
     }
@@ -321,7 +343,7 @@ fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
 /// Drops from memory the entries that `ops` wrote to disk, unless a later append has replaced them meanwhile.
 fn forget(tail: &mut Tail, ops: &[Op]) {
     for op in ops {
-        let Op::Append(append, entries, _) = op else {
+        let Op::Append(append, entries) = op else {
             continue;
         };
         for (index, _) in entries {
@@ -336,21 +358,21 @@ fn commit(shared: &Shared, ops: &[Op]) -> Result<(), redb::Error> {
     let begun = shared.database.begin_write()?;
     {
         let mut log = begun.open_table(LOG)?;
-        let mut meta = begun.open_table(META)?;
+        let meta = || begun.open_table(META);
         for op in ops {
             match op {
-                Op::Append(_, entries, _) => {
+                Op::Append(_, entries) => {
                     for (index, bytes) in entries {
                         log.insert(index, &bytes[..])?;
                     }
                 }
                 Op::Truncate(from) => log.retain_in::<u64, _>(from.., |_, _| false)?,
                 Op::Purge(upto) => {
-                    meta.insert(PURGED, &encode(upto)[..])?;
+                    meta()?.insert(PURGED, &encode(upto)[..])?;
                     log.retain_in::<u64, _>(..=upto.index, |_, _| false)?;
                 }
                 Op::Put(key, value, _) => {
-                    meta.insert(*key, &value[..])?;
+                    meta()?.insert(*key, &value[..])?;
                 }
             }
         }
@@ -386,6 +408,10 @@ fn write_error(cause: String) -> Failure {
     StorageIOError::write_vote(any(&std::io::Error::other(cause))).into()
 }
 
+fn sync_error(cause: String) -> Failure {
+    StorageIOError::write_logs(any(&std::io::Error::other(cause))).into()
+}
+
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
@@ -412,14 +438,19 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(vote.map(|vote| Vote::new(vote.leader_id.term, vote.leader_id.node_id)))
     }
 
+    /// openraft calls this before it applies the entries.
+    async fn save_committed(&mut self, committed: Option<Id>) -> Result<(), Failure> {
+        let index = committed.map_or(0, |id| id.index);
+        self.synced().upto(index).await.map_err(sync_error)
+    }
+
     async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), Failure>
     where
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut rows = Vec::new();
-        let append = {
-            let mut tail = self.shared.tail();
+        let append = self.shared.change_tail(|tail| {
             tail.appends += 1;
             let append = tail.appends;
             for entry in entries {
@@ -428,8 +459,9 @@ impl RaftLogStorage<Types> for LogStore {
                 tail.entries.insert(entry.log_id.index, (append, entry));
             }
             append
-        };
-        self.ask(Op::Append(append, rows, flushed));
+        });
+        self.ask(Op::Append(append, rows));
+        flushed.log_io_completed(Ok(()));
         Ok(())
     }
 
@@ -441,10 +473,10 @@ impl RaftLogStorage<Types> for LogStore {
                 .map_err(read_error)?,
             None => Vec::new(),
         };
-        let mut tail = self.shared.tail();
-        tail.entries.split_off(&log_id.index);
-        tail.last = before.first().map(|entry| entry.log_id).or(tail.purged);
-        drop(tail);
+        self.shared.change_tail(|tail| {
+            tail.entries.split_off(&log_id.index);
+            tail.last = before.first().map(|entry| entry.log_id).or(tail.purged);
+        });
         self.ask(Op::Truncate(log_id.index));
         Ok(())
     }
@@ -455,11 +487,11 @@ impl RaftLogStorage<Types> for LogStore {
             let covered = end.wait_for(|end| *end >= Some(log_id)).await;
             covered.map_err(|_| write_error("the snapshot was not written".to_owned()))?;
         }
-        let mut tail = self.shared.tail();
-        tail.purged = Some(log_id);
-        tail.last = tail.last.max(Some(log_id));
-        tail.entries.retain(|index, _| *index > log_id.index);
-        drop(tail);
+        self.shared.change_tail(|tail| {
+            tail.purged = Some(log_id);
+            tail.last = tail.last.max(Some(log_id));
+            tail.entries.retain(|index, _| *index > log_id.index);
+        });
         self.ask(Op::Purge(log_id));
         Ok(())
     }

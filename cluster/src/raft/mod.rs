@@ -13,6 +13,7 @@ mod outcome;
 mod replay;
 mod rounds;
 mod state;
+mod synced;
 mod timing;
 
 #[cfg(test)]

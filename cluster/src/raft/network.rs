@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use corqtt_quic::{Link, LinkError};
 use openraft::error::{
-    Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
+    Fatal, Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError,
+    Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -27,6 +28,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use super::Types;
+use super::synced::Synced;
 use crate::entry::NodeId;
 use crate::threads::lock;
 
@@ -124,12 +126,13 @@ impl std::error::Error for AskError {}
 
 /// Creates openraft's client for each peer.
 #[derive(Clone, Debug)]
-pub(crate) struct Network(pub(crate) Arc<Peers>);
+pub(crate) struct Network(pub(crate) Arc<Peers>, pub(crate) Synced);
 
 /// openraft's client for one peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
     peers: Arc<Peers>,
+    synced: Synced,
     target: u64,
     appending: Option<Appending>,
 }
@@ -153,6 +156,7 @@ impl RaftNetworkFactory<Types> for Network {
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
         Peer {
             peers: self.0.clone(),
+            synced: self.1.clone(),
             target,
             appending: None,
         }
@@ -229,6 +233,10 @@ impl RaftNetwork<Types> for Peer {
         question: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, EmptyNode, RaftError<u64>>> {
+        if let Some(committed) = question.leader_commit {
+            let synced = self.synced.upto(committed.index).await;
+            synced.map_err(|cause| Unreachable::new(&io::Error::other(cause)))?;
+        }
         match question.entries.last().map(|entry| entry.log_id) {
             Some(last) => self.append(question, last).await,
             None => self.ask(APPEND, question, option.hard_ttl()).await,
@@ -311,14 +319,31 @@ pub(crate) fn written(answer: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(answer).expect("raft's answers are plain values")
 }
 
+/// Takes a leader's entries, and confirms them once they are on disk.
+pub(super) async fn take_entries(
+    raft: &Raft<Types>,
+    synced: &Synced,
+    request: AppendEntriesRequest<Types>,
+) -> Result<AppendEntriesResponse<u64>, RaftError<u64>> {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    let last = last.or(request.prev_log_id);
+    let response = raft.append_entries(request).await?;
+    if let Some(last) = last {
+        let outcome = synced.upto(last.index).await;
+        outcome.map_err(|_| Fatal::Stopped)?;
+    }
+    Ok(response)
+}
+
 /// Answers a peer's Raft request. Returns `None` if `kind` is not one of Raft's own.
 pub(crate) async fn answer(
     raft: &Raft<Types>,
+    synced: &Synced,
     kind: u8,
     rest: &[u8],
 ) -> Result<Option<Vec<u8>>, InvalidQuestion> {
     Ok(Some(match kind {
-        APPEND => written(&raft.append_entries(read(rest)?).await),
+        APPEND => written(&take_entries(raft, synced, read(rest)?).await),
         VOTE => written(&raft.vote(read(rest)?).await),
         SNAPSHOT => written(&raft.install_snapshot(read(rest)?).await),
         _ => return Ok(None),

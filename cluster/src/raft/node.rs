@@ -292,6 +292,16 @@ impl RaftNode {
         self.ask_leader(leader, CONFIRM, &(), limit).await
     }
 
+    /// As [`Self::confirmed_index`], but on the leader too in a round that the members share.
+    pub(crate) async fn shared_index(&self, limit: Duration) -> Result<u64, RaftFailure> {
+        if self.leader() != Some(self.me) {
+            return self.confirmed_index(limit).await;
+        }
+        tokio::time::timeout(limit, self.rounds.confirm(&*self.consensus))
+            .await
+            .unwrap_or(Err(RaftFailure::NoLeader))
+    }
+
     /// On the leader: adds a node as a learner, which then catches up.
     ///
     /// # Errors
@@ -342,7 +352,7 @@ impl RaftNode {
     }
 
     /// Calls [`Consensus::stand`] if this node leads but has lost its quorum (Ongaro 2014, section 6.2). openraft ignores that
-    /// on a leader, and goes on leading. Call this every few tens of milliseconds.
+    /// on a leader, and goes on leading. Call this several times a second.
     pub async fn check_quorum(&self, now: Instant) {
         let status = self.consensus.standing();
         let voters = status.voters.iter().flatten().collect::<BTreeSet<_>>();

@@ -1,13 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
+use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{StorageError, Vote};
+use openraft::{Config, EmptyNode, Raft, StorageError, Vote};
+use tokio::time::timeout;
 
+use super::network::{Network, take_entries};
 use super::*;
-use crate::entry::NodeId;
+use crate::entry::{NodeId, encode_entry};
 use crate::testing::{Directory, run};
 
 const ME: NodeId = NodeId(NonZeroU64::MIN);
@@ -62,6 +70,97 @@ fn vote_and_entries_are_there_after_a_restart() {
         let entries = log.try_get_log_entries(..).await.expect("a disk");
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
         assert_eq!(indexes, (5..=16).collect::<Vec<u64>>());
+    });
+}
+
+/// Whether `wait` is still pending once every other task has run for a while.
+async fn is_held(wait: impl Future) -> bool {
+    timeout(Duration::from_millis(50), wait).await.is_err()
+}
+
+async fn raft(log: &LogStore, directory: &Path) -> Raft<Types> {
+    let network = Network(Arc::default(), log.synced());
+    let config = Config {
+        enable_tick: false,
+        ..Config::default()
+    };
+    let raft = Raft::new(1, Arc::new(config), network, log.clone(), state(directory));
+    raft.await.expect("a log")
+}
+
+#[test]
+fn a_follower_confirms_no_entry_before_it_is_on_disk() {
+    let directory = Directory::new();
+    run(async {
+        let log = LogStore::open(directory.path()).expect("a log");
+        let (raft, synced) = (raft(&log, directory.path()).await, log.synced());
+        let append = |previous: Option<u64>, entries: Range<u64>| {
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(3, 7),
+                prev_log_id: previous.map(|index| blank_ent::<Types>(3, 7, index).log_id),
+                entries: entries.map(|index| blank_ent(3, 7, index)).collect(),
+                leader_commit: None,
+            };
+            take_entries(&raft, &synced, request)
+        };
+        assert!(append(None, 0..2).await.is_ok_and(|of| of.is_success()));
+        let stall = log.stall();
+        assert!(is_held(append(Some(1), 2..3)).await);
+        assert!(is_held(append(Some(2), 0..0)).await);
+        assert!(append(Some(1), 0..0).await.is_ok_and(|of| of.is_success()));
+        drop(stall);
+        assert!(append(Some(2), 0..0).await.is_ok_and(|of| of.is_success()));
+        raft.shutdown().await.expect("it stops");
+    });
+}
+
+#[test]
+fn a_leader_applies_no_entry_before_it_is_on_disk() {
+    let directory = Directory::new();
+    run(async {
+        let log = LogStore::open(directory.path()).expect("a log");
+        let raft = raft(&log, directory.path()).await;
+        raft.initialize(BTreeSet::from([1]))
+            .await
+            .expect("a new log");
+        let ban = crate::Entry::Ban {
+            client_id: "c".into(),
+            is_banned: true,
+        };
+        let write = || raft.client_write(Proposal(encode_entry(&ban).into()));
+        raft.wait(None)
+            .current_leader(1, "it leads")
+            .await
+            .expect("an election");
+        write().await.expect("a disk");
+        let (stall, mut second) = (log.stall(), pin!(write()));
+        assert!(is_held(&mut second).await);
+        drop(stall);
+        second.await.expect("a disk");
+        raft.shutdown().await.expect("it stops");
+    });
+}
+
+#[test]
+fn a_leader_sends_an_entry_during_its_sync_but_calls_it_committed_only_afterwards() {
+    let directory = Directory::new();
+    run(async {
+        let mut log = LogStore::open(directory.path()).expect("a log");
+        let mut network = Network(Arc::default(), log.synced());
+        let mut peer = network.new_client(2, &EmptyNode {}).await;
+        let (_stall, entry) = (log.stall(), blank_ent::<Types>(3, 1, 0));
+        log.blocking_append([entry.clone()]).await.expect("a log");
+        for leader_commit in [None, Some(entry.log_id)] {
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(3, 1),
+                prev_log_id: None,
+                entries: vec![entry.clone()],
+                leader_commit,
+            };
+            // there is no link, so a request that is not held fails at once
+            let sent = peer.append_entries(request, RPCOption::new(Duration::MAX));
+            assert_eq!(is_held(sent).await, leader_commit.is_some());
+        }
     });
 }
 

@@ -26,7 +26,7 @@ impl RaftTiming {
     }
 
     pub(super) fn heartbeat_period(self) -> Duration {
-        self.timeout * 3 / 5
+        self.timeout * 4 / 5
     }
 
     /// A follower stands for election when its leader has been silent for this range's `end` plus a random time within the

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_port::simulation::{reached, scaled};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::log::{RECORD_BYTES, index_of};
 use super::protocol::{Answer, Request, Response, rows_of};
@@ -21,6 +21,8 @@ use crate::threads::run_blocking;
 pub(super) const FREE_BYTES_MIN: u64 = 64 << 20;
 /// Committed entries are applied together after this long. Most rows of a queue that is read are then gone again.
 const APPLY_PERIOD: Duration = Duration::from_millis(200);
+/// Without new entries the engine is only asked to reclaim room, at pauses that double up to this.
+const RECLAIM_PERIOD_MAX: Duration = Duration::from_secs(3);
 /// Further entries wait while the engine is this far behind, which an adoption would have to make up.
 const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
 const APPLIED_POLL: Duration = Duration::from_millis(5);
@@ -181,6 +183,7 @@ impl LocalReplica {
         let Some(engine) = &self.engine else {
             return std::future::pending().await;
         };
+        let (mut progress, mut idle) = (self.writer.progress().subscribe(), APPLY_PERIOD);
         loop {
             let committed = self.log().committed();
             let pause = loop {
@@ -196,13 +199,22 @@ impl LocalReplica {
                     break APPLY_PERIOD;
                 }
             };
-            if pause == FULL_RETRY
-                || self.log().bytes_after(committed) < scaled(UNAPPLIED_BYTES_MAX) / 8
-            {
+            if pause == FULL_RETRY {
                 sleep(pause).await;
-            } else {
-                sleep(APPLIED_POLL).await;
+                continue;
             }
+            let more = progress.wait_for(|of| of.committed > committed);
+            if timeout(idle, more).await.is_err() {
+                // only this loop finds out that a full disk has room again
+                idle = match self.following().is_full {
+                    true => APPLY_PERIOD,
+                    false => RECLAIM_PERIOD_MAX.min(2 * idle),
+                };
+                continue;
+            }
+            idle = APPLY_PERIOD;
+            let is_near = self.log().bytes_after(committed) < scaled(UNAPPLIED_BYTES_MAX) / 8;
+            sleep(if is_near { pause } else { APPLIED_POLL }).await;
         }
     }
 }

@@ -19,7 +19,10 @@ use crate::entry::NodeId;
 use crate::machine::{Placement, ReplicaId, Role};
 use crate::raft::Types;
 
-const HEARTBEAT: Duration = Duration::from_secs(1);
+/// How often a heartbeat may be due: at each view of a cluster at rest.
+const HEARTBEAT: Duration = Duration::from_millis(800);
+/// A heartbeat is left out while all followers have answered within this time.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(1200);
 /// A replica that has exchanged no entry or heartbeat for this long is not current.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
 /// A node whose new replica has failed gets the next one after this long.
@@ -38,6 +41,7 @@ pub(super) struct Leader {
     placed_at: BTreeMap<NodeId, Instant>,
     /// The membership change that is under way.
     change: JoinSet<()>,
+    is_at_rest: bool,
 }
 
 impl Leader {
@@ -47,7 +51,13 @@ impl Leader {
             ends: [replica.writer.log().last_index(); 2],
             placed_at: BTreeMap::new(),
             change: JoinSet::new(),
+            is_at_rest: false,
         }
+    }
+
+    /// Whether the last step has found the log unchanged since the last heartbeat, and all followers at its end.
+    pub(super) const fn is_at_rest(&self) -> bool {
+        self.is_at_rest
     }
 
     /// Does what is due, and returns the placement that the store should have next.
@@ -59,12 +69,19 @@ impl Leader {
         owner: &NodeView,
     ) -> Placement {
         let (placement, last) = (&owner.placement, replica.writer.log().last_index());
-        if self.heartbeat_at.elapsed() >= HEARTBEAT {
+        let has_grown = last > self.ends[0];
+        let is_due = self.heartbeat_at.elapsed() >= HEARTBEAT;
+        if is_due {
             (self.heartbeat_at, self.ends) = (Instant::now(), [last, self.ends[0]]);
+        }
+        let followers = self.survey(replica, placement);
+        let has_answered = |of: &Follower| of.has_answered_within(ANSWERED_WITHIN);
+        if is_due && !followers.values().all(has_answered) {
             // the replica's task notices if Raft has stopped
             drop(raft.trigger().heartbeat().await);
         }
-        let followers = self.survey(replica, placement);
+        let has_all = |of: &Follower| of.is_current && !of.is_full && of.matched == last;
+        self.is_at_rest = !has_grown && followers.values().all(has_all);
         while self.change.try_join_next().is_some() {}
         let (members, is_committed) = replica.log().members();
         let is_idle = is_committed && self.change.is_empty();
@@ -131,9 +148,7 @@ impl Leader {
             if *id != replica.id() && of.role != Role::Lost {
                 let mut follower = known.remove(id).unwrap_or_default();
                 follower.lag_bytes = log.bytes_after(follower.matched);
-                follower.is_current = follower
-                    .answered_at
-                    .is_some_and(|at| at.elapsed() < CURRENT_FOR)
+                follower.is_current = follower.has_answered_within(CURRENT_FOR)
                     && follower.matched
                         >= self.ends[1].max(follower.transfer.ended_at.unwrap_or(0));
                 followers.insert(*id, follower);

@@ -34,6 +34,11 @@ const RETRY: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// openraft follows each commit with an empty request. It is left out this soon after an answer; the next heartbeat tells.
 const QUIET: Duration = Duration::from_millis(250);
+/// While commits follow each other within this time, a follower that they do not need gets them together, this far apart. If
+/// the other follower stalls, one commit waits that much longer.
+const BATCH_PERIOD: Duration = Duration::from_millis(8);
+/// A request of this size is worth its sync, and is followed by the next at once.
+const BATCH_BYTES: usize = 64 << 10;
 /// The highest rate of one snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: f64 = (96 << 20) as f64;
 /// So that one page is read, one is sent and one is written at the same time.
@@ -50,6 +55,8 @@ pub(super) struct Network(pub(super) Arc<LocalReplica>);
 pub(super) struct Peer {
     replica: Arc<LocalReplica>,
     to: ReplicaId,
+    /// When the last request with a few rows ended.
+    resumed_at: Option<Instant>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -59,6 +66,7 @@ impl RaftNetworkFactory<Types> for Network {
         Peer {
             replica: self.0.clone(),
             to,
+            resumed_at: None,
         }
     }
 }
@@ -66,7 +74,7 @@ impl RaftNetworkFactory<Types> for Network {
 impl Peer {
     /// Waits until the replica is linked, and has room or `is_needed`.
     async fn await_able(&self, is_needed: impl Fn() -> bool) -> Option<()> {
-        let Self { replica, to } = self;
+        let Self { replica, to, .. } = self;
         let able = async {
             while replica.linked_node(*to).is_none()
                 || replica.follower(*to, |of| of.is_full) && !is_needed()
@@ -79,21 +87,22 @@ impl Peer {
     }
 
     async fn append(
-        &self,
+        &mut self,
         mut request: AppendEntriesRequest<Types>,
     ) -> Option<AppendEntriesResponse<ReplicaId>> {
-        let Self { replica, to } = self;
+        let Self { replica, to, .. } = &*self;
         let previous = index_of(request.prev_log_id);
         let last = previous + request.entries.len() as u64;
-        let (matched, answered_at) = replica.follower(*to, |of| (of.matched, of.answered_at));
+        let (matched, is_quiet) =
+            replica.follower(*to, |of| (of.matched, of.has_answered_within(QUIET)));
         // no group uses leases or read indexes, so nothing rests on this answer
-        if last == previous && matched == last && answered_at.is_some_and(|at| at.elapsed() < QUIET)
-        {
+        if last == previous && matched == last && is_quiet {
             return Some(AppendEntriesResponse::Success);
         }
         self.await_able(|| replica.writer.lacks_room()).await?;
         let rows: Vec<_> = rows_of(&mut request.entries).map(std::mem::take).collect();
         let purged = index_of(replica.log().purged());
+        let is_small = (1..BATCH_BYTES).contains(&rows.iter().map(Bytes::len).sum());
         let request = Request::Append {
             request,
             sizes: rows.iter().map(|rows| rows.len()).collect(),
@@ -103,14 +112,28 @@ impl Peer {
         let Answer::Append(response) = replica.ask(*to, request, rows).await? else {
             return None;
         };
-        replica.follower(*to, |of| {
+        let response = replica.follower(*to, |of| {
             if response.is_success() {
                 (of.matched, of.answered_at) = (of.matched.max(last), Some(Instant::now()));
             }
             // openraft must not learn of a log that went back, which breaks its invariants
             of.has_reverted |= response.is_conflict() && previous <= matched;
             (!of.has_reverted).then_some(response)
-        })
+        })?;
+        if is_small && response.is_success() {
+            self.let_entries_gather(last).await;
+        }
+        Some(response)
+    }
+
+    /// Delays the next request to a follower that was not needed for the entries up to `last`, if they come quickly.
+    async fn let_entries_gather(&mut self, last: u64) {
+        let now = Instant::now();
+        let is_busy = self.resumed_at.is_some_and(|at| now < at + BATCH_PERIOD);
+        if is_busy && self.replica.has_majority_without(self.to, last) {
+            sleep(BATCH_PERIOD).await;
+        }
+        self.resumed_at = Some(Instant::now());
     }
 
     /// Reads the page at `cursor`, no faster than a snapshot may be sent.
@@ -133,7 +156,7 @@ impl Peer {
 
     /// Sends the pages from `cursor` on, which may arrive in any order. Returns the log's last index once all were read.
     async fn send_pages(&self, index: u64, cursor: Vec<u8>) -> Option<u64> {
-        let Self { replica, to } = self;
+        let Self { replica, to, .. } = self;
         let pages = stream::unfold(Some(cursor), move |cursor: Option<Vec<u8>>| async move {
             let (page, next) = self.read_page(cursor?).await?;
             let last = replica.writer.log().last_index();
@@ -164,7 +187,7 @@ impl Peer {
     /// Sends the engine's rows while commits go on. The entries above the snapshot's index then make the replica consistent,
     /// because each sets or removes whole rows.
     async fn send_snapshot(&self, vote: Vote<ReplicaId>, meta: Meta) -> Option<Vote<ReplicaId>> {
-        let Self { replica, to } = self;
+        let Self { replica, to, .. } = self;
         let index = index_of(meta.last_log_id);
         let transfer = replica.follower(*to, |of| of.transfer.clone());
         let ended_at = match transfer.ended_at {

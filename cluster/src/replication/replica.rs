@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::Raft;
@@ -49,6 +50,12 @@ pub(super) struct Follower {
     pub(super) lag_bytes: u64,
     /// The replica answers, and has what the leader had a moment ago.
     pub(super) is_current: bool,
+}
+
+impl Follower {
+    pub(super) fn has_answered_within(&self, time: Duration) -> bool {
+        self.answered_at.is_some_and(|at| at.elapsed() < time)
+    }
 }
 
 /// The progress of a snapshot. It outlasts openraft's attempts, which every membership change cancels.
@@ -166,6 +173,19 @@ impl LocalReplica {
         };
         let reached = replicas().filter(|of| of.votes() && view.is_linked(of.node));
         self.leads() && 2 * reached.count() > replicas().filter(|of| of.is_counted()).count()
+    }
+
+    /// Whether this leader and the voters other than `follower` are a majority that has the log up to `index`.
+    pub(super) fn has_majority_without(&self, follower: ReplicaId, index: u64) -> bool {
+        let (view, followers) = (self.host.view(), self.followers());
+        let has_it =
+            |id| id == self.id() || followers.get(&id).is_some_and(|of| of.matched >= index);
+        view.nodes.get(&self.owner).is_some_and(|owner| {
+            let replicas = || owner.placement.replicas.iter();
+            let others =
+                replicas().filter(|(id, of)| of.votes() && **id != follower && has_it(**id));
+            2 * others.count() > replicas().filter(|(_, of)| of.is_counted()).count()
+        })
     }
 
     /// Ends the replica. A follower is then replaced, and a primary ends its process.

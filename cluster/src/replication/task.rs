@@ -30,6 +30,8 @@ use crate::threads::run_blocking;
 /// For `BRISK_FOR` after a change of its placement, a leader also looks at its group between two views.
 const BRISK_PERIOD: Duration = Duration::from_millis(10);
 const BRISK_FOR: Duration = Duration::from_millis(500);
+/// A leader whose group is not at rest looks at it at least this often.
+const BUSY_PERIOD: Duration = Duration::from_millis(100);
 /// An adopter waits at least this long for a follower that is linked and makes no progress.
 const STALL_MIN: Duration = Duration::from_secs(10);
 /// Runs a replica until it fails, or the sender of its `requests` is dropped.
@@ -99,8 +101,12 @@ impl Task {
                     self.proposal
                         .spawn(async move { main.propose(entry).await });
                 }
-                if owner.placement.leader == replica.id() && self.version.1.elapsed() < BRISK_FOR {
-                    pause = BRISK_PERIOD;
+                if owner.placement.leader == replica.id() {
+                    if self.version.1.elapsed() < BRISK_FOR {
+                        pause = BRISK_PERIOD;
+                    } else if !self.leader.as_ref().is_some_and(Leader::is_at_rest) {
+                        pause = BUSY_PERIOD;
+                    }
                 }
             }
             if let Ok(Err(_)) = timeout(pause, views.changed()).await {

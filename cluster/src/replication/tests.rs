@@ -99,6 +99,29 @@ fn what_was_acknowledged_survives_a_power_cut_of_all_nodes() {
 }
 
 #[test]
+fn quick_commits_reach_one_follower_in_batches_until_the_other_is_lost() {
+    run(3, 3, async |world| {
+        world.shared().pause = std::time::Duration::from_millis(1);
+        world.shared().delay_ms = 0;
+        world.shared().asked.clear();
+        world.await_commits(200).await;
+        let mut followers = [1, 2].map(|node| (world.shared().asked[&id(node)], node));
+        followers.sort_unstable();
+        let [(few, _), (many, quick)] = followers;
+        assert!(2 * few < many, "{few} and {many} requests");
+        world.kill(quick).await;
+        let before = world.commits();
+        world.pass(2).await;
+        assert!(
+            world.commits() > before + 45,
+            "{} after {before}",
+            world.commits()
+        );
+        world.assert_whole().await;
+    });
+}
+
+#[test]
 fn a_restarted_owner_may_not_use_its_store_before_a_new_election() {
     run(3, 4, async |world| {
         world.await_commits(5).await;

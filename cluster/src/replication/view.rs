@@ -31,7 +31,7 @@ pub(crate) trait MainRaft: Send + Sync {
 }
 
 /// A member, and the placement of its store.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeView {
     pub(crate) row: NodeRow,
     pub(crate) is_finalised: bool,
@@ -71,7 +71,7 @@ impl NodeView {
 }
 
 /// The cluster at one moment. The first view of a process is at least as new as any of an earlier process.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) me: NodeId,
     pub(crate) cluster: NonZeroU64,

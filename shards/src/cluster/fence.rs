@@ -11,7 +11,12 @@ use std::sync::Arc;
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Answer;
 use corqtt_port::claims::LeaseGrant;
+use corqtt_port::kernel::boottime_ns;
 
+/// How often a shard checks the lease while it has none, or something waits for one (ms).
+const LOOK_MS: u64 = 20;
+/// Otherwise it checks at the lease's end, or after this long in case the lease is revoked (ms).
+const LOOK_MAX_MS: u64 = 1000;
 /// Within this time after the lease returns, a shard is assumed to hear which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
 /// The most connection slots that one lease check searches for persistent sessions to close, after `fence-timeout`.
@@ -32,8 +37,8 @@ pub(crate) struct Fence {
     fenced: HashSet<ConnectionKey>,
     /// How many connection slots were searched for persistent sessions to close since the node lost its lease.
     swept: usize,
-    /// A `Timer::Lease` is pending.
-    has_timer: bool,
+    /// When the next `Timer::Lease` is due (monotonic ms).
+    check_at_ms: Option<u64>,
 }
 
 impl Fence {
@@ -90,9 +95,31 @@ impl Fence {
         self.expires_from_ms
     }
 
-    /// Records whether the timer is set, and returns whether it was.
-    pub(crate) const fn replace_timer(&mut self, is_set: bool) -> bool {
-        std::mem::replace(&mut self.has_timer, is_set)
+    /// When to check the lease next, unless a timer is set that is early enough.
+    pub(crate) fn poll_check(&mut self, now_ms: u64) -> Option<u64> {
+        let until_ns = self.lease.as_ref()?.until_ns();
+        let has_waiters =
+            !self.held.is_empty() || !self.held_answers.is_empty() || !self.fenced.is_empty();
+        let is_urgent = self.is_cut_off() || has_waiters;
+        if self
+            .check_at_ms
+            .is_some_and(|at_ms| !is_urgent || at_ms <= now_ms + LOOK_MS)
+        {
+            return None;
+        }
+        let left_ms = until_ns.saturating_sub(boottime_ns()) / 1_000_000;
+        let pause_ms = if is_urgent {
+            LOOK_MS
+        } else {
+            left_ms.clamp(LOOK_MS, LOOK_MAX_MS)
+        };
+        self.check_at_ms = Some(now_ms + pause_ms);
+        self.check_at_ms
+    }
+
+    /// A `Timer::Lease` has fired, perhaps one that an earlier timer had replaced.
+    pub(crate) fn handle_check(&mut self, now_ms: u64) {
+        self.check_at_ms.take_if(|at_ms| *at_ms <= now_ms);
     }
 
     pub(crate) fn hold(&mut self, connection: ConnectionKey) {

@@ -17,16 +17,12 @@ use crate::shard::message::ToShard;
 use crate::shard::wheel::Timer;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// How often a shard checks the lease (ms).
-const LOOK_MS: u64 = 20;
-
 impl Shard {
     /// Decides at the start of a turn whether persistent sessions are fenced.
     pub(crate) fn update_fence(&mut self) {
         if !self.fence.is_on() {
             return;
         }
-        self.schedule_lease_check();
         self.fence.begin_turn(self.now.mono_ms);
     }
 
@@ -81,16 +77,17 @@ impl Shard {
         false
     }
 
-    fn schedule_lease_check(&mut self) {
-        if !self.fence.replace_timer(true) {
-            self.timers
-                .schedule(self.now.mono_ms + LOOK_MS, Timer::Lease);
+    /// Called at the end of each turn.
+    #[inline]
+    pub(crate) fn schedule_lease_check(&mut self) {
+        if let Some(at_ms) = self.fence.poll_check(self.now.mono_ms) {
+            self.timers.schedule(at_ms, Timer::Lease);
         }
     }
 
     /// The periodic check of the lease.
     pub(crate) fn lease_timer(&mut self) {
-        self.fence.replace_timer(false);
+        self.fence.handle_check(self.now.mono_ms);
         if self.fence.is_current() {
             self.persistence.forward_restored_wills();
             self.resume_held();
@@ -99,7 +96,6 @@ impl Shard {
             self.release_clean_subacks();
             self.close_fenced();
         }
-        self.schedule_lease_check();
     }
 
     /// Sends the waiting SUBACKs and UNSUBACKs of clean sessions, because the cluster may not answer for a long time.

@@ -128,7 +128,13 @@ impl Shard {
             if self.persistence.has_store() {
                 self.await_peer_writes(from, first, writes);
             }
-            self.inbound.ack_peer(from, upto, is_awaited);
+            if has_new_interest {
+                // the lease rests on this ack, which must not wait for the store
+                self.inbound.ack_peer(from, upto, is_awaited);
+            } else {
+                self.inbound
+                    .finish_peer_batch(from, first, upto, is_awaited);
+            }
         } else {
             let is_durable =
                 !self.persistence.has_store() || self.persistence.may_ack(from, upto, writes);

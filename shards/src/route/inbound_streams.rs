@@ -44,7 +44,7 @@ pub(crate) struct InboundStreams {
 struct Stream {
     acks: Sender<ToShard>,
     is_from_peer: bool,
-    /// The items up to which the last ack said that the stream is handled and durable; `durable <= handled`.
+    /// The items up to which the stream is handled, and up to which the last ack said that it is durable; `durable <= handled`.
     handled: u64,
     durable: u64,
     /// Refused items that no ack has reported yet, ascending.
@@ -222,6 +222,24 @@ impl InboundStreams {
         }
     }
 
+    /// A peer's batch of the messages `first..=last` is handled. If it waits to become durable, that ack is its
+    /// only one, because no publisher waits for less.
+    pub(crate) fn finish_peer_batch(
+        &mut self,
+        from: ShardId,
+        first: u64,
+        last: u64,
+        is_awaited: bool,
+    ) {
+        let stream = self.stream(from);
+        let waits = stream.pending.back().is_some_and(|of| of.item >= first);
+        if waits && stream.durable_upto(last) == stream.durable {
+            stream.handled = stream.handled.max(last);
+        } else {
+            self.ack_peer(from, last, is_awaited);
+        }
+    }
+
     /// Acknowledges a peer's items up to `handled`, and as durable those before the first pending one.
     pub(crate) fn ack_peer(&mut self, from: ShardId, handled: u64, is_awaited: bool) {
         let durable = self.stream(from).durable_upto(handled);
@@ -315,13 +333,20 @@ mod tests {
         };
         inbound.expect(PEER, 2);
         inbound.expect(PEER, 4);
-        inbound.ack_peer(PEER, 5, true);
+        inbound.finish_peer_batch(PEER, 1, 5, true);
         assert_eq!(sent(), [(5, 1, vec![])]);
         inbound.confirm(PEER, 4, true);
         assert_eq!(sent(), []);
         inbound.assert_invariants();
         inbound.confirm(PEER, 2, false);
         assert_eq!(sent(), [(5, 5, vec![4])]);
+
+        // a batch that waits has one ack
+        inbound.expect(PEER, 6);
+        inbound.finish_peer_batch(PEER, 6, 7, true);
+        assert_eq!(sent(), []);
+        inbound.confirm(PEER, 6, false);
+        assert_eq!(sent(), [(7, 7, vec![])]);
     }
 
     #[test]

@@ -25,8 +25,8 @@ const RING_DEPTH: usize = 128;
 const LOCKED_KIB_PER_SHARD: u64 = 256;
 const NO_WAIT: Duration = Duration::ZERO;
 /// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
-/// CPU as ten such waits, and under load an event comes sooner.
-const FIRST_WAIT: Duration = Duration::from_millis(1);
+/// CPU as ten such waits, which a fleet that sends now and then would pay for each message.
+const FIRST_WAIT: Duration = TICK;
 /// An idle executor wakes up at least this often, in case it has parked although the shard's task is runnable.
 const TICK: Duration = Duration::from_millis(250);
 

@@ -138,6 +138,7 @@ impl Shard {
             // observed again, because a batch that this turn sent to the store may have made room for held publishers
             self.observe_paths();
         }
+        self.schedule_lease_check();
         self.watch_memory();
         self.check_restored();
         self.check_drained();

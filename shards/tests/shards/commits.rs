@@ -1690,14 +1690,18 @@ fn no_message_of_a_node_is_kept_before_the_store_has_the_whole_batch() {
         let mut came = Vec::new();
         end.wait(&mut came, Some(DEADLINE));
         match &came[..] {
-            [ToShard::Mark(ack)] => (ack.upto, ack.kept),
+            [.., ToShard::Mark(ack)] => (ack.upto, ack.kept),
             other => panic!("a mark: {other:?}"),
         }
     };
-    assert_eq!(next_ack(), (3, 0));
     store.await_that(|batches| !batches.is_empty());
+    broker.inboxes[0].push(ToShard::Batch(routes::Batch {
+        items: vec![Item::Interest(Interest::BARRIER)],
+        ..routes::Batch::new(ShardId(2), 4)
+    }));
+    assert_eq!(next_ack(), (4, 0));
     store.answer(&broker);
-    assert_eq!(next_ack(), (3, 3));
+    assert!(next_ack().1 >= 3);
 }
 
 #[test]

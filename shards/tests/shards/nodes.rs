@@ -264,6 +264,19 @@ impl Member {
         }
     }
 
+    /// Sends the first shard a barrier as the item `number` of a peer. Returns what its ack calls durable.
+    fn durable_at_barrier(&self, node: usize, number: u64) -> u64 {
+        self.shard(ShardId(0)).push(ToShard::Batch(Batch {
+            items: vec![Item::Interest(Interest::BARRIER)],
+            is_awaited: true,
+            ..Batch::new(self.nodes[node].stream, number)
+        }));
+        self.nodes[node].take(|message| match message {
+            ToShard::Mark(ack) if ack.upto == number => Some(ack.kept),
+            _ => None,
+        })
+    }
+
     /// Sends a shard a peer's message.
     fn publish(&self, node: usize, shard: u8, number: u64, topic: &str, plain: bool, groups: &str) {
         self.publish_changed(node, shard, number, topic, plain, groups, |_| ());

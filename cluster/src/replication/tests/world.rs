@@ -43,6 +43,11 @@ pub(super) struct Shared {
     pub(super) unlinked: BTreeSet<(NodeId, NodeId)>,
     /// Whoever may write to the store does so all the time.
     pub(super) is_busy: bool,
+    /// The pause between two such commits, and the longest delay of a request or an answer (ms).
+    pub(super) pause: Duration,
+    pub(super) delay_ms: u64,
+    /// How many requests each node has had from the first one.
+    pub(super) asked: BTreeMap<NodeId, usize>,
     pub(super) allows_restarts: bool,
     pub(super) acknowledged: Rows,
     pub(super) after_proposal: fn(&mut Self),
@@ -86,7 +91,8 @@ struct Links(NodeId, Arc<Mutex<Shared>>);
 
 impl Links {
     async fn delay(&self) {
-        let delay = lock(&self.1).dice.roll() % 10;
+        let limit = lock(&self.1).delay_ms;
+        let delay = lock(&self.1).dice.roll() % (limit + 1);
         sleep(Duration::from_millis(delay)).await;
     }
 }
@@ -111,6 +117,7 @@ impl MainRaft for Links {
                 .then(|| shared.running[&node].clone())
         };
         Box::pin(async move {
+            *lock(&self.1).asked.entry(node).or_default() += usize::from(self.0 == id(OWNER));
             self.delay().await;
             let answer = peer()?.answer(request.concat().into()).await;
             self.delay().await;
@@ -151,6 +158,9 @@ pub(super) fn run(nodes: usize, seed: u64, test: impl AsyncFnOnce(&mut World)) {
         cut_off: BTreeSet::new(),
         unlinked: BTreeSet::new(),
         is_busy: true,
+        pause: TICK / 5,
+        delay_ms: 9,
+        asked: BTreeMap::new(),
         allows_restarts: true,
         after_proposal: |_| (),
         acknowledged: Rows::new(),
@@ -444,7 +454,8 @@ impl World {
 /// Writes to the store whenever this node leads it, as its owner or its adopter.
 async fn keep_writing(shared: Arc<Mutex<Shared>>, replication: Arc<Replication>, disk: Arc<Disk>) {
     loop {
-        sleep(TICK / 5).await;
+        let pause = lock(&shared).pause;
+        sleep(pause).await;
         let led = replication
             .led()
             .into_iter()

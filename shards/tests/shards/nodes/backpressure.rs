@@ -286,7 +286,7 @@ fn a_peer_hears_that_its_broadcasts_are_kept_when_the_backlog_is_written() {
         _ => None,
     };
     let peer = &member.nodes[0];
-    peer.take(|message| ack_of(message).filter(|(upto, _)| *upto == MESSAGES));
+    assert!(member.durable_at_barrier(0, MESSAGES + 1) < MESSAGES);
     let written = || copies(&store.batches().concat());
     wait_until(|| written() > 0);
     while written() < SESSIONS * MESSAGES as usize {
@@ -300,6 +300,6 @@ fn a_peer_hears_that_its_broadcasts_are_kept_when_the_backlog_is_written() {
     );
     store.hold(false);
     store.answer(&member.broker);
-    peer.await_durable(SHARD, MESSAGES);
+    peer.await_durable(SHARD, MESSAGES + 1);
     member.broker.drain(());
 }

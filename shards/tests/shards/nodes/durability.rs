@@ -353,27 +353,24 @@ fn qos_1_of_a_peer_is_durable_with_its_subscribers_acknowledgement_or_its_commit
     };
     storing.store.hold(true);
     arrive(1, "t/1");
-    member.nodes[1].await_durable(SHARD, 0);
+    assert_eq!(member.durable_at_barrier(1, 2), 0);
     let (_, body) = client.packet();
     client.send(&[0x40, 2, body[5], body[6]]);
-    member.nodes[1].await_durable(SHARD, 1);
+    member.nodes[1].take(|message| match message {
+        ToShard::Mark(ack) => (ack.kept >= 1).then_some(()),
+        _ => None,
+    });
 
     // on a busy machine, the first message may have been late and handed to the store
     storing.let_commit();
     storing
         .store
         .hold_from(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
-    arrive(2, "t/2");
+    arrive(3, "t/2");
     storing.batch_with(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
-    // the next message's ack comes behind any that was sent for that commit
-    member.publish_changed(1, 0, 3, "other", true, "", |_| {});
-    let durable = member.nodes[1].take(|message| match message {
-        ToShard::Mark(ack) if ack.upto == 3 => Some(ack.kept),
-        _ => None,
-    });
-    assert_eq!(durable, 1);
+    assert_eq!(member.durable_at_barrier(1, 4), 2);
     storing.let_commit();
-    member.nodes[1].await_durable(SHARD, 3);
+    member.nodes[1].await_durable(SHARD, 4);
     storing.member.broker.drain(client);
 }
 
@@ -384,10 +381,23 @@ fn a_mark_is_committed_with_its_effects_before_the_peer_hears_of_it() {
     storing.arrive(1, CAME);
     let ops = storing.batch_with(|op| matches!(op, Op::Marked { .. }));
     assert_eq!(enqueued(&ops), ["t/10"]);
-    storing.member.nodes[1].await_durable(SHARD, 0);
+    assert_eq!(storing.member.durable_at_barrier(1, 2), 0);
     storing.let_commit();
-    storing.member.nodes[1].await_durable(SHARD, 1);
+    storing.member.nodes[1].await_durable(SHARD, 2);
     storing.member.broker.drain(());
+}
+
+#[test]
+fn a_change_of_routes_is_confirmed_while_an_earlier_message_waits_for_the_store() {
+    let storing = StoringNode::start(false);
+    storing.store.hold(true);
+    storing.member.retain(1, 0, 1, "r", 1);
+    assert_eq!(storing.member.durable_at_barrier(1, 2), 0);
+    let peer = &storing.member.nodes[1];
+    assert!(
+        peer.came.borrow().is_empty(),
+        "the message has had no ack of its own"
+    );
 }
 
 #[test]
