@@ -311,8 +311,8 @@ def bridges(full: bool) -> Iterator[Job]:
 
 @stage
 def docs(full: bool) -> Iterator[Job]:
-    """the commands of the README, of "Go to production" and of the runbooks; the manual's links and facts"""
-    needs = [tools.CURL, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    """the commands of the README, of the group Start and of the runbooks; the manual's links and facts"""
+    needs = [tools.CURL, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
     yield pytest("docs", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
@@ -327,12 +327,14 @@ def deploy(full: bool) -> Iterator[Job]:
 @stage
 def package(_full: bool) -> Iterator[Job]:
     """the .deb in a clean root, the tarball, cargo package and cargo install; makes a dist build"""
+    servers = [tools.POSTGRESQL, tools.MOSQUITTO, *NAMESPACES]
     for name, tests, needs in (
-        ("package", "not cargo_install", [tools.PACKAGES, tools.DEBOOTSTRAP]),
+        ("package", "not cargo_install", [tools.PACKAGES, tools.DEBOOTSTRAP, tools.PREVIOUS, *servers]),
         ("package-cargo-install", "cargo_install", []),
     ):
         job = pytest("package", Variant(), load=Load.EXCLUSIVE, arguments=["-k", tests], workers=0)
-        yield dataclasses.replace(job, name=name, needs=[tools.PYTHON, tools.MOSQUITTO_CLIENTS, *needs])
+        env = {**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY}
+        yield dataclasses.replace(job, name=name, needs=[tools.PYTHON, tools.MOSQUITTO_CLIENTS, *needs], env=env)
 
 
 @stage

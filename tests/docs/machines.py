@@ -35,10 +35,12 @@ SYSTEMCTL = """#!/bin/sh
 set -e
 pid=$(cat /var/lib/service.pid 2>/dev/null) || true
 runs() {{ [ -n "$pid" ] && grep -qs '^State:.[^Z]' "/proc/$pid/status"; }}
+[ "$*" != 'disable --now mosquitto' ] || exit 0
 case $1 in
   reload) exec kill -HUP "$pid" ;;
   stop | restart | disable) ! runs || kill "$pid"; while runs; do sleep 0.05; done ;;
   start) ;;
+  daemon-reload) exit ;;
   *) exit 1 ;;
 esac
 [ "$1" = start ] || [ "$1" = restart ] || exit 0
@@ -63,9 +65,10 @@ class Network(Namespaces):
 class Machines(contextlib.ExitStack):
     """Server N is 10.0.0.N, and has the host name c0N."""
 
-    def __init__(self, directory, servers):
+    def __init__(self, directory, servers, program=None):
         super().__init__()
         self.directory, self.home, self._servers = directory, directory / "home", servers
+        self._program = os.path.abspath(program or binary())
         self.network = None
 
     def build(self):
@@ -80,7 +83,7 @@ class Machines(contextlib.ExitStack):
             (programs / name).chmod(0o755)
         (programs / "corqtt").touch()
         (own := self.home / "bin").mkdir()
-        (own / "corqtt").symlink_to(os.path.abspath(binary()))
+        (own / "corqtt").symlink_to(self._program)
         self._env = {"PATH": f"{own}:{programs}:{PATH}", "HOME": str(self.home)}
         for number in range(1, self._servers + 1):
             self._boot(number)
@@ -90,8 +93,9 @@ class Machines(contextlib.ExitStack):
         for folder in ("etc", "lib"):
             (root / folder).mkdir(parents=True)
         (root / "etc/passwd").write_text(f"root:x:0:0::/:/bin/sh\ncorqtt:x:{UID}:{UID}::/var/lib/corqtt:/bin/false\n")
+        (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
         (root / "etc/group").write_text(f"root:x:0:\ncorqtt:x:{UID}:\n")
-        script = f"""mount --bind {self.directory}/bin {PROGRAMS}; mount --bind {os.path.abspath(binary())} {PROGRAMS}/corqtt
+        script = f"""mount --bind {self.directory}/bin {PROGRAMS}; mount --bind {self._program} {PROGRAMS}/corqtt
             mount --bind {root}/lib /var/lib; mount --bind {root}/etc /etc; hostname c0{number}; echo up; exec cat"""
         command = [*self.network.prefix(number - 1), "unshare", "--mount", "--uts", "sh", "-ec", script]
         holder = self.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
@@ -110,6 +114,10 @@ class Machines(contextlib.ExitStack):
         shutil.copy(ROOT / "configs/corqtt.yml", root / "etc/corqtt")
         os.chown(root / "lib/corqtt", UID, UID)
         self.run_on(number, "systemctl start corqtt")
+
+    def replace_binary(self, number, program):
+        """As `dpkg -i` of another release does."""
+        self.run_on(number, f"mount --bind {os.path.abspath(program)} {PROGRAMS}/corqtt; systemctl restart corqtt")
 
     def root(self, number):
         return self.directory / str(number)

@@ -6,17 +6,20 @@ import http.client
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import tarfile
 from pathlib import Path
 
 import pytest
 
+from docs.pages import Page
 from harness import DEADLINE, Deadline
-from harness.broker import ROOT, TARGET
+from harness.broker import ROOT
 from harness.cluster import free_ports
+from package.built import PACKAGES, output, package
 
-PACKAGES = Path(os.environ.get("CORQTT_TEST_PACKAGES") or TARGET / "packages")
+INSTALL = Page(ROOT / "docs/install.md").code_by_heading()
 BINARY_BYTES_MAX = 30_000_000
 # A root gets the release of this machine, whose C library the binary was linked against.
 OS_RELEASE = Path("/etc/os-release")
@@ -24,17 +27,8 @@ OS_RELEASE = Path("/etc/os-release")
 pytestmark = pytest.mark.timeout(3600)
 
 
-def output(*words, **settings):
-    return subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True, **settings).stdout
-
-
 def commit():
     return output("git", "rev-parse", "HEAD", cwd=ROOT)[:12]
-
-
-def package(suffix):
-    (name,) = (name for name in (PACKAGES / "SHA256SUMS").read_text().split() if name.endswith(suffix))
-    return PACKAGES / name
 
 
 class Running:
@@ -105,8 +99,17 @@ def test_the_symbols_are_a_file_of_their_own(unpacked):
     assert re.search(r"Build ID: \w+", binary)[0] in symbols
 
 
-def test_the_tarball_serves_a_publish(unpacked, tmp_path):
-    assert_serves(unpacked / "corqtt", tmp_path)
+def test_the_packages_are_built_as_the_manual_says():
+    """This stage runs these two commands before its tests."""
+    assert INSTALL["Build the packages"] == ["cargo install --locked cargo-deb\nscripts/package.sh\n"]
+
+
+def test_the_tarball_serves_a_publish(tmp_path):
+    (tmp_path / "target/packages").mkdir(parents=True)
+    shutil.copy(package(".tar.gz"), tmp_path / "target/packages")
+    unpack, start = INSTALL["Tarball"][0].splitlines()
+    output("sh", "-c", unpack, cwd=tmp_path)
+    assert_serves(*tmp_path.glob(start), tmp_path)
 
 
 def test_the_notices_and_the_man_page_are_complete(unpacked):
@@ -123,8 +126,10 @@ def test_the_notices_and_the_man_page_are_complete(unpacked):
 def test_the_deb_installs_serves_and_upgrades_in_a_clean_root(tmp_path):
     root = tmp_path / "root"
     output("debootstrap", "--variant=minbase", re.search(r"^VERSION_CODENAME=(\w+)", OS_RELEASE.read_text(), re.MULTILINE)[1], root)
-    (root / "corqtt.deb").write_bytes(package(".deb").read_bytes())
-    output("chroot", root, "dpkg", "-i", "/corqtt.deb")
+    (root / "target/packages").mkdir(parents=True)
+    shutil.copy(package(".deb"), root / "target/packages")
+    install = ("chroot", root, "sh", "-c", INSTALL["Debian package"][0].removeprefix("sudo "))
+    output(*install)
     assert (root / "usr/share/man/man1/corqtt.1.gz").exists()
     assert (root / "usr/share/doc/corqtt/THIRD-PARTY-NOTICES").exists()
     assert (root / "etc/systemd/system/multi-user.target.wants/corqtt.service").is_symlink()
@@ -141,7 +146,7 @@ def test_the_deb_installs_serves_and_upgrades_in_a_clean_root(tmp_path):
         assert Path(f"/proc/{broker.process.pid}").stat().st_uid != 0
         broker.publish()
         output("chroot", root, "env", f"MAINPID={broker.process.pid}", *shlex.split(unit["ExecReload"]))
-        output("chroot", root, "dpkg", "-i", "/corqtt.deb")
+        output(*install)
     assert settings.read_text() == edited
     with running(*service, cwd=tmp_path) as broker:
         assert broker.retained() == "hello"
@@ -165,8 +170,8 @@ def test_cargo_packages_the_workspace(tmp_path):
 
 def test_cargo_install_from_git_serves_a_publish(tmp_path):
     """Compiles the last commit and all dependencies."""
-    source = ["--git", ROOT.as_uri(), "--rev", commit()]
-    output("cargo", "install", "--debug", "--locked", *source, "--root", tmp_path, "corqtt", cwd=tmp_path)
+    command = INSTALL["Cargo"][0].replace("URL", ROOT.as_uri()).split()
+    output(*command, "--debug", "--rev", commit(), "--root", tmp_path, cwd=tmp_path)
     assert [file.name for file in (tmp_path / "bin").iterdir()] == ["corqtt"]
     assert output(tmp_path / "bin/corqtt", "--version").endswith(f" ({commit()})\n")
     assert_serves(tmp_path / "bin/corqtt", tmp_path)

@@ -17,7 +17,7 @@ def test_from_a_sensor_to_a_query(start, postgres, tmp_path):
     postgres.sql("CREATE DATABASE plant")
     postgres.sql(create, database="plant")
     (tmp_path / "db.pass").write_text("change-me\n")
-    conf = conf.replace("@db/", f"@{LOOPBACK}:{postgres.port}/").replace("db.pass", str(tmp_path / "db.pass"))
+    conf = conf.replace("@db/", f"@{LOOPBACK}:{postgres.port}/").replace("/etc/corqtt", str(tmp_path))
     site = start(*yaml.safe_load(conf)["sinks"])
     ctl = f"{binary()} ctl {url(site.broker)} --token-file {operator().token_file}"
     commands = commands.replace("corqtt ctl", ctl).replace("_pub", f"_pub -p {site.broker.port}")
