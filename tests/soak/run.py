@@ -16,7 +16,7 @@ from cluster.tally import Tally
 from soak import rest, schedule
 from soak.faults import FAULTS
 from soak.features import all_features
-from soak.testbed import LOGIN, RECOVERY_SECONDS, Testbed
+from soak.testbed import LOGIN, RECOVERY_SECONDS, RESTART_SECONDS, Testbed
 
 # A run that has fewer than these for each minute has shown little.
 FAULTS_MIN, ACKNOWLEDGED_MIN = 2, 1000
@@ -157,7 +157,12 @@ class Soak:
 
     def _watch(self):
         for node in self.testbed.ended():
-            raise AssertionError(f"{node.name} has exited with {node.process.returncode}:\n{node.log_tail()}")
+            if not node.could_not_start_without_room():
+                raise AssertionError(f"{node.name} has exited with {node.process.returncode}:\n{node.log_tail()}")
+            if time.monotonic() > node.started + RESTART_SECONDS:
+                self.summaries.append(f"{node.name} could not start on its full disk, and was started again")
+                node.kill()
+                node.start()
         places = self.testbed.places
         for client in self.crowd.clients:
             if client.socket is None and client.place not in (*places, self.testbed.services_place):

@@ -3,6 +3,7 @@
 
 import collections
 import contextlib
+import errno
 import http.client
 import os
 import random
@@ -32,6 +33,8 @@ RECOVERY_SECONDS = 120
 ROUND_SECONDS = 20
 # after which a store without a majority refuses messages
 OUTAGE_MS = 10_000
+# RestartSec of configs/corqtt.service
+RESTART_SECONDS = 5
 LOGIN = {"username": "fleet", "password": b"secret"}
 USERS = {"password-hash": 0, "users": {"fleet": {"password": "secret", "acl": {"#": 3, "$SYS/#": 1}}}}
 
@@ -54,6 +57,8 @@ class Node(Broker):
         self.is_member = False
         # a fault has not ended the process, so its end is a finding
         self.should_run = False
+        self.started = 0.0
+        self._log_start = 0
         self.log = testbed.directory / f"{self.name}.log"
         self.home = testbed.directory / self.name
         self.disk = self.home / "disk"
@@ -80,9 +85,19 @@ class Node(Broker):
         env |= {"FAKETIME_TIMESTAMP_FILE": str(self.home / "clock"), "FAKETIME_CACHE_DURATION": "1"}
         env |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
         with self.inside(), self.log.open("ab") as log:
+            self.started, self._log_start = time.monotonic(), log.tell()
             command = [self.program, "--conf=corqtt.yml"]
             self.process = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.is_member = self.should_run = True
+
+    def could_not_start_without_room(self):
+        """Whether the process has ended as a start on a full disk does: before it served, with 1, and naming the cause."""
+        with self.log.open(errors="replace") as log:
+            log.seek(self._log_start)
+            text = log.read()
+        was_filled = any(self.started <= ended for _, ended in self.testbed.full_spans)
+        names_cause = text.rstrip().endswith(f"(os error {errno.ENOSPC})")
+        return was_filled and self.process.returncode == 1 and names_cause and "server started" not in text
 
     def kill(self):
         self.should_run = False
