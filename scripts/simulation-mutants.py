@@ -31,7 +31,7 @@ MUTANTS = {
     ),
     "mark-lost": (
         "quic/src/link.rs",
-        "next: Mutex::new(Some(NextAck { ack, is_awaited })),",
+        "next: Mutex::new(Some(NextAck {\n                ack,\n                is_awaited,\n                from,\n            })),",
         "next: Mutex::new(None),",
     ),
     "wills-unordered": (

@@ -8,6 +8,7 @@ meanwhile. Both sides retain messages. When the fault is over the tables of all 
 
 import argparse
 import contextlib
+import os
 import signal
 import sys
 import time
@@ -88,6 +89,8 @@ def killed(cluster, place):
 def stopped(cluster, place, seconds):
     process = cluster.nodes[place].process
     process.send_signal(signal.SIGSTOP)
+    # its other threads run on until one of them has taken the signal
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     began = time.monotonic()
     yield
     time.sleep(max(0, began + seconds - time.monotonic()))

@@ -4,10 +4,13 @@
 import itertools
 import os
 import re
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
-from soak.faults import FAULTS, Trait
+from soak.faults import FAULTS, Trait, fill_disk
 from soak.run import Plan, Soak
 from soak.schedule import rounds
 
@@ -35,6 +38,31 @@ def test_a_lost_disk_fails_a_soak_without_copies(tmp_path):
     findings = findings_of(Plan(seed=1, seconds=30, replicas=1, faults=("lose-disk",), patience=15), tmp_path)
     assert re.search(r"the session of \S+ is gone|lost at ", "\n".join(findings))
     assert "lose-disk begins" in (tmp_path / "schedule.txt").read_text()
+
+
+@needs_root
+@pytest.mark.full
+def test_a_start_on_a_disk_without_room_loses_nothing(tmp_path, monkeypatch):
+    soak = Soak(Plan(seed=1, seconds=15), tmp_path)
+
+    def play(testbed, counts):
+        testbed.until(lambda: any(each.acknowledged for each in soak.sources if each.name.startswith("acme")), "a tenant sends")
+        node = testbed.members[0]
+        with ThreadPoolExecutor(1) as pool:
+            # the shortest period also takes what the broker frees
+            filling = pool.submit(fill_disk, testbed, node, 15, SimpleNamespace(choice=min))
+            testbed.until(lambda: "the store has no room" in node.log.read_text(errors="replace"), "the store is full")
+            node.kill()
+            testbed.until(lambda: not shutil.disk_usage(node.disk).free, "the reserve is taken")
+            node.start()
+        filling.result()
+        counts.update(["full-disk", "kill"])
+        testbed.await_ready()
+
+    monkeypatch.setattr("soak.schedule.play", play)
+    report = soak.run()
+    assert soak.findings == [], report
+    assert "could not start on its full disk" in report
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
