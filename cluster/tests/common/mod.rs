@@ -4,10 +4,10 @@
 
 mod scaffold;
 
-use std::collections::BTreeSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use corqtt_cluster::{Bootstrap, CoreSettings, Credentials, Tags, Timeouts};
 
@@ -16,14 +16,20 @@ pub(crate) use scaffold::{Directory, run};
 /// The cluster secret of all nodes in a test.
 pub(crate) const SECRET: &str = "a secret that all of them know";
 
+/// Below the ports of the Python suites, and below those that the kernel gives to outgoing connections.
+const PORTS: Range<u16> = 10_000..15_000;
+
 /// An address whose port was just free for TCP and UDP, and that this process has not given out before.
 pub(crate) fn free_address() -> SocketAddr {
-    static GIVEN: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+    // processes that run side by side begin far apart
+    let first = std::process::id() as usize * 997;
     loop {
-        let listener = std::net::TcpListener::bind(any).expect("a port");
-        let address = listener.local_addr().expect("it has one");
-        if UdpSocket::bind(address).is_ok() && GIVEN.lock().expect("no panic").insert(address) {
+        let tried = TRIED.fetch_add(1, Ordering::Relaxed);
+        assert!(tried < PORTS.len(), "no port of {PORTS:?} is free");
+        let offset = u16::try_from((first + tried) % PORTS.len()).expect("it is in the range");
+        let address = SocketAddr::from(([127, 0, 0, 1], PORTS.start + offset));
+        if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
             return address;
         }
     }
