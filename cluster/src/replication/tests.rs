@@ -168,10 +168,12 @@ fn a_commit_waits_for_its_own_entry_and_fails_if_another_leader_has_replaced_tha
                 .await;
             world.shared().cut_off.clear();
             world.shared().unlinked.clear();
-            world.pass(20).await;
-            let verdict =
-                tokio::time::timeout(std::time::Duration::ZERO, writer.committed(entry)).await;
-            assert_eq!(verdict.expect("it is decided").is_err(), is_deposed);
+            // a follower may learn of a commit only with the next heartbeat
+            let verdict = tokio::select! {
+                verdict = writer.committed(entry) => verdict,
+                () = world.pass(50) => panic!("it is not decided within a writer's patience"),
+            };
+            assert_eq!(verdict.is_err(), is_deposed);
         }
     });
 }
