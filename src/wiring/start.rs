@@ -180,6 +180,7 @@ impl Broker {
             drain_at_signals();
         }
         let admission = node.admission();
+        events.dead_letters().connect(admission.clone());
         let shards =
             node.start_shards(receivers, probed, restored, to_cluster.as_ref(), &admission)?;
         drain_at_signals();

@@ -72,6 +72,18 @@ def test_a_sink_has_one_tenant_or_all(start, table, tenant, expected):
     await_rows(table, *rows, ("plant/z", "9", "sensor", expected[0]))
 
 
+def test_deleting_a_tenant_deletes_its_dead_letters(start, new_table):
+    table = new_table("payload int")
+    site = start(table.sink({"payload": "payload"}) | {"tenant": "*"}, listeners=listeners())
+    for name in TENANTS[1:]:
+        site.api.put(f"/api/v1/tenants/{name}", {})
+        site.publish("plant/a", "no number", to=door(site.broker, name))
+    site.publish("plant/a", "1")
+    until(lambda: len(site.letters()), (2).__eq__, "each tenant has a dead letter")
+    site.api.delete("/api/v1/tenants/acme")
+    assert [letter["topic"] for letter in site.letters()] == ["$tenants/bolt/plant/a"]
+
+
 def test_ctl_lists_sinks_and_tries_a_message(start, new_table, measurement, tmp_path):
     table = new_table("sensor text, celsius real")
     site = start(table.sink({"sensor": "topic.2", "celsius": "payload.value"}), measurement.sink(name="points"))

@@ -7,7 +7,6 @@ from collections import Counter
 import pytest
 import yaml
 
-from api.routes import eventually
 from bridges.brokers import bridge, report, rule
 from cluster.sessions import leave
 from harness import V5
@@ -102,45 +101,3 @@ def test_a_webhook_gets_the_events_of_its_tenant(spawn, clients, tmp_path):
         assert found == Counter((tenant, "c", topic) for tenant in expected for topic in (None, "t"))
     assert [each["name"] for each in api.get("/api/v1/webhooks", tenant="acme")] == ["hook1"]
     api.request("DELETE", "/api/v1/dead-letters/messages", source="webhook/hook0", tenant="acme").expect(404)
-
-
-def test_a_back_end_gets_nothing_of_a_deleted_tenant_whose_name_is_used_again(spawn, clients, tmp_path):
-    operator, users = Operator(tmp_path), tmp_path / "users.yml"
-    users.write_text(yaml.safe_dump({"password-hash": 0, "users": USERS}))
-    settings = {"auth": {"way": 1, "datasource": "file", "conf-path": str(users)}, **operator.settings}
-    node = spawn(listeners=listeners(), conf=yaml.safe_dump(settings))
-    api, login = bearer(node, operator.token), {"username": "back-end", "password": b"x", **persistent(V5)}
-
-    def publish(tenant, payload):
-        api.put(f"/api/v1/tenants/{tenant}")
-        clients.connect(node, tenant, "c", username="inside", password=b"x").publish("t", payload, qos=1)
-
-    back_end = clients.connect(node, None, "back-end", **login)
-    back_end.subscribe("$tenants/+/t", 1)
-    leave(back_end)
-    publish("acme", b"former")
-    publish("bolt", b"other")
-    api.delete("/api/v1/tenants/acme")
-    publish("acme", b"later")
-    assert received(clients.connect(node, None, "back-end", **login)) == [
-        ("$tenants/bolt/t", b"other"),
-        ("$tenants/acme/t", b"later"),
-    ]
-
-
-def test_deleting_a_tenant_deletes_the_dead_letters_of_its_bridge(spawn, clients, tmp_path):
-    operator, remote = Operator(tmp_path), spawn()
-    small = {"max-packet-size": 100}
-    blocks = [bridge(remote.port, rule("t"), tenant=name) | small | {"name": name, "client-id": name} for name in TENANTS[1:]]
-    node = spawn(listeners=listeners(), conf=yaml.safe_dump({"mqtt": {"bridges": blocks}, **operator.settings}))
-    api = bearer(node, operator.token)
-
-    def sources():
-        return [each["source"] for each in api.get("/api/v1/dead-letters")]
-
-    for name in TENANTS[1:]:
-        api.put(f"/api/v1/tenants/{name}")
-        clients.connect(node, name, "c").publish("t", bytes(200), qos=1)
-    eventually(sources, ["bridge/acme", "bridge/bolt"].__eq__, "each bridge has a dead letter")
-    api.delete("/api/v1/tenants/acme")
-    assert sources() == ["bridge/bolt"]

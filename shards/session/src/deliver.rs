@@ -4,6 +4,7 @@
 mod inflight;
 mod paging;
 mod queue;
+mod scan;
 
 use std::sync::Arc;
 

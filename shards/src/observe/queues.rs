@@ -97,7 +97,7 @@ impl Shard {
         );
     }
 
-    fn may_purge(&self, session: SessionSlot) -> bool {
+    pub(crate) fn may_purge(&self, session: SessionSlot) -> bool {
         self.fence.is_current() && !self.hand_overs.is_moving(session)
     }
 
@@ -122,6 +122,7 @@ impl Shard {
             session,
             generation: slot.generation,
             from,
+            gaps: slot.session.gaps(),
             purpose,
         };
         self.persistence.read(
@@ -153,6 +154,7 @@ impl Shard {
     pub(crate) fn handle_operator_page(&mut self, read: OperatorRead, page: Page) {
         let session = read.session;
         let slot = self.sessions.find_mut(session, read.generation);
+        let slot = slot.filter(|slot| slot.session.gaps() == read.gaps);
         let Some(range) = slot.and_then(|slot| slot.session.stored_range()) else {
             return self.repeat_operator_read(read);
         };

@@ -54,6 +54,8 @@ pub(crate) struct OperatorRead {
     pub(crate) generation: u32,
     /// The page's first sequence number.
     pub(crate) from: u64,
+    /// The session's [gaps](corqtt_session::Session::gaps) when the read began.
+    pub(crate) gaps: u32,
     pub(crate) purpose: Purpose,
 }
 

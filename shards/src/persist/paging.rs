@@ -15,6 +15,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 const FEW_IN_FLIGHT: usize = 3;
 /// The memory of a returning client's first page, if there is enough.
 const FIRST_PAGE_BYTES: usize = 64 << 10;
+const SCAN_PAGE_BYTES: usize = 512 << 10;
 /// Units of work for beginning a read, or for handling its answer without the messages.
 const READ_WORK: i64 = 8;
 
@@ -182,7 +183,9 @@ impl Shard {
             return state.postpone_page();
         }
         // a page that is read only to drop its oldest messages starts as small as possible
-        let least = if state.is_connected() {
+        let least = if wanted.is_for_scan {
+            SCAN_PAGE_BYTES / 2
+        } else if state.is_connected() {
             FIRST_PAGE_BYTES / 2
         } else {
             0
@@ -212,8 +215,12 @@ impl Shard {
         if self.hand_overs.is_moving(session) {
             return self.sessions[session].session.cancel_page();
         }
+        if wanted.is_for_scan {
+            return self.scan_page(session, wanted, page);
+        }
         let messages = self.held_messages(page.messages);
         let state = &mut self.sessions[session].session;
+        let is_scanning = state.is_scanning();
         for seq in page.damaged {
             state.drop_damaged(seq);
         }
@@ -229,8 +236,16 @@ impl Shard {
                 self.metrics.session_drops_mut(),
                 self.now,
             );
+            if is_scanning {
+                // the scan goes on behind this page
+                self.scan_head(session, 0, usize::MAX);
+            }
             self.count_session_drops(session, "");
         }
+        self.continue_after_page(session);
+    }
+
+    pub(crate) fn continue_after_page(&mut self, session: SessionSlot) {
         self.record_changes(session);
         let connection = self.sessions[session].connection;
         if connection == ConnectionSlot::NONE {

@@ -36,6 +36,9 @@ impl Shard {
                 Job::Bans(from) => self.disconnect_banned(from),
                 Job::TenantSessions(from) => self.clean_up_sessions(from),
                 Job::TenantRetained(from) => self.clean_up_retained(from),
+                Job::TenantQueue(session, generation, from) => {
+                    self.clean_up_queue(session, generation, from)
+                }
                 Job::Repair(repair) => self.continue_repair(repair),
             }
             if self.budget.left() <= end || boottime_ns() >= ends_ns {

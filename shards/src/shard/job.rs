@@ -51,6 +51,8 @@ pub(crate) enum Job {
     TenantSessions(usize),
     /// Removes the retained messages of deleted tenants, from this topic on.
     TenantRetained(Box<str>),
+    /// Drops the messages of deleted tenants from the queue of a session with this generation, from this index on.
+    TenantQueue(SessionSlot, u32, usize),
     /// Sends a peer the retained messages that it may lack.
     Repair(Repair),
 }

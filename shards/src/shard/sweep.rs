@@ -67,6 +67,7 @@ impl Shard {
             self.sessions[session].session.end_postponement();
             self.ask_for_page(session);
             self.meter(session);
+            self.watch_back_end(session);
             left -= dropped;
             if left == 0 {
                 break;

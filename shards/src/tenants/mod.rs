@@ -6,6 +6,7 @@
 //! * A [`Tenant`] counts what its clients use on this node, in atomics that all shards share.
 //! * In a cluster, each node holds a share of a quota, and asks its peers for more in a *round* ([`Round`]).
 
+mod back_ends;
 pub(crate) mod clean_up;
 mod enter;
 pub(crate) mod member;

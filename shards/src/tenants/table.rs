@@ -54,6 +54,8 @@ pub struct Tenants {
     changes: AtomicU64,
     /// Counts the records that have suspended or deleted a tenant.
     closings: AtomicU64,
+    /// Grows whenever [`Self::is_deleted`] may have become true for a namespace.
+    deletions: AtomicU64,
     live: AtomicU64,
     is_in_cluster: bool,
     peers: OnceLock<Box<dyn Peers>>,
@@ -122,6 +124,7 @@ impl Tenants {
         let mut by_name = self.write();
         let named = by_name.entry(record.name.clone()).or_default();
         let was_live = named.is_live();
+        let before = named.current().map(TenantRecord::namespace);
         named.records.retain(|other| *other != record);
         let is_former = |tenant: &Arc<Tenant>| **tenant.namespace() < *record.namespace();
         let closes = is_listed
@@ -136,6 +139,11 @@ impl Tenants {
                 self.prepare_queue_share(tenant);
             }
         }
+        // a node that has missed a deletion sees only a new generation, whose record may come before or after the old one goes
+        let is_replaced =
+            before.is_some() && before != named.current().map(TenantRecord::namespace);
+        let deletes = is_replaced || is_listed && record.state == TenantState::Deleted;
+        self.deletions.fetch_add(deletes.into(), SeqCst);
         let is_over = |tenant: &Arc<Tenant>| {
             tenant.is(TenantState::Deleted)
                 && Arc::strong_count(tenant) == 1
@@ -162,6 +170,10 @@ impl Tenants {
         self.closings.load(SeqCst)
     }
 
+    pub(super) fn deletions(&self) -> u64 {
+        self.deletions.load(SeqCst)
+    }
+
     /// The record that counts for a name, which may be that of its deletion.
     #[must_use]
     pub fn record(&self, name: &str) -> Option<TenantRecord> {
@@ -169,7 +181,8 @@ impl Tenants {
     }
 
     /// Whether this generation was deleted, whether or not its name has been used again.
-    pub(super) fn is_deleted(&self, namespace: &str) -> bool {
+    #[must_use]
+    pub fn is_deleted(&self, namespace: &str) -> bool {
         let by_name = self.read();
         let record = by_name
             .get(namespace::tenant(namespace))

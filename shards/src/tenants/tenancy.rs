@@ -8,6 +8,7 @@ use foldhash::HashMap;
 
 use super::table::Tenants;
 use super::tenant::Tenant;
+use crate::slot::SessionSlot;
 
 /// The least time between two of a shard's warnings about quotas (ms).
 const WARNING_MS: u64 = 10_000;
@@ -24,6 +25,8 @@ pub(crate) struct Tenancy {
     /// The closings of the node's table that the last clean-up knew; `None`: another one is due anyway.
     cleaned: Option<u64>,
     is_cleaning: bool,
+    /// For the sessions whose queues were looked at: their generation, and the deletions of the node's table at that time.
+    scanned: HashMap<SessionSlot, (u32, u64)>,
     /// For the qualified topic of a PUBLISH.
     buffer: String,
     warned_ms: Option<u64>,
@@ -84,6 +87,20 @@ impl Tenancy {
 
     pub(super) const fn end_clean_up(&mut self) {
         self.is_cleaning = false;
+    }
+
+    /// Whether a session's queue has not been scanned since the last deletion. If so, the caller begins that.
+    pub(super) fn is_scan_due(
+        &mut self,
+        session: SessionSlot,
+        generation: u32,
+        deletions: u64,
+    ) -> bool {
+        self.scanned.insert(session, (generation, deletions)) != Some((generation, deletions))
+    }
+
+    pub(super) fn ask_for_scan(&mut self, session: SessionSlot) {
+        self.scanned.remove(&session);
     }
 
     /// An empty string, to be given back.

@@ -405,9 +405,10 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),
         settings: parts.settings.subscribe(),
         maxima: parts.maxima,
-        dead_letters: Some(parts.dead_letters),
+        dead_letters: Some(parts.dead_letters.clone()),
         losses: http::losses::Losses::default(),
     });
+    tokio::spawn(parts.dead_letters.watch_tenants());
     tokio::spawn(problems::watch_losses(sources.clone()));
     tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use corqtt_codec::{Message, ReasonCode};
+use corqtt_codec::namespace::ALL_TENANTS;
+use corqtt_codec::{Message, ReasonCode, TopicName};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
 use corqtt_port::kernel::wall_ms;
+use corqtt_settings::bridges::MqttBridgeSettings;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -31,15 +33,15 @@ pub(super) struct Resend {
 /// Stores one batch at a time.
 pub(super) struct Writer {
     store: Arc<DeadLetters>,
-    source: String,
+    bridge: Arc<MqttBridgeSettings>,
     batch: Option<BoxFuture<'static, ()>>,
 }
 
 impl Writer {
-    pub(super) fn new(store: Arc<DeadLetters>, bridge: &str) -> Self {
+    pub(super) const fn new(store: Arc<DeadLetters>, bridge: Arc<MqttBridgeSettings>) -> Self {
         Self {
             store,
-            source: format!("bridge/{bridge}"),
+            bridge,
             batch: None,
         }
     }
@@ -54,15 +56,14 @@ impl Writer {
             .into_iter()
             .map(|letter| (letter, true))
             .chain(inbound.into_iter().map(|letter| (letter, false)));
-        let letters = letters.map(
-            |(
-                Letter {
-                    why,
-                    reason,
-                    message,
-                },
-                is_outbound,
-            )| DeadLetter {
+        let letters = letters.map(|(letter, is_outbound)| {
+            let Letter {
+                why,
+                reason,
+                message,
+            } = letter;
+            let tenant = self.tenant_of(&message.topic, is_outbound);
+            let letter = DeadLetter {
                 at_ms,
                 reason: match reason {
                     Some(reason) => format!("{}: {}", why.name(), describe(reason, None)),
@@ -76,14 +77,33 @@ impl Writer {
                     properties: message.properties.into(),
                 },
                 payload: message.payload.into(),
-            },
-        );
-        self.batch = Some(
-            self.store
-                .clone()
-                .put(self.source.clone(), letters.collect())
-                .boxed(),
-        );
+            };
+            (letter, tenant)
+        });
+        let source = format!("bridge/{}", self.bridge.name);
+        self.batch = Some(self.store.clone().put(source, letters.collect()).boxed());
+    }
+
+    /// The tenant of a forwarded topic. `None` also if the rules give that topic to messages from several.
+    fn tenant_of(&self, topic: &str, is_outbound: bool) -> Option<String> {
+        let name = |local: &str| {
+            let below = local
+                .strip_prefix(ALL_TENANTS)
+                .filter(|_| self.bridge.sees_tenants)?;
+            Some(below.split_once('/')?.0.to_owned())
+        };
+        if !is_outbound {
+            return name(topic);
+        }
+        let sources = self
+            .bridge
+            .outbound
+            .iter()
+            .filter_map(|rule| rule.unmap(TopicName::trusted(topic)));
+        let mut names = sources.map(|local| name(&local));
+        names
+            .next()
+            .filter(|first| names.all(|other| other == *first))?
     }
 
     /// Ready when a batch has been stored.

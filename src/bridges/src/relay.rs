@@ -131,7 +131,7 @@ impl<'a> Relay<'a> {
             subscriptions: Subscriptions::new(&settings, session.subscriptions),
             retries: Retries::default(),
             resync: Resync::new(&settings),
-            letters: letters::Writer::new(host.dead_letters.clone(), &settings.name),
+            letters: letters::Writer::new(host.dead_letters.clone(), settings.clone()),
             left_open,
             settings,
             status,

@@ -2,18 +2,21 @@
 //! A node's dead letters: messages and events that a remote has refused, while it took others.
 //!
 //! `dead-letters.redb` has one [list](crate::lists) for each *source*, such as `bridge/hub` or `webhook/backend`. A value is a
-//! [`DeadLetter`] in postcard, so the order and types of its fields belong to format 1.
+//! [`DeadLetter`] in postcard, so the order and types of its fields belong to format 1. A tenant's letter is followed
+//! by that tenant's namespace, which earlier readers of the format ignore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_platform::blocking::blocking;
 use corqtt_settings::{ExtendedSettings, StorageWay};
+use corqtt_shards::Admission;
+use corqtt_shards::tenants::{TenantState, Tenants};
 use serde::{Deserialize, Serialize};
 
 use crate::buffer::Throttle;
@@ -24,6 +27,7 @@ use crate::lists::{ALL, Lists};
 const DISK_RETRY: Duration = Duration::from_secs(2);
 /// A full store frees this part of its size beyond what is needed, so that few letters cost a second commit.
 const FREED_PART: u64 = 64;
+const WATCH_PERIOD: Duration = Duration::from_secs(5);
 const PAGE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +83,9 @@ pub struct DeadLetters {
     awaits_disk: bool,
     dropped: AtomicU64,
     trouble: Mutex<Trouble>,
+    admission: OnceLock<Arc<Admission>>,
+    /// The tenants that may have letters; `None` until the file has been searched. Locked across disk I/O.
+    owners: Mutex<Option<BTreeSet<String>>>,
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +107,14 @@ impl DeadLetters {
             awaits_disk: matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
             dropped: 0.into(),
             trouble: Mutex::default(),
+            admission: OnceLock::new(),
+            owners: Mutex::default(),
         }))
+    }
+
+    /// Gives access to the node's tenants. Only the first call counts.
+    pub fn connect(&self, admission: Arc<Admission>) {
+        let _ = self.admission.set(admission);
     }
 
     /// By source.
@@ -118,15 +132,29 @@ impl DeadLetters {
         self.trouble().error.clone()
     }
 
-    /// Returns when the letters are durable, or are counted as dropped.
-    pub async fn put(self: Arc<Self>, source: String, letters: Vec<DeadLetter>) {
-        let values: Arc<[_]> = letters
-            .into_iter()
-            .map(|letter| (source.clone(), letter.encode()))
-            .collect();
+    /// Returns when the letters are durable, or are counted as dropped. Each comes with the name or the namespace of its
+    /// tenant, if it has one.
+    pub async fn put(self: Arc<Self>, source: String, letters: Vec<(DeadLetter, Option<String>)>) {
+        let mut owners = BTreeSet::new();
+        let encode = |(letter, tenant): (DeadLetter, Option<String>)| {
+            let mut value = letter.encode();
+            if let Some(tenant) = tenant {
+                let record = self.tenants().and_then(|all| all.record(&tenant));
+                let owner = record.map_or(tenant, |record| record.namespace());
+                value.extend_from_slice(owner.as_bytes());
+                owners.insert(owner);
+            }
+            (source.clone(), value)
+        };
+        let values: Arc<[_]> = letters.into_iter().map(encode).collect();
         loop {
-            let (this, own) = (self.clone(), values.clone());
-            let error = blocking(move || this.write(&own)).await.err();
+            let (this, own, mut owners) = (self.clone(), values.clone(), owners.clone());
+            let write = move || {
+                let mut known = this.owners();
+                known.iter_mut().for_each(|known| known.append(&mut owners));
+                this.write(&own)
+            };
+            let error = blocking(write).await.err();
             if self.note(error) {
                 return;
             } else if !self.awaits_disk {
@@ -167,6 +195,64 @@ impl DeadLetters {
         ids: RangeInclusive<u64>,
     ) -> anyhow::Result<u64> {
         blocking(move || self.lists.remove(&source, ids, u64::MAX)).await
+    }
+
+    /// Removes the letters of deleted tenants. Reads the file only the first time, and when there are such letters.
+    pub async fn remove_deleted(self: Arc<Self>) -> anyhow::Result<()> {
+        if self.lists.len() == 0 {
+            return Ok(());
+        }
+        blocking(move || {
+            let mut known = self.owners();
+            if known
+                .as_ref()
+                .is_some_and(|known| !known.iter().any(|owner| self.is_deleted(owner)))
+            {
+                return Ok(());
+            }
+            let mut left = BTreeSet::new();
+            self.lists.retain(|value| {
+                let Some(owner) = owner_of(value) else {
+                    return true;
+                };
+                let is_kept = !self.is_deleted(owner);
+                left.extend(is_kept.then(|| owner.to_owned()));
+                is_kept
+            })?;
+            *known = Some(left);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Never returns. Removes letters that come after their tenant's deletion, or whose node has missed it.
+    pub async fn watch_tenants(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(WATCH_PERIOD).await;
+            if let Err(error) = self.clone().remove_deleted().await
+                && self.trouble().errors.is_due()
+            {
+                log::error!(error = format!("{error:#}"); "the dead letters of a deleted tenant cannot be removed; check events.path and its free space");
+            }
+        }
+    }
+
+    fn tenants(&self) -> Option<&Tenants> {
+        self.admission.get().map(|admission| admission.tenants())
+    }
+
+    /// `owner` is a mere name if the letter came before the node had read its tenants.
+    fn is_deleted(&self, owner: &str) -> bool {
+        self.tenants().is_some_and(|all| match owner.contains('/') {
+            true => all.is_deleted(owner),
+            false => all
+                .record(owner)
+                .is_some_and(|of| of.state == TenantState::Deleted),
+        })
+    }
+
+    fn owners(&self) -> MutexGuard<'_, Option<BTreeSet<String>>> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self, mut values: &[(String, Vec<u8>)]) -> anyhow::Result<()> {
@@ -219,4 +305,9 @@ impl DeadLetters {
     fn trouble(&self) -> MutexGuard<'_, Trouble> {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn owner_of(value: &[u8]) -> Option<&str> {
+    let (_, rest) = postcard::take_from_bytes::<DeadLetter>(value).ok()?;
+    str::from_utf8(rest).ok().filter(|owner| !owner.is_empty())
 }

@@ -172,6 +172,26 @@ impl Lists {
         })
     }
 
+    /// Removes the values of all lists for which `keeps` is false.
+    pub(crate) fn retain(&self, mut keeps: impl FnMut(&[u8]) -> bool) -> anyhow::Result<()> {
+        if self.len() == 0 {
+            return Ok(());
+        }
+        self.with(|database, last_id| {
+            let (transaction, mut is_changed) = (database.begin_write()?, false);
+            transaction.open_table(VALUES)?.retain(|_, value| {
+                let is_kept = keeps(value);
+                is_changed |= !is_kept;
+                is_kept
+            })?;
+            if is_changed {
+                transaction.commit()?;
+                self.count(database, last_id)?;
+            }
+            Ok(())
+        })
+    }
+
     /// After an error the file is opened again, which also repairs it.
     fn with<T>(
         &self,

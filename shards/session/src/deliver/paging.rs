@@ -97,6 +97,9 @@ pub struct WantedPage {
     pub is_for_groups: bool,
     /// The queue is beyond a limit until this page is read, so it must not be postponed.
     pub makes_room: bool,
+    /// The page is read for [`Session::scan_page`].
+    pub is_for_scan: bool,
+    pub(super) gaps: u32,
 }
 
 /// A stored range and the messages behind it.
@@ -118,6 +121,8 @@ pub(super) struct Paged {
     excess_bytes: usize,
     /// The client has left, and the range's shared messages are being offered to other members.
     lends: bool,
+    /// The first and the last sequence number that a scan has yet to look at.
+    scan: Option<(u64, u64)>,
 }
 
 /// What keeps a session from asking for its next page.
@@ -142,6 +147,7 @@ impl Paged {
             is_over_limit: false,
             excess_bytes: 0,
             lends: false,
+            scan: None,
         }
     }
 
@@ -172,6 +178,35 @@ impl Paged {
 
     const fn is_too_long(&self) -> bool {
         self.is_over_limit || self.excess_bytes > 0
+    }
+
+    pub(super) fn start_scan(&mut self) {
+        self.page_tail_out();
+        self.scan = Some((self.range.first, self.range.last));
+    }
+
+    pub(super) fn unscanned(&self) -> Option<(u64, u64)> {
+        let (from, upto) = self.scan?;
+        Some((from.max(self.range.first), upto)).filter(|(from, upto)| from <= upto)
+    }
+
+    /// Whether this is the scan's next page. If so, the scan goes on behind `upto`.
+    pub(super) fn advance_scan(&mut self, wanted: WantedPage, upto: u64) -> bool {
+        let Some((_, last)) = self.unscanned().filter(|(from, _)| *from == wanted.from) else {
+            return false;
+        };
+        self.scan = Some((upto + 1, last));
+        self.committed_upto = self.committed_upto.max(wanted.upto);
+        true
+    }
+
+    pub(super) fn subtract(&mut self, queued: &Queued) {
+        self.range.subtract(queued.size(), queued.is_shared());
+    }
+
+    /// Makes the next read wait for a commit.
+    pub(super) const fn await_commit(&mut self) {
+        self.committed_upto = 0;
     }
 
     fn page_tail_out(&mut self) {
@@ -332,7 +367,7 @@ impl Session {
         }
     }
 
-    fn paged_mut(&mut self) -> Option<&mut Paged> {
+    pub(super) fn paged_mut(&mut self) -> Option<&mut Paged> {
         self.queue.if_used()?.paged.as_deref_mut()
     }
 
@@ -347,12 +382,13 @@ impl Session {
         } else {
             drops && self.queue.head.is_empty()
         };
+        let is_for_groups = !is_for_session && paged.lends && !self.connected;
         let from = if is_for_session {
             range.first
-        } else if paged.lends && !self.connected {
+        } else if is_for_groups {
             range.first.max(self.queue.lent_upto + 1)
         } else {
-            return None;
+            paged.unscanned()?.0
         };
         let is_committed = from <= paged.committed_upto;
         Some(WantedPage {
@@ -364,7 +400,9 @@ impl Session {
             },
             is_committed,
             previous_bytes: paged.previous_bytes,
-            is_for_groups: !is_for_session,
+            is_for_groups,
+            is_for_scan: !is_for_session && !is_for_groups,
+            gaps: self.queue.gaps,
             makes_room: paged.is_too_long() && self.queue.head.is_empty(),
         })
     }
@@ -398,7 +436,9 @@ impl Session {
         messages: impl Iterator<Item = (u64, Held, Delivery)>,
     ) -> u64 {
         self.cancel_page();
-        let Some(range) = self.stored_range().filter(|of| of.first == wanted.from) else {
+        let is_current =
+            |range: &StoredRange| range.first == wanted.from && self.gaps() == wanted.gaps;
+        let Some(range) = self.stored_range().filter(is_current) else {
             return 0;
         };
         let Queue {
@@ -439,6 +479,8 @@ impl Session {
             previous_bytes: 0,
             is_for_groups: false,
             makes_room: false,
+            is_for_scan: false,
+            gaps: self.gaps(),
         };
         self.page_in(wanted, upto, messages);
         // the session's own read is still answered
@@ -446,7 +488,7 @@ impl Session {
     }
 
     /// Joins head and tail if nothing lies between them any more. Returns the messages that the range still counted.
-    fn end_used_range(&mut self) -> u64 {
+    pub(super) fn end_used_range(&mut self) -> u64 {
         let is_used = |paged: &mut Box<Paged>| {
             paged.range.first > paged.range.last || paged.range.messages == 0
         };
@@ -528,9 +570,11 @@ impl Session {
         if let Some(Queue {
             paged: Some(paged),
             lent_upto,
+            gaps,
             ..
         }) = self.queue.if_used().filter(|_| !self.connected)
             && paged.lends
+            && wanted.gaps == *gaps
             && wanted.from == paged.range.first.max(*lent_upto + 1)
         {
             paged.committed_upto = paged.committed_upto.max(wanted.upto);

@@ -32,6 +32,8 @@ pub(crate) struct Queue {
     pub(crate) lent_upto: u64,
     /// The stored range's last page has come, and has taken the queue beyond its limits.
     pub(super) is_over_limit: bool,
+    /// See [`Session::gaps`].
+    pub(super) gaps: u32,
 }
 
 impl Empty for Queue {
@@ -40,6 +42,7 @@ impl Empty for Queue {
         paged: None,
         lent_upto: 0,
         is_over_limit: false,
+        gaps: 0,
     };
 }
 

@@ -52,11 +52,12 @@ impl Stored {
         }
     }
 
-    /// Queues a message for each byte of `payloads`, and pages out as a shard does.
+    /// Queues a message for each byte of `payloads`, and pages out as a shard does. [`Self::scan`] drops each `-`.
     fn enqueue(&mut self, payloads: &[u8], group: Option<&Arc<str>>) {
         for payload in payloads.chunks(1) {
             let bench = &mut self.bench;
-            let published = message("t", payload, AtLeastOnce);
+            let topic = if payload == b"-" { "u" } else { "t" };
+            let published = message(topic, payload, AtLeastOnce);
             let mut outgoing = Outgoing::new(published.as_ref(), &mut bench.frame);
             outgoing.id = Some(MessageId::default());
             let grant = Grant {
@@ -106,6 +107,17 @@ impl Stored {
             .session
             .drop_overdue(&bench.limits, &mut bench.drops, bench.now);
         self.commit();
+    }
+
+    /// Scans the head, one message at a time, and begins with the stored range.
+    fn scan(&mut self) {
+        let (bench, mut next) = (&mut self.bench, Some(0));
+        while let Some(from) = next {
+            next = bench
+                .session
+                .scan_head((from, 1), |topic| topic == "u", &mut bench.drops);
+        }
+        bench.session.start_scan();
     }
 
     /// The payloads of the head and the tail.
@@ -236,4 +248,66 @@ fn lent_messages_are_not_read_again() {
 
     stored.bench.session.open(opening(Version::V311));
     assert_eq!(stored.send_all(), b"1246");
+}
+
+#[test]
+fn a_scan_drops_messages_from_anywhere_and_keeps_the_order_of_the_others() {
+    for (mask, is_connected) in (0..128).flat_map(|mask| [(mask, false), (mask, true)]) {
+        let payloads: Vec<u8> = (0..7)
+            .map(|at| if mask >> at & 1 == 1 { b'-' } else { b'1' + at })
+            .collect();
+        let kept: Vec<u8> = payloads.iter().copied().filter(|of| *of != b'-').collect();
+        let mut stored = if is_connected {
+            Stored::connected()
+        } else {
+            Stored::offline()
+        };
+        stored.enqueue(&payloads, None);
+        stored.scan();
+        while let Some(wanted) = stored.ask() {
+            if !wanted.is_committed {
+                stored.commit();
+            }
+            let (upto, page) = stored.read(wanted);
+            let bench = &mut stored.bench;
+            let (session, is_unwanted) = (&mut bench.session, |topic: &str| topic == "u");
+            if wanted.is_for_scan {
+                session.scan_page(
+                    (wanted, upto),
+                    page.into_iter(),
+                    is_unwanted,
+                    &mut bench.drops,
+                );
+            } else {
+                assert_eq!(session.page_in(wanted, upto, page.into_iter()), 0);
+                session.scan_head((0, usize::MAX), is_unwanted, &mut bench.drops);
+            }
+        }
+        stored.commit();
+        assert!(!stored.bench.session.is_scanning());
+        assert_eq!(stored.store.len(), kept.len());
+        assert_eq!(stored.bench.session.queue_bytes(), 2 * kept.len());
+        assert_eq!(stored.bench.drops.total(), 7 - kept.len() as u64);
+        if !is_connected {
+            stored.bench.session.open(opening(Version::V311));
+        }
+        assert_eq!(stored.send_all(), kept);
+    }
+}
+
+#[test]
+fn no_page_brings_back_a_message_that_a_scan_has_dropped() {
+    let mut stored = Stored::connected();
+    stored.enqueue(b"123-567", None);
+    assert_eq!(stored.send_head(), b"12");
+    let first = stored.ask().expect("the head is empty");
+    stored.page_in(first);
+    let early = stored.ask().expect("the next page is read ahead");
+
+    stored.scan();
+    stored.page_in(early);
+    assert_eq!(stored.in_memory(), b"3", "the page is older than the gap");
+    assert!(stored.ask().is_some_and(|again| !again.is_committed));
+    stored.bench.session.cancel_page();
+    assert_eq!(stored.send_all(), b"3567");
 }

@@ -107,12 +107,12 @@ impl Worker {
     }
 }
 
-fn letter(entry: &Entry, reason: String) -> DeadLetter {
+fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
     let topic = entry.stamp().map(|stamp| match stamp.tenant {
         Some(tenant) => format!("{}{tenant}/{}", namespace::ALL_TENANTS, stamp.topic),
         None => stamp.topic.to_owned(),
     });
-    DeadLetter {
+    let letter = DeadLetter {
         at_ms: wall_ms(),
         reason,
         content: Content::Message {
@@ -123,7 +123,15 @@ fn letter(entry: &Entry, reason: String) -> DeadLetter {
             properties: entry.properties().into(),
         },
         payload: entry.payload().into(),
-    }
+    };
+    (
+        letter,
+        entry
+            .stamp()
+            .ok()
+            .and_then(|stamp| stamp.tenant)
+            .map(str::to_owned),
+    )
 }
 
 /// The inner error is why the letter is refused again.

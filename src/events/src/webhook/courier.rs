@@ -255,14 +255,18 @@ impl<'a> Courier<'a> {
             .items
             .drain(..count)
             .zip(reasons)
-            .map(|(item, reason)| DeadLetter {
-                at_ms: wall_ms(),
-                reason,
-                content: Content::Event {
-                    client_id: item.client_id.to_string(),
-                    id: item.id,
-                },
-                payload: item.json.into(),
+            .map(|(item, reason)| {
+                let tenant = item.tenant();
+                let letter = DeadLetter {
+                    at_ms: wall_ms(),
+                    reason,
+                    content: Content::Event {
+                        client_id: item.client_id.to_string(),
+                        id: item.id,
+                    },
+                    payload: item.json.into(),
+                };
+                (letter, tenant)
             });
         let (source, letters) = (
             format!("webhook/{}", self.endpoint().settings().name),

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use corqtt_codec::namespace;
 use foldhash::HashMap;
 use tokio::time::Instant;
 
@@ -22,6 +23,20 @@ pub(super) struct Item {
     pub(super) id: u128,
     pub(super) client_id: Rc<str>,
     pub(super) json: Bytes,
+}
+
+impl Item {
+    /// The namespace of the event's client, or the name of the tenant into which another one has published.
+    pub(super) fn tenant(&self) -> Option<String> {
+        let named = || {
+            let event: serde_json::Value = serde_json::from_slice(&self.json).ok()?;
+            event.get("tenant")?.as_str().map(str::to_owned)
+        };
+        namespace::split_id(&self.client_id)
+            .0
+            .map(str::to_owned)
+            .or_else(named)
+    }
 }
 
 /// The failures of a group's first event.

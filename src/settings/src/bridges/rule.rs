@@ -88,6 +88,15 @@ impl Rule {
         }
         unchanged
     }
+
+    /// The topic that this rule would forward as `topic`.
+    pub fn unmap(&self, topic: TopicName<'_>) -> Option<String> {
+        let rest = topic.as_str().strip_prefix(&self.add)?;
+        let original = [&self.strip, rest].concat();
+        self.source()
+            .matches(TopicName::trusted(&original))
+            .then_some(original)
+    }
 }
 
 /// Topics do not have the `$share/GROUP/` of their subscription.

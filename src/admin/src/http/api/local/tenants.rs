@@ -90,12 +90,8 @@ pub(super) async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failur
     let behind = |_| Failure::unavailable("the node is behind its cluster", "check its /readyz");
     timeout(REPLY_MAX, applied).await.map_err(behind)?;
     if let (TenantState::Deleted, Some(letters)) = (record.state, &sources.dead_letters) {
-        let mut own = letters.sizes();
-        own.retain(|receiver, _| sources.is_receiver_of(&record.name, receiver));
-        for receiver in own.into_keys() {
-            let removed = letters.clone().remove(receiver, 0..=u64::MAX).await;
-            removed.map_err(super::dead_letters::unreadable)?;
-        }
+        let removed = letters.clone().remove_deleted().await;
+        removed.map_err(super::dead_letters::unreadable)?;
     }
     Ok(())
 }
