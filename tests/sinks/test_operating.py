@@ -84,6 +84,19 @@ def test_deleting_a_tenant_deletes_its_dead_letters(start, new_table):
     assert [letter["topic"] for letter in site.letters()] == ["$tenants/bolt/plant/a"]
 
 
+def test_a_name_that_is_used_again_inherits_no_dead_letter(start, new_table):
+    table = new_table("other int")
+    site = start(table.sink({"payload": "payload"}) | {"tenant": "acme"}, listeners=listeners())
+    for payload in ("former", "later", "1"):
+        site.api.put("/api/v1/tenants/acme", {})
+        site.publish("plant/a", payload, to=door(site.broker, "acme"))
+        if payload == "former":
+            site.api.delete("/api/v1/tenants/acme")
+    table.server.sql(f"ALTER TABLE {table.name} ADD payload int")
+    site.drain()
+    until(lambda: [letter["payload"] for letter in site.letters()], ["later"].__eq__, "only the later tenant has a letter")
+
+
 def test_ctl_lists_sinks_and_tries_a_message(start, new_table, measurement, tmp_path):
     table = new_table("sensor text, celsius real")
     site = start(table.sink({"sensor": "topic.2", "celsius": "payload.value"}), measurement.sink(name="points"))

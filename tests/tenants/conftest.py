@@ -35,12 +35,12 @@ def node(start_node):
 def start_cluster(tmp_path):
     with contextlib.ExitStack() as stack:
 
-        def start(**settings):
+        def start(token=None, **settings):
             cluster = stack.enter_context(running(tmp_path, listeners=listeners(), **settings))
             stack.callback(lambda: print(*(node.log_tail(25) for node in cluster.nodes), sep="\n"))
             cluster.await_ready()
             for name in TENANTS[1:]:
-                put(cluster.nodes[0], name)
+                put(cluster.nodes[0], name, token=token)
             return cluster
 
         yield start

@@ -5,6 +5,7 @@ import contextlib
 
 from harness import V5, Deadline
 from harness.http import Api
+from harness.login import bearer
 from harness.transport import listener
 from harness.wire import CONNACK, Wire, connect
 
@@ -20,8 +21,9 @@ def door(node, tenant):
     return node.endpoints[TENANTS.index(tenant)]
 
 
-def put(node, name, state=None, **quotas):
-    answer = Api(node).put(f"/api/v1/tenants/{name}", {"state": state, "quotas": quotas})
+def put(node, name, state=None, token=None, **quotas):
+    api = bearer(node, token) if token else Api(node)
+    answer = api.put(f"/api/v1/tenants/{name}", {"state": state, "quotas": quotas})
     assert answer["missing_nodes"] == []
     return answer
 

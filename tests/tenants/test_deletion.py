@@ -97,6 +97,27 @@ def test_the_queue_of_an_offline_back_end_is_freed(spawn, clients, operator, set
     assert received(back_end) == []
 
 
+@pytest.mark.full
+def test_what_an_outbox_brings_after_the_deletion_is_freed(start_cluster, clients, operator, settings):
+    cluster = start_cluster(store="fjall", cluster={"replicas": 1}, more=settings | {"leave": "now"}, token=operator.token)
+    api, (first, _, last) = bearer(cluster.nodes[0], operator.token), cluster.nodes
+    back_end = clients.connect(last, None, "back-end", **BACK_END)
+    back_end.subscribe("$tenants/+/t", 1)
+    leave(back_end)
+    devices = [clients.connect(first, name, "c", username="inside", password=b"x") for name in TENANTS[1:]]
+    devices[1].publish("t", b"early", qos=1)
+    last.stop()
+    for _ in range(500):
+        assert devices[0].publish("t", bytes(8000), qos=1).reason == 0
+    devices[1].publish("t", b"late", qos=1)
+    api.delete("/api/v1/tenants/acme")
+    cluster.bring_back(2)
+    cluster.await_ready()
+    api = bearer(cluster.nodes[2], operator.token)
+    eventually(lambda: cluster.nodes[2].metric("corqtt_messages_dropped_total"), lambda count: count >= 500, "the messages are dropped")
+    eventually(lambda: queued(api), (2).__eq__, "only the other tenant's messages are left")
+
+
 def test_the_dead_letters_of_bridges_are_deleted(spawn, clients, operator):
     remote, small = spawn(), {"max-packet-size": 100}
     rules = [rule("t", local=f"$tenants/{name}/", remote=f"{name}/") for name in TENANTS[1:]]
@@ -136,7 +157,7 @@ def test_a_node_that_has_missed_the_deletion_deletes_its_dead_letters(start_clus
 
     for tenant in TENANTS:
         refuse(tenant)
-    cluster.nodes[2].kill()
+    cluster.nodes[2].stop()
     assert api.delete("/api/v1/tenants/acme")["missing_nodes"] == ["node3"]
     api.put("/api/v1/tenants/acme")
     cluster.bring_back(2)

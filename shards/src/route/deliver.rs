@@ -142,6 +142,13 @@ impl Shard {
         self.metrics
             .inflight_changed(before, slot.session.inflight_len());
         let reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
+        if delivered == Delivered::Queued && slot.member.is_none() {
+            let (topic, tenants) = (
+                outgoing.message().topic.as_str(),
+                self.limits.admission().tenants(),
+            );
+            self.access.tenancy().note_queued(tenants, session, topic);
+        }
         if delivered != Delivered::Sent
             && let Some(limit) = slot.session.has_filled()
         {

@@ -83,7 +83,11 @@ impl Shard {
                     tenant: own.map(namespace::tenant),
                     properties: message.properties,
                 };
-                stamped.write()
+                let mut stamp = stamped.write()?;
+                if let Some(own) = own {
+                    stamp.response_topic(TopicName::trusted(own)).ok()?;
+                }
+                Some(stamp)
             });
             let Some(stamp) = stamp else {
                 self.metrics.count_drop(DropReason::TooLarge);

@@ -7,6 +7,7 @@
 //! | Content Type | The tenant's name, if there is one |
 //! | First User Property | The topic as its name, and the publisher as its value |
 //! | Further User Properties | The publisher's |
+//! | Response Topic | The tenant's namespace, if there is one; may be absent |
 
 use corqtt_codec::{PropertiesBuf, PublishProperties};
 
@@ -57,6 +58,14 @@ impl<'a> Stamped<'a> {
             properties.user_property(name, value).ok()?;
         }
         Some(properties)
+    }
+
+    /// Tells a tenant from a former one with its name.
+    #[must_use]
+    pub fn namespace(&self) -> Option<&'a str> {
+        PublishProperties::from_forwarded(self.properties)
+            .response_topic()
+            .map(|topic| topic.as_str())
     }
 
     /// `None`: these properties have no stamp of a known format.
@@ -134,6 +143,12 @@ mod tests {
         let Id { origin, number } = Stamped::read(&resent).expect("a stamp").id;
         assert_eq!((origin, number), (!7, 8));
         assert_eq!(read, stamped);
+        let longer = [FORMAT_1, b"\x08\0\x06acme/7"].concat();
+        let longer = Stamped::read(&longer).expect("a stamp");
+        assert_eq!(
+            (read.namespace(), longer.namespace()),
+            (None, Some("acme/7"))
+        );
         assert!((0..41).all(|cut| Stamped::read(&FORMAT_1[..cut]).is_none()));
     }
 }

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use corqtt_codec::namespace;
 use corqtt_port::ConnectionKey;
 use foldhash::HashMap;
 
+use super::record::TenantState;
 use super::table::Tenants;
 use super::tenant::Tenant;
 use crate::slot::SessionSlot;
@@ -101,6 +103,19 @@ impl Tenancy {
 
     pub(super) fn ask_for_scan(&mut self, session: SessionSlot) {
         self.scanned.remove(&session);
+    }
+
+    /// Called when a session without a tenant has queued a message. One from an outbox may come after its tenant's deletion.
+    #[inline]
+    pub(crate) fn note_queued(&mut self, table: &Tenants, session: SessionSlot, topic: &str) {
+        if let Some(own) = namespace::split_topic(topic).0
+            && self.scanned.contains_key(&session)
+            // the topics of sinks are in no tenant
+            && !own.starts_with('$')
+            && self.find(table, own).is_some_and(|of| of.is(TenantState::Deleted))
+        {
+            self.ask_for_scan(session);
+        }
     }
 
     /// An empty string, to be given back.

@@ -311,3 +311,19 @@ fn owner_of(value: &[u8]) -> Option<&str> {
     let (_, rest) = postcard::take_from_bytes::<DeadLetter>(value).ok()?;
     str::from_utf8(rest).ok().filter(|owner| !owner.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMAT_1: &[u8] = b"\x07\x02no\x01\x01c\x09\x02{}";
+
+    #[test]
+    fn a_letter_reads_the_same_with_its_tenant_behind_it() {
+        let owned = [FORMAT_1, b"acme/0000000000002a"].concat();
+        let letter = DeadLetter::decode(&owned).expect("a letter");
+        assert_eq!(letter.encode(), FORMAT_1);
+        assert_eq!(owner_of(&owned), Some("acme/0000000000002a"));
+        assert_eq!(owner_of(FORMAT_1), None);
+    }
+}

@@ -80,7 +80,11 @@ impl PageReader {
             let ready = self.reader.ready();
             let error = match ready.and_then(|()| pages(&*self.reader, &reads)) {
                 Ok(pages) => {
-                    for (request, page) in batch.iter().zip(pages) {
+                    for (request, mut page) in batch.iter().zip(pages) {
+                        if !page.damaged.is_empty() {
+                            // a commit during the read may have dropped those messages
+                            page = self::page(&*self.reader, &request.1).unwrap_or(page);
+                        }
                         self.count(&request.1.queue, &page);
                         self.answer(request, Some(page));
                     }

@@ -129,7 +129,7 @@ fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
         entry
             .stamp()
             .ok()
-            .and_then(|stamp| stamp.tenant)
+            .and_then(|stamp| stamp.namespace().or(stamp.tenant))
             .map(str::to_owned),
     )
 }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads parts of stored queues, many in one round trip.
 //!
-//! The reads need no snapshot. A commit in between only changes entries that their shard has in memory, or discards the
-//! queue. The record is read first, and no engine shows a new record before its chunks.
+//! The reads need no snapshot. A commit in between only changes entries that their shard has in memory or has dropped, or
+//! discards the queue. The record is read first, and no engine shows a new record before its chunks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
