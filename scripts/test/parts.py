@@ -19,7 +19,8 @@ PARTS = {
     "soak-redb": ("soak/*-redb",),
     "library": ("library",),
     "release": ("release",),
-    "package": ("package",),
+    "package": ("package/package",),
+    "cargo-install": ("package/package-cargo-install",),
     **{name: (f"mutants/{name}",) for name in MUTANT_JOBS},
 }
 

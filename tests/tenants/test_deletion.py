@@ -114,7 +114,7 @@ def test_what_an_outbox_brings_after_the_deletion_is_freed(start_cluster, client
     cluster.bring_back(2)
     cluster.await_ready()
     api = bearer(cluster.nodes[2], operator.token)
-    eventually(lambda: cluster.nodes[2].metric("corqtt_messages_dropped_total"), lambda count: count >= 500, "the messages are dropped")
+    eventually(lambda: cluster.nodes[2].metric("corqtt_messages_dropped_total"), (500).__eq__, "the messages are dropped")
     eventually(lambda: queued(api), (2).__eq__, "only the other tenant's messages are left")
 
 

@@ -8,7 +8,6 @@ import pytest
 import yaml
 
 from bridges.brokers import bridge, report, rule
-from cluster.sessions import leave
 from harness import V5
 from harness.backup import Operator
 from harness.login import bearer
