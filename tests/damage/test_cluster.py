@@ -3,7 +3,6 @@
 
 import contextlib
 import functools
-import os
 import shutil
 import signal
 import time
@@ -88,8 +87,6 @@ def test_nothing_is_lost(stopped, request, store, kind, how, state):
         cluster.bring_back(*cluster.places)
     await_healing(cluster)
     assert time.monotonic() - began < HEALING_SECONDS
-    # a restart by the scrubber does not leave the node with that thread's priority
-    assert os.getpriority(os.PRIO_PROCESS, cluster.nodes[PLACE].process.pid) == os.getpriority(os.PRIO_PROCESS, 0)
     assert_nothing_lost(cluster, topics)
 
 

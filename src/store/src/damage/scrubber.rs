@@ -22,6 +22,7 @@ use crate::{redb, verify_engine};
 const PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// A pass that is due waits this long after a start, when clients return and the disk is busy.
 const AFTER_START: Duration = Duration::from_secs(600);
+/// Only this rate spares the clients. At a low priority, a pass would not end on a busy machine.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("not zero");
 
 /// What the scrubber has done, and the damage that the node has found in any way.
@@ -128,7 +129,7 @@ impl Shared {
             self.is_running.store(true, Ordering::Relaxed);
             let (began, before) = (Instant::now(), self.read_bytes.load(Ordering::Relaxed));
             let mut scan = Scan::throttled(BYTES_PER_SECOND, self.read_bytes.clone());
-            let passed = politely(|| self.pass(&mut scan));
+            let passed = self.pass(&mut scan);
             #[cfg(feature = "full")]
             let passed = passed.and_then(|()| self.verify_raft());
             pause = match passed {
@@ -186,20 +187,6 @@ impl Shared {
             verified => verified,
         }
     }
-}
-
-/// Does `work` on a thread of the lowest priority. A restart must not begin there, because the new process would inherit that.
-fn politely(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
-    let group = threads::Group::current();
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
-            group.iter().for_each(threads::Group::enter);
-            // without this the pass is only less polite
-            let _ = rustix::process::setpriority_process(None, 19);
-            work()
-        })?;
-        (thread.join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
 }
 
 impl Embedded {
