@@ -185,10 +185,10 @@ class Tally:
         at, place, _ = moment
         return f"{at - self.crowd.began:.3f} at node{place + 1}"
 
-    def report(self):
+    def report(self, diary_lines=DIARY_LINES):
         """The details, and the connections of those whom they name; times are seconds since the crowd began."""
         diaries = [
-            f"{client.name}: {', '.join(f'{line[2]} {self.when_and_where(line)}' for line in client.diary[:DIARY_LINES])}"
+            f"{client.name}: {', '.join(f'{line[2]} {self.when_and_where(line)}' for line in client.diary[:diary_lines])}"
             for client in self.crowd.clients
             if client.name in self.concerned
         ]

@@ -2,14 +2,15 @@
 """While a node is away, its share of a group's work goes to live members, and what is removed stays removed."""
 
 import contextlib
+import signal
 
 import pytest
 
 from cluster.figures import await_equal_tables
-from cluster.sessions import admitted
+from cluster.sessions import admitted, resumed
 from harness import V5, Deadline, unique
 from harness.redis import Redis
-from harness.wire import opened
+from harness.wire import PUBREC, opened, publish
 
 CLEAN = {"clean": True, "block": None}
 JOBS = [b"%d" % number for number in range(90)]
@@ -80,6 +81,38 @@ def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_c
     deadline = Deadline("every message is counted", WAIT_SECONDS)
     while cluster.nodes[0].metric("corqtt_messages_dropped_total") != len(JOBS):
         deadline.pause()
+
+
+@pytest.mark.parametrize("returns", [True, full(False)], ids=["restarted", "adopted"])
+def test_a_groups_message_between_shards_goes_to_another_node_if_a_crash_leaves_no_member(own_cluster, returns):
+    # with `reject`, a message for clean members has an intent record too
+    settings = {"shards": 2, "mqtt": {"limits": {"queue-full": "reject"}}}
+    cluster, topic, name = own_cluster(**settings), unique("jobs/"), unique("p")
+    cluster.nodes[2].stop()
+    cluster.nodes[2] = cluster.spawn(2, env={"CORQTT_CRASH_AT": "forward:1"})
+    cluster.await_ready()
+    cluster.await_votes()
+    group = f"$share/workers/{topic}"
+    live = member(cluster.nodes[1], group, is_kept=True)
+    # so many that some are on another shard than the publisher
+    doomed = [member(cluster.nodes[2], group) for _ in range(30)]
+    publisher, _ = admitted(cluster.nodes[2], V5, name)
+    for pid, job in enumerate(JOBS, 1):
+        publisher.send(publish(V5, topic, job, qos=2, pid=pid))
+        if publisher.receive() is None:
+            break
+    assert cluster.nodes[2].wait() == -signal.SIGABRT
+    for client in doomed:
+        client.close()
+
+    if returns:
+        cluster.bring_back(2)
+    while (message := live.receive(WAIT_SECONDS)).payload != job:
+        assert int(message.payload) < int(job)
+    publisher = resumed(cluster.nodes[2 if returns else 0], V5, name)
+    publisher.send(publish(V5, topic, job, qos=2, pid=pid, dup=True))
+    assert publisher.expect(PUBREC).reason == 0
+    live.expect_alive()
 
 
 @pytest.mark.parametrize("store", ["redb", full("redb"), full("fjall"), full("redis")])

@@ -131,7 +131,7 @@ class Soak:
         self.tally.count()
         # a full disk is a cause for refusals, so the sources have judged theirs
         if broken := {name: count for name, count in self.tally.broken.items() if name != "refused"}:
-            self.find(f"{broken}\n{self.tally.report()}")
+            self.find(f"{broken}\n{self.tally.report(diary_lines=None)}")
         self.summaries += filter(None, (self._during(feature.check) for feature in self._features))
         minutes = self.plan.seconds / 60
         if self.faults.total() < FAULTS_MIN * minutes or self.tally.counts["acked"] < ACKNOWLEDGED_MIN * minutes:

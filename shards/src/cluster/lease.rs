@@ -89,7 +89,7 @@ impl Shard {
     pub(crate) fn lease_timer(&mut self) {
         self.fence.handle_check(self.now.mono_ms);
         if self.fence.is_current() {
-            self.persistence.forward_restored_wills();
+            self.persistence.forward_restored();
             self.resume_held();
             self.resume_fenced();
         } else {

@@ -31,7 +31,8 @@ pub(crate) struct Forwards {
     queue: VecDeque<(Token, Forward)>,
     /// For each shard, how many messages in `queue` are for its subscribers. Those that it only retains do not count.
     by_shard: Vec<u32>,
-    /// Wills from before a crash. They wait for the lease, because their clients may have connected again.
+    /// Messages from before a crash. They wait for the lease: a will's client may have connected again, and a shared group's
+    /// members may be on other nodes.
     restored: Vec<Forward>,
 }
 
@@ -64,7 +65,7 @@ impl Forwards {
             .map(|forward| forward.intent.index)
     }
 
-    /// Takes the stored intent record of a will.
+    /// Takes an intent record that the restore has left.
     pub(super) fn restore(&mut self, mut intent: IntentRecord) {
         let label = Label {
             serial: intent.take_will_id().map(Serial::of_will),

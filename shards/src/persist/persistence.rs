@@ -283,10 +283,10 @@ impl Persistence {
         self.forwards.push(self.batch.awaited(), forward);
     }
 
-    /// Forwards the wills whose intent records the restore has left. The node must know by now which are superseded.
-    pub(crate) fn forward_restored_wills(&mut self) {
-        for will in self.forwards.take_restored() {
-            self.forward(will);
+    /// Forwards the messages whose intent records the restore has left. The cluster's tables must be current by now.
+    pub(crate) fn forward_restored(&mut self) {
+        for restored in self.forwards.take_restored() {
+            self.forward(restored);
         }
     }
 

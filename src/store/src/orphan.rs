@@ -19,7 +19,7 @@ use corqtt_port::routes::{Batch, Item, Serial};
 use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::Change;
 use corqtt_settings::{RedisSettings, Settings, StorageWay};
-use corqtt_topics::Subscription;
+use corqtt_topics::{ShardId, Subscription};
 
 use super::calendar::ALIVE;
 use super::engine::{Engine, Result, Table, read_all};
@@ -29,7 +29,7 @@ use super::orphan_queues::OrphanedQueues;
 use super::peers::{self, WatermarkRow};
 use super::queues::{Item as QueueItem, Part};
 use super::redis::Redis;
-use super::restore::IdleStore;
+use super::restore::{IdleStore, Replayer, RestoreCounts};
 use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
 use super::writer::ADOPTABLE_ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, paging, reads, stored_number};
@@ -252,6 +252,30 @@ impl AdoptedStore {
             groups,
             ..self.outbox_entry(message, targets)
         }))
+    }
+
+    /// Replays the intent records, and passes on the messages of shared groups that have no member in this store.
+    fn replay_intents(
+        &mut self,
+        at_home: &BTreeSet<String>,
+        targets: &ForwardTargets,
+    ) -> Result<()> {
+        let (hash_seed, replayer) = (self.store.hash_seed, Replayer::Adopter { at_home });
+        let mut ops = Vec::new();
+        for intent in
+            self.idle()
+                .replay_intents(hash_seed, replayer, &mut RestoreCounts::default())?
+        {
+            for (group, _) in &intent.groups {
+                ops.push(self.pass_on(intent.message.clone(), group, targets));
+            }
+            let (id, shard) = (intent.id, ShardId(0));
+            ops.push(Op::Settled { id, shard });
+        }
+        match ops.is_empty() {
+            true => Ok(()),
+            false => self.commit(ops),
+        }
     }
 
     fn has_session(&self, client_id: &str) -> Result<bool> {
@@ -533,8 +557,7 @@ impl OrphanedStore for AdoptedStore {
         for ForwardingRecord { client_id, .. } in self.forwarding_records()? {
             at_home.extend(self.is_at_home(&client_id)?.then(|| client_id.to_string()));
         }
-        let hash_seed = self.store.hash_seed;
-        self.idle().replay_orphaned_intents(hash_seed, &at_home)?;
+        self.replay_intents(&at_home, targets)?;
         for (queue, record) in self.idle().unnamed_queues()? {
             if let Some(rest) = &record.rest {
                 let range = record.range();
@@ -555,7 +578,7 @@ impl OrphanedStore for AdoptedStore {
         }
         self.relay_late(targets)?;
         // for what was relayed to the sessions in this store
-        Ok(self.idle().replay_orphaned_intents(hash_seed, &at_home)?)
+        Ok(self.replay_intents(&at_home, targets)?)
     }
 
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>> {

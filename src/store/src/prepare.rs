@@ -10,7 +10,7 @@ use corqtt_settings::{Limit, StoredQueueLimits};
 
 use super::Opened;
 use super::reserve::{HEADROOM_BYTES, Reserve};
-use super::restore::{IdleStore, OpSink, RestoreCounts};
+use super::restore::{IdleStore, OpSink, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 
 impl Opened {
@@ -83,8 +83,13 @@ impl Opened {
             engine: &mut *self.engine,
             index: &mut self.index,
         };
-        let shards = self.is_of_cluster.then_some(self.shards);
-        let wills = idle.replay_intents_but_wills(self.hash_seed, shards, &mut counts)?;
+        let replayer = match self.is_of_cluster {
+            true => Replayer::Node {
+                shards: self.shards,
+            },
+            false => Replayer::SingleBroker,
+        };
+        let intents = idle.replay_intents(self.hash_seed, replayer, &mut counts)?;
         let (mut sessions, mut retained) = (0_u64, 0_u64);
         let mut each = |op| {
             sessions += u64::from(matches!(op, Op::Session { .. }));
@@ -101,10 +106,10 @@ impl Opened {
             idle.remove_expired(self.alive_at_ms, now_ms, !self.is_of_cluster, &mut counts)?;
             idle.stream_sessions(&mut queues, &mut counts, &mut each)?;
             idle.stream_rest(&mut each)?;
-            wills.into_iter().try_for_each(|will| {
+            intents.into_iter().try_for_each(|intent| {
                 each(Op::Owed {
                     publisher: None,
-                    owed: Box::new(will),
+                    owed: Box::new(intent),
                 })
             })
         };

@@ -45,6 +45,21 @@ pub(crate) struct RestoreCounts {
     pub(crate) settled: u64,
 }
 
+/// Who replays the intent records.
+#[derive(Clone, Copy)]
+pub(crate) enum Replayer<'a> {
+    SingleBroker,
+    /// A cluster node that starts. The records of wills that were made with as many `shards` stay, and those wills are only
+    /// retained: a shard forwards them once the node knows which clients have connected again.
+    Node {
+        shards: u8,
+    },
+    /// What a forwarding record would relay to one of the clients `at_home` is queued for it in this store.
+    Adopter {
+        at_home: &'a BTreeSet<String>,
+    },
+}
+
 /// A store that no shard writes to: during a restore, or after an adoption.
 pub(crate) struct IdleStore<'a> {
     pub(crate) engine: &'a mut dyn Engine,
@@ -158,51 +173,24 @@ impl IdleStore<'_> {
 
     /// Replays all intent records in one commit. Each message is queued and retained as the shards that the record
     /// still names would have done before the crash.
+    ///
+    /// Returns the records that stay. In a cluster, a record stays for its shared groups that have no member in this store,
+    /// since their members may have moved to other nodes.
     pub(crate) fn replay_intents(
         &mut self,
         hash_seed: u64,
-        counts: &mut RestoreCounts,
-    ) -> Result<()> {
-        self.replay_intents_but_wills(hash_seed, None, counts)
-            .map(drop)
-    }
-
-    /// As [`Self::replay_intents`]. What a forwarding record would relay to one of the clients `at_home` is queued for it here.
-    pub(crate) fn replay_orphaned_intents(
-        &mut self,
-        hash_seed: u64,
-        at_home: &BTreeSet<String>,
-    ) -> Result<()> {
-        self.replay(hash_seed, None, at_home, &mut RestoreCounts::default())
-            .map(drop)
-    }
-
-    /// As [`Self::replay_intents`], but the records of wills that were made with so many `shards` stay, and are returned.
-    /// Those wills are only retained. A shard forwards them once the node knows which clients have connected again.
-    pub(crate) fn replay_intents_but_wills(
-        &mut self,
-        hash_seed: u64,
-        shards: Option<u8>,
+        replayer: Replayer<'_>,
         counts: &mut RestoreCounts,
     ) -> Result<Vec<IntentRecord>> {
-        self.replay(hash_seed, shards, &BTreeSet::new(), counts)
-    }
-
-    fn replay(
-        &mut self,
-        hash_seed: u64,
-        shards: Option<u8>,
-        at_home: &BTreeSet<String>,
-        counts: &mut RestoreCounts,
-    ) -> Result<Vec<IntentRecord>> {
-        let (mut all, mut wills) = (Vec::new(), Vec::new());
+        let (mut all, mut left) = (Vec::new(), Vec::new());
         read_all(&*self.engine, Table::Intents, &[], |key, value| {
             let row: IntentRow<'_> = decode(value)?;
             let mut intent = row.intent(rows::message_id(key)?)?;
             let will_id = intent.take_will_id();
-            let stays = will_id.is_some() && shards == Some(intent.of);
+            let stays = will_id.is_some()
+                && matches!(replayer, Replayer::Node { shards } if shards == intent.of);
             if stays {
-                wills.push(intent.clone().with_will_id(will_id));
+                left.push(intent.clone().with_will_id(will_id));
                 (intent.plain, intent.groups) = (0, Vec::new());
             }
             let publisher = row.publisher();
@@ -220,13 +208,13 @@ impl IdleStore<'_> {
             Result::Ok(())
         })?;
         if all.is_empty() {
-            return Ok(wills);
+            return Ok(left);
         }
         let hasher = NameHasher::new(hash_seed);
         find_receivers(&*self.engine, &mut all, &hasher)?;
         let mut writes = WriteBatch::default();
         let mut edit = self.index.edit(&*self.engine, &mut writes);
-        apply_forwarding_records(&*self.engine, &mut all, &hasher, at_home, &mut edit)?;
+        apply_forwarding_records(&*self.engine, &mut all, &hasher, replayer, &mut edit)?;
         let receivers = all.iter().flat_map(|replay| {
             let members = replay.members.values().map(|(_, client_id, _)| client_id);
             replay.plain.keys().chain(members)
@@ -234,6 +222,7 @@ impl IdleStore<'_> {
         self.engine
             .fetch(&mut receivers.map(|id| (Table::Queues, id.as_bytes().into())))?;
         for replay in all {
+            let rest = replay.without_local_members();
             let intent = &replay.intent;
             let members = replay.members.into_values();
             let members = members.map(|(_, client_id, delivery)| (client_id, delivery));
@@ -260,7 +249,14 @@ impl IdleStore<'_> {
                 continue;
             }
             counts.settled += 1;
-            edit.writes.remove(Table::Intents, &intent.id.to_bytes());
+            match rest.filter(|_| !matches!(replayer, Replayer::SingleBroker)) {
+                None => edit.writes.remove(Table::Intents, &intent.id.to_bytes()),
+                Some(rest) => {
+                    let (publisher, owed) = (None, Box::new(rest.clone()));
+                    edit.apply(&Op::Owed { publisher, owed })?;
+                    left.push(rest);
+                }
+            }
             if let Some(received) = replay.received
                 && self.engine.get(Table::Received, &received)?.is_some()
             {
@@ -268,7 +264,7 @@ impl IdleStore<'_> {
                 edit.writes.set(Table::Received, &received, row);
             }
         }
-        self.commit(writes).map(|()| wills)
+        self.commit(writes).map(|()| left)
     }
 
     /// Takes the receivers out of the intent records of superseded wills, and returns their number. Its timestamp decides
@@ -437,6 +433,27 @@ struct Replay {
     members: BTreeMap<usize, (bool, String, Delivery)>,
 }
 
+impl Replay {
+    /// The record, reduced to the groups that still await the message and have no member in this store. It names the first
+    /// shard, which exists whatever their number is now.
+    fn without_local_members(&self) -> Option<IntentRecord> {
+        let (intent, first) = (&self.intent, ShardId(0));
+        let groups: Vec<_> = (intent.groups.iter().enumerate())
+            .filter(|(at, (_, chosen))| {
+                intent.shards & chosen.bit() != 0 && !self.members.contains_key(at)
+            })
+            .map(|(_, (group, _))| (group.clone(), first))
+            .collect();
+        (!groups.is_empty()).then(|| IntentRecord {
+            shards: first.bit(),
+            plain: 0,
+            groups,
+            retained: None,
+            ..intent.clone()
+        })
+    }
+}
+
 /// Fills in the receivers of all intent records, with one scan of the subscriptions. A shared filter is looked up by
 /// group, and another one without wildcards by topic. The rest are matched against every record.
 fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) -> Result<()> {
@@ -523,13 +540,13 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
 /// queued here for that session's non-shared subscriptions. If the session was still to get the message from this node,
-/// the message is added to the forwarding record's `late` list, to be forwarded, or is queued after all if the
-/// client is `at_home`.
+/// the message is added to the forwarding record's `late` list, to be forwarded, or is queued after all if an
+/// adopter has the client `at_home`.
 fn apply_forwarding_records(
     engine: &dyn Engine,
     all: &mut [Replay],
     hasher: &NameHasher,
-    at_home: &BTreeSet<String>,
+    replayer: Replayer<'_>,
     edit: &mut Edit<'_>,
 ) -> Result<()> {
     // kept apart until the end, since the client's next record covers the same indexes too
@@ -537,6 +554,7 @@ fn apply_forwarding_records(
     read_all(engine, Table::ForwardingRecords, &[], |key, value| {
         let mut record = peers::forwarding_record(key, value)?;
         let (hash, before) = (hasher.shard_hash(&record.client_id), record.late.len());
+        let is_at_home = matches!(replayer, Replayer::Adopter { at_home } if at_home.contains(&*record.client_id));
         for (at, Replay { intent, plain, .. }) in all.iter_mut().enumerate() {
             if !(1..record.until).contains(&intent.index) {
                 continue;
@@ -551,7 +569,7 @@ fn apply_forwarding_records(
                 && is_pending_for(intent, &record.client_id, hash)
                 && filters.any(|filter| filter.matches(topic))
             {
-                match at_home.contains(&*record.client_id) {
+                match is_at_home {
                     true => kept.extend(receiver.map(|receiver| (at, receiver))),
                     false => record.late.push(intent.message.clone()),
                 }

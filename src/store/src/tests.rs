@@ -26,8 +26,7 @@ use corqtt_settings::command_line::StoreCommand;
 use corqtt_topics::ShardId;
 
 use super::engine::{Each, Reader, Rows, Span, SpanRows};
-use super::restore::OpSink;
-use super::restore::stream_retained;
+use super::restore::{OpSink, Replayer, stream_retained};
 use super::restore_queues::QueueRestore;
 use super::writer::{AnswerSender, Parts, ToWriter, Writer};
 use super::*;
@@ -331,7 +330,7 @@ impl StoreUnderTest for Reopened {
         self.open = None;
         let mut counts = RestoreCounts::default();
         let mut idle = self.open();
-        idle.replay_intents(HASH_SEED, &mut counts)
+        idle.replay_intents(HASH_SEED, Replayer::SingleBroker, &mut counts)
             .expect("it is settled");
         let ops = restore_all(&mut idle, ALIVE_AT_MS, NOW_MS, &mut counts);
         let again = read_back(&mut idle);
@@ -851,7 +850,7 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
         store.keep(ops);
         let mut counts = RestoreCounts::default();
         let mut idle = store.open();
-        idle.replay_intents(HASH_SEED, &mut counts)
+        idle.replay_intents(HASH_SEED, Replayer::SingleBroker, &mut counts)
             .expect("it is settled");
         let ops = store.restored();
         let mut copies = 0;
@@ -885,10 +884,8 @@ fn a_will_between_shards_is_not_queued_until_it_is_known_not_to_be_superseded() 
     }));
     store.keep(ops);
     let mut counts = RestoreCounts::default();
-    let shards = Some(intent(7).of);
-    let left = store
-        .open()
-        .replay_intents_but_wills(HASH_SEED, shards, &mut counts);
+    let node = Replayer::Node { shards: 1 };
+    let left = store.open().replay_intents(HASH_SEED, node, &mut counts);
     assert_eq!(left.expect("a replay"), [will(7), will(8)]);
     assert_eq!(store.count(Table::Intents), 2);
 
@@ -919,10 +916,54 @@ fn a_shared_message_for_a_shard_without_members_goes_to_another_one() {
         },
     ]);
     let mut counts = RestoreCounts::default();
-    let settled = store.open().replay_intents(HASH_SEED, &mut counts);
+    let settled = store
+        .open()
+        .replay_intents(HASH_SEED, Replayer::SingleBroker, &mut counts);
     settled.expect("it is settled");
     let messages = messages_of(&store.restored(), &member);
     assert_eq!(messages, [(1, "a/b".to_owned())]);
+}
+
+#[test]
+fn a_node_keeps_the_intent_record_for_a_group_whose_members_have_moved_away() {
+    let group = |name: &str, shard| (format!("$share/{name}/a/b").into(), ShardId(shard));
+    let owed = IntentRecord {
+        shards: 0b010,
+        plain: 0,
+        of: 3,
+        groups: vec![group("here", 1), group("moved", 1), group("served", 2)],
+        ..intent(99)
+    };
+    let rest = IntentRecord {
+        shards: 1,
+        groups: vec![group("moved", 0)],
+        ..owed.clone()
+    };
+    let mut store = Reopened::new(StorageWay::Redb);
+    store.keep(vec![
+        session("c", u32::MAX),
+        subscribed("c", "$share/here/a/b"),
+        Op::Owed {
+            publisher: None,
+            owed: Box::new(owed),
+        },
+    ]);
+    let mut replay = |replayer| {
+        let left = store
+            .open()
+            .replay_intents(HASH_SEED, replayer, &mut RestoreCounts::default());
+        left.expect("a replay")
+    };
+    // the second start follows a crash before a shard has passed the message on
+    for shards in [3, 1] {
+        assert_eq!(
+            replay(Replayer::Node { shards }),
+            std::slice::from_ref(&rest)
+        );
+    }
+    assert_eq!(replay(Replayer::SingleBroker), []);
+    assert_eq!(store.count(Table::Intents), 0);
+    assert_eq!(messages_of(&store.restored(), "c").len(), 1);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::engine::{Engine, ROW_BYTES, Table};
 use crate::index::{StoreIndex, WriteBatch};
 use crate::queues::{Item, Part, QueueRecord, Selection, StoredMessage, load};
-use crate::restore::{IdleStore, RestoreCounts};
+use crate::restore::{IdleStore, Replayer, RestoreCounts};
 use crate::rows::{self, ReceivedRow, RetainedRow, SessionRow, client_key, decode, encode};
 use crate::{STARTS, tombstones};
 
@@ -262,9 +262,9 @@ impl Merge<'_> {
         }
         self.commit()?;
         // with one shard, the hash seed does not matter
-        Ok(self
-            .store
-            .replay_intents(0, &mut RestoreCounts::default())?)
+        self.store
+            .replay_intents(0, Replayer::SingleBroker, &mut RestoreCounts::default())?;
+        Ok(())
     }
 
     fn copy_bans(&mut self, stores: &[Staged], manifest: &Manifest) -> anyhow::Result<()> {

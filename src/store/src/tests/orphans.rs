@@ -208,3 +208,27 @@ fn a_late_message_reaches_a_session_whether_its_hand_over_fails_or_succeeds() {
         assert_eq!(relayed, [("5/3", Some("c"))]);
     }
 }
+
+#[test]
+fn an_adopter_passes_on_a_message_between_shards_whose_group_member_has_moved_away() {
+    const GROUP: &str = "$share/g/a/b";
+    for (mut store, orphans) in both() {
+        keep_session(&mut store);
+        let owed = Box::new(IntentRecord {
+            plain: 0,
+            groups: vec![(GROUP.into(), ShardId(0))],
+            ..intent(1)
+        });
+        let publisher = None;
+        store.keep(vec![subscribed("c", GROUP), Op::Owed { publisher, owed }]);
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let moved = Fate::Copied { shared_upto: 0 };
+        orphan.release("c", 8, moved, &TARGETS).expect("a commit");
+        for _ in 0..2 {
+            orphan.settle(&TARGETS).expect("a commit");
+        }
+        let passed_on = orphan.parcels(TARGETS.heir, &[]).expect("it reads");
+        let receivers = Vec::from_iter(passed_on.into_iter().map(|of| (of.plain, of.groups)));
+        assert_eq!(receivers, [(false, vec![GROUP.into()])]);
+    }
+}
