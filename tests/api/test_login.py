@@ -4,6 +4,7 @@
 import contextlib
 import http.client
 import json
+import random
 import re
 import stat
 import subprocess
@@ -13,6 +14,7 @@ import jwt
 import pytest
 import yaml
 
+from crash.power import Power
 from harness import DEADLINE
 from harness.broker import SpawnedBroker, binary
 from harness.certificates import Authority
@@ -182,6 +184,23 @@ def test_the_first_admin_must_change_a_random_password_and_logins_outlive_a_rest
         assert not any(initial in line or PASSWORD in line for line in broker.lines)
     with running({}, arguments=flags) as broker:
         assert [status(Api(broker, api.headers)) for api in (early, kept, gone)] == [401, 200, 401]
+
+
+def test_the_first_admin_outlives_a_power_cut(tmp_path):
+    store = tmp_path / "store"
+    store.mkdir()
+    flags, power = [f"--storage-path={store}"], Power(store, tmp_path, random.Random(1))
+    power.prepare()
+    broker = SpawnedBroker(arguments=flags, env=power.env)
+    try:
+        path = initial_password_file(broker)
+    finally:
+        broker.kill()
+    files = {each: each.read_bytes() for each in path.parent.iterdir()}
+    power.cut()
+    assert {each: each.read_bytes() for each in path.parent.iterdir()} == files
+    with running({}, arguments=flags) as broker:
+        assert log_in(broker, "admin", path.read_text().strip()).get(SESSION)["must_change"]
 
 
 def test_a_broker_that_can_write_nothing_starts_without_a_login(tmp_path):

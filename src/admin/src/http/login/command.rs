@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use argh::FromArgs;
 use corqtt_auth::passwd::{read_password, split_flags};
-use corqtt_port::atomic_file::Durability;
 
 use super::tokens::{ApiTokens, random, read_text, sha256};
 use super::users::{self, Role, User};
@@ -154,8 +153,7 @@ impl Command {
             all.insert(index.unwrap_or(all.len()), user);
         }
         let is_new = !self.file.exists();
-        users::write(&self.file, &all, Durability::Synced)
-            .with_context(|| format!("cannot write {file}"))?;
+        users::write(&self.file, &all).with_context(|| format!("cannot write {file}"))?;
         // A broker keeps its state beside its default users file.
         let is_stray = self.file.ends_with("dashboard/users.json")
             && !self.file.with_file_name("state.json").exists();
@@ -203,7 +201,7 @@ impl Command {
             lines.push(format!("{name}:{}:{}\n", role.name(), sha256(&token)));
             token
         };
-        users::write_private(&self.file, lines.concat().as_bytes(), Durability::Synced)
+        users::write_private(&self.file, lines.concat().as_bytes())
             .with_context(|| format!("cannot write {file}"))?;
         if !existed {
             warn(&format!(

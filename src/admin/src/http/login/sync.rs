@@ -16,7 +16,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use corqtt_cluster::Proposer;
 use corqtt_platform::blocking::blocking;
-use corqtt_port::atomic_file::Durability;
 use corqtt_port::integrity::{matches_checksum, with_checksum};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -239,14 +238,7 @@ impl AccountSync {
         if next != self.state.accounts || (self.cluster.is_some() && version == 0) {
             ensure!(self.commit(next, version).await?, "another node was first");
         }
-        let is_first = self.saved.is_none();
-        let saved = self
-            .save(if is_first {
-                Durability::Unsynced
-            } else {
-                Durability::Synced
-            })
-            .await;
+        let saved = self.save().await;
         if let Some(password) = password {
             self.announce(&password);
         } else if let Err(error) = saved {
@@ -266,7 +258,7 @@ impl AccountSync {
                 continue;
             }
             // a logout in memory is better than none, but a new password must not revert at the next start
-            if let Err(error) = self.save(Durability::Synced).await
+            if let Err(error) = self.save().await
                 && self.cluster.is_none()
                 && matches!(change, Change::Password { .. })
             {
@@ -298,14 +290,14 @@ impl AccountSync {
     }
 
     /// Writes the users file and the state file if they are outdated. Fails only if the users end up in neither file.
-    async fn save(&mut self, durability: Durability) -> anyhow::Result<()> {
+    async fn save(&mut self) -> anyhow::Result<()> {
         self.state.imported.clone_from(&self.file);
         if self.saved.as_ref() == Some(&self.state)
             || (self.saved.is_none() && self.state.accounts.is_empty())
         {
             return Ok(());
         }
-        let is_exported = self.export(durability).await;
+        let is_exported = self.export().await;
         let (path, bytes) = (
             self.directory.join(STATE_FILE),
             with_checksum(&serde_json::to_string(&self.state)?),
@@ -317,7 +309,7 @@ impl AccountSync {
                 // the file has usually been removed already
                 let _ = std::fs::remove_file(password_file);
             }
-            users::write_private(&path, bytes.as_bytes(), durability)
+            users::write_private(&path, bytes.as_bytes())
                 .with_context(|| format!("cannot write {}", path.display()))
         });
         match written.await {
@@ -329,7 +321,7 @@ impl AccountSync {
     }
 
     /// Returns whether the users file has the users. If it is read-only, the state file holds the differences.
-    async fn export(&mut self, durability: Durability) -> bool {
+    async fn export(&mut self) -> bool {
         let wanted = self.state.accounts.users();
         let mut listed = self.file.clone().unwrap_or_default();
         listed.sort_by(|a, b| a.username.cmp(&b.username));
@@ -343,7 +335,7 @@ impl AccountSync {
                 now.is_none() || now == known,
                 "it has an edit that is not read yet"
             );
-            Ok(users::write(&path, &users, durability)?)
+            Ok(users::write(&path, &users)?)
         });
         match written.await {
             Ok(()) => (self.file, self.state.imported) = (Some(wanted.clone()), Some(wanted)),
@@ -359,12 +351,8 @@ impl AccountSync {
     async fn add_first_admin(&mut self, accounts: &mut Accounts) -> Option<String> {
         let (path, password) = (self.directory.join(PASSWORD_FILE), random::<16>());
         let created = blocking(move || {
-            users::write_private(
-                &path,
-                format!("{password}\n").as_bytes(),
-                Durability::Unsynced,
-            )
-            .with_context(|| format!("cannot write {}", path.display()))?;
+            users::write_private(&path, format!("{password}\n").as_bytes())
+                .with_context(|| format!("cannot write {}", path.display()))?;
             anyhow::Ok((bcrypt::hash(&password, INITIAL_COST)?, password))
         });
         match created.await {
@@ -405,7 +393,7 @@ pub(super) fn create_files(
 ) -> io::Result<()> {
     let imported = has_own_file.then(|| accounts.users());
     if let Some(users) = &imported {
-        users::write(&directory.join(USERS_FILE), users, Durability::Synced)?;
+        users::write(&directory.join(USERS_FILE), users)?;
     }
     let state = State {
         format: STATE_FORMAT,
@@ -416,7 +404,6 @@ pub(super) fn create_files(
     users::write_private(
         &directory.join(STATE_FILE),
         with_checksum(&serde_json::to_string(&state)?).as_bytes(),
-        Durability::Synced,
     )
 }
 

@@ -148,13 +148,13 @@ pub(super) fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory)
 }
 
-pub(super) fn write(path: &Path, users: &[User], durability: Durability) -> io::Result<()> {
+pub(super) fn write(path: &Path, users: &[User]) -> io::Result<()> {
     let text = serde_json::to_string_pretty(users)? + "\n";
-    write_private(path, text.as_bytes(), durability)
+    write_private(path, text.as_bytes())
 }
 
 /// Replaces a file in one step, with mode 0600. The file keeps its owner, and a link keeps pointing at it.
-pub(super) fn write_private(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+pub(super) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
     let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
     if let Some(above) = directory.parent() {
@@ -164,5 +164,5 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], durability: Durability) -
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
-    atomic_file::replace(&path, &[bytes], Ownership::Private, durability)
+    atomic_file::replace(&path, &[bytes], Ownership::Private, Durability::Synced)
 }
