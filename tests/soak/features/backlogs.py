@@ -7,6 +7,8 @@ from soak.features import Feature
 # A queue stays in memory up to 64 KiB, which is half a second of these.
 RATE, PADDING = 16, 8000
 AWAY_SECONDS, BACK_SECONDS = (10, 150), (0.2, 10)
+# A sleeper stays while it lacks more messages. On a slow machine its queue would otherwise outgrow the disks and drain-timeout.
+LACKING_MAX = 500
 
 
 class Backlogs(Feature):
@@ -22,12 +24,13 @@ class Backlogs(Feature):
     def tick(self, now):
         draw = self.soak.random
         for sleeper, leaves_at in self._leaves_at.items():
-            if now >= leaves_at:
+            (source,) = sleeper.sources.values()
+            lacking = len(source.acknowledged) - len(sleeper.arrivals)
+            self._longest = max(self._longest, lacking)
+            if now >= leaves_at and lacking <= LACKING_MAX:
                 away = draw.uniform(*AWAY_SECONDS)
                 sleeper.come_to(draw.choice(self.soak.testbed.places), after=away)
                 self._leaves_at[sleeper] = now + away + draw.uniform(*BACK_SECONDS)
-            (source,) = sleeper.sources.values()
-            self._longest = max(self._longest, len(source.acknowledged) - len(sleeper.arrivals))
 
     def end(self):
         for sleeper in self._leaves_at:
