@@ -262,12 +262,19 @@ impl AdoptedStore {
     ) -> Result<()> {
         let (hash_seed, replayer) = (self.store.hash_seed, Replayer::Adopter { at_home });
         let mut ops = Vec::new();
-        for intent in
+        for mut intent in
             self.idle()
                 .replay_intents(hash_seed, replayer, &mut RestoreCounts::default())?
         {
-            for (group, _) in &intent.groups {
-                ops.push(self.pass_on(intent.message.clone(), group, targets));
+            // the id lets a node drop a superseded will; QoS 2 needs a serial of its own instead
+            let of_will = intent.take_will_id().map(Serial::of_will);
+            for (group, _) in intent.groups {
+                let entry = self.outbox_entry(intent.message.clone(), targets);
+                ops.push(Op::Posted(Box::new(OutboxEntry {
+                    groups: vec![group],
+                    serial: entry.serial.or(of_will),
+                    ..entry
+                })));
             }
             let (id, shard) = (intent.id, ShardId(0));
             ops.push(Op::Settled { id, shard });

@@ -201,6 +201,7 @@ impl IdleStore<'_> {
                 publisher: publisher.map(|(client_id, _)| client_id.to_owned()),
                 received: publisher.map(received),
                 intent,
+                will_id,
                 stays,
                 plain: BTreeMap::new(),
                 members: BTreeMap::new(),
@@ -424,6 +425,7 @@ struct Replay {
     /// The key of the publisher's packet id in [`Table::Received`].
     received: Option<Vec<u8>>,
     intent: IntentRecord,
+    will_id: Option<u64>,
     /// The record is left to a shard.
     stays: bool,
     /// The receivers through non-shared subscriptions, by client id.
@@ -444,13 +446,14 @@ impl Replay {
             })
             .map(|(_, (group, _))| (group.clone(), first))
             .collect();
-        (!groups.is_empty()).then(|| IntentRecord {
+        let rest = (!groups.is_empty()).then(|| IntentRecord {
             shards: first.bit(),
             plain: 0,
             groups,
             retained: None,
             ..intent.clone()
-        })
+        })?;
+        Some(rest.with_will_id(self.will_id))
     }
 }
 

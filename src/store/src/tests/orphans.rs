@@ -214,11 +214,16 @@ fn an_adopter_passes_on_a_message_between_shards_whose_group_member_has_moved_aw
     const GROUP: &str = "$share/g/a/b";
     for (mut store, orphans) in both() {
         keep_session(&mut store);
-        let owed = Box::new(IntentRecord {
+        let will = IntentRecord {
+            message: Arc::new(Message {
+                qos: QoS::AtLeastOnce,
+                ..(*message("a/b", None)).clone()
+            }),
             plain: 0,
             groups: vec![(GROUP.into(), ShardId(0))],
             ..intent(1)
-        });
+        };
+        let owed = Box::new(will.with_will_id(Some(7)));
         let publisher = None;
         store.keep(vec![subscribed("c", GROUP), Op::Owed { publisher, owed }]);
         let mut orphan = orphans.open(NODE).expect("it is there");
@@ -228,7 +233,14 @@ fn an_adopter_passes_on_a_message_between_shards_whose_group_member_has_moved_aw
             orphan.settle(&TARGETS).expect("a commit");
         }
         let passed_on = orphan.parcels(TARGETS.heir, &[]).expect("it reads");
-        let receivers = Vec::from_iter(passed_on.into_iter().map(|of| (of.plain, of.groups)));
-        assert_eq!(receivers, [(false, vec![GROUP.into()])]);
+        let receivers = Vec::from_iter(
+            passed_on
+                .into_iter()
+                .map(|of| (of.plain, of.groups, of.serial)),
+        );
+        assert_eq!(
+            receivers,
+            [(false, vec![GROUP.into()], Some(Serial::of_will(7)))]
+        );
     }
 }
