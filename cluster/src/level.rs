@@ -46,6 +46,8 @@ impl ProtocolLevel {
     pub const TENANTS: Self = Self(7);
     /// A session may be a sink's, whose topic lies in a namespace.
     pub const SINKS: Self = Self(7);
+    /// A node that confirms a client's wills names its newest timestamp.
+    pub(crate) const WILL_STAMPS: Self = Self(7);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::TENANTS;
 

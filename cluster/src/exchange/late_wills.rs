@@ -18,6 +18,16 @@ impl Exchange {
         self.replica.superseded_wills().contains(will_id)
     }
 
+    /// The newest timestamp that this node has issued or seen, so none of its retained wills is later.
+    pub(crate) fn newest_stamp_ns(&self) -> u64 {
+        self.replica.newest()
+    }
+
+    /// Makes this node's next timestamps later than a peer's [`Self::newest_stamp_ns`].
+    pub(crate) fn pass_stamp(&self, stamp_ns: u64) {
+        self.replica.saw(self.replica.stamp_at(stamp_ns));
+    }
+
     /// Drops the superseded wills from a batch that goes into a dead node's store, where no shard checks them. Returns how
     /// many were dropped.
     pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {

@@ -226,6 +226,8 @@ pub(crate) enum Response {
         is_last: bool,
     },
     Clients(Vec<CompactString>),
+    /// The node's newest timestamp of a retained message (ns). Needs [`ProtocolLevel::WILL_STAMPS`].
+    Stamp(u64),
 }
 
 /// Why a hand-over cannot continue.

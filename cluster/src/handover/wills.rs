@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{HandOverError, HandOvers, Outcome, Question, Response};
 use crate::entry::NodeId;
+use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::threads::lock;
 
@@ -51,8 +52,12 @@ impl HandOvers {
         };
         let is_gone = |tables: &Machine| !tables.node(peer).is_some_and(|row| row.is_live);
         let confirmed = async {
-            while self.ask_peer(peer, &question).await.is_err() {
-                sleep(ASK_AGAIN).await;
+            loop {
+                match self.ask_peer(peer, &question).await {
+                    Ok(Response::Stamp(ns)) => return self.holder.exchange.pass_stamp(ns),
+                    Ok(_) => return,
+                    Err(_) => sleep(ASK_AGAIN).await,
+                }
             }
         };
         tokio::select! {
@@ -70,7 +75,13 @@ impl HandOvers {
         }
         let (shard, client_id) = ((self.holder.owner)(client_id), client_id.into());
         self.ask_shard(shard, Ask::Wills { client_id }).await;
-        Ok(Response::Done)
+        // the peer may lack the will, if this node's link to it was down, and its clock may be behind
+        Ok(
+            match self.proposer.protocol_level() >= ProtocolLevel::WILL_STAMPS {
+                true => Response::Stamp(self.holder.exchange.newest_stamp_ns()),
+                false => Response::Done,
+            },
+        )
     }
 
     fn waits_for_wills(&self, death: u64) -> bool {

@@ -17,6 +17,8 @@ use corqtt_port::kernel::boottime_ns;
 const LOOK_MS: u64 = 20;
 /// Otherwise it checks at the lease's end, or after this long in case the lease is revoked (ms).
 const LOOK_MAX_MS: u64 = 1000;
+/// A shard without a lease that has had no turn for this long was paused. It reads what has piled up within as long (ms).
+const PAUSE_MS: u64 = 200;
 /// Within this time after the lease returns, a shard is assumed to hear which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
 /// The most connection slots that one lease check searches for persistent sessions to close, after `fence-timeout`.
@@ -29,6 +31,10 @@ pub(crate) struct Fence {
     cut_off_since_ms: Option<u64>,
     /// No timer expires a session before this (monotonic ms).
     expires_from_ms: u64,
+    /// When the last turn without a lease began (monotonic ms).
+    last_turn_ms: u64,
+    /// Until when the shard reads what clients sent during a pause that outlasted the lease (monotonic ms).
+    reads_late_until_ms: u64,
     /// Connections whose next PUBLISH waits for the lease.
     held: Vec<ConnectionKey>,
     /// The auth provider's answers for publishes that wait for the lease.
@@ -76,9 +82,30 @@ impl Fence {
             self.cut_off_since_ms = None;
             self.swept = 0;
         } else {
+            self.notice_pause(now_ms);
             self.cut_off_since_ms.get_or_insert(now_ms);
             self.expires_from_ms = now_ms + INFORMED_MS;
         }
+    }
+
+    /// A running shard has a turn when the lease ends, and then every [`LOOK_MS`].
+    #[cold]
+    fn notice_pause(&mut self, now_ms: u64) {
+        let gap_ms = match (self.is_cut_off(), self.lease_until_ns()) {
+            (true, _) => now_ms.saturating_sub(self.last_turn_ms),
+            // the lease was revoked, or there has been none
+            (false, None | Some(0)) => 0,
+            (false, Some(until_ns)) => boottime_ns().saturating_sub(until_ns) / 1_000_000,
+        };
+        if gap_ms >= PAUSE_MS {
+            self.reads_late_until_ms = now_ms + PAUSE_MS;
+        }
+        self.last_turn_ms = now_ms;
+    }
+
+    /// Whether a packet that is read now may be older than its client's next connection on another node.
+    pub(crate) const fn reads_late(&self, now_ms: u64) -> bool {
+        now_ms < self.reads_late_until_ms
     }
 
     #[inline]

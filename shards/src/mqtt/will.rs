@@ -11,6 +11,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use corqtt_codec::{Message, QoS};
 use corqtt_port::auth::{self, Answer, Identity, Question, Verdict};
 use corqtt_port::claims::ToCluster;
 use corqtt_port::kernel::{boottime_ns, wall_ns};
@@ -256,11 +257,21 @@ impl Shard {
             0 => 0,
             _ => wall_ns().saturating_sub(lapsed_ns),
         };
-        Some(
-            self.cluster
-                .replica()
-                .stamp_at(ended_ns.max(will.retained_after_ns + 1)),
-        )
+        let replica = self.cluster.replica();
+        let stamp = replica.stamp_at(ended_ns.max(will.retained_after_ns + 1));
+        replica.saw(stamp);
+        Some(stamp)
+    }
+
+    /// As [`Self::will_stamp`], for a QoS 0 message that a client has retained on the topic of its will while this node was
+    /// paused. Stamped now, it would take the will past what the client has retained elsewhere since.
+    pub(crate) fn presence_stamp(&self, session: SessionSlot, message: &Message) -> Option<Stamp> {
+        if !self.fence.reads_late(self.now.mono_ms) || message.qos != QoS::AtMostOnce {
+            return None;
+        }
+        let will = self.sessions[session].session.will()?;
+        (will.message.retain && will.message.topic == message.topic)
+            .then(|| self.will_stamp(will))?
     }
 
     /// Sends the cluster a message that would replace the client's will row, once no pending will needs that row in the

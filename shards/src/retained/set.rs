@@ -41,8 +41,10 @@ impl Shard {
         stamp: Option<Stamp>,
         routed: &mut Routed,
     ) -> Option<Stamp> {
-        let stamp = stamp.unwrap_or_else(|| self.cluster.replica().stamp());
         let message = outgoing.share();
+        let stamp = stamp
+            .or_else(|| self.presence_stamp(SessionSlot::of(publisher.client?), &message))
+            .unwrap_or_else(|| self.cluster.replica().stamp());
         if let Some(client) = publisher.client {
             self.sessions[SessionSlot::of(client)]
                 .session

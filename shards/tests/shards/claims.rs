@@ -6,11 +6,16 @@ use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 use super::client::text;
 use super::*;
 
-/// Connects a client whose will has its client id as the topic, and answers its claim with `verdict`.
-fn claimed(broker: &Broker, sent: &Receiver<ToCluster>, id: &str, verdict: Verdict) -> Client {
+/// Connects a client whose retained will has its client id as the topic, and answers its claim with `verdict`.
+pub(super) fn claimed(
+    broker: &Broker,
+    sent: &Receiver<ToCluster>,
+    id: &str,
+    verdict: Verdict,
+) -> Client {
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();
-    client.send(&connect_bytes(4, id, 0x06, &will));
+    client.send(&connect_bytes(4, id, 0x26, &will));
     let (mut received, mut asked) = (Vec::new(), None);
     while asked.is_none() {
         sent.wait(&mut received, Some(DEADLINE));

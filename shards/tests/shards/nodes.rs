@@ -767,6 +767,44 @@ fn what_would_be_acknowledged_waits_for_the_lease() {
 }
 
 #[test]
+fn a_presence_that_is_read_after_a_pause_is_dated_back_with_its_will() {
+    let lease = Arc::new(LeaseGrant::default());
+    let (claims, sent) = mailbox::blocking();
+    let member = Member::equipped(
+        SOME[0],
+        |_| {},
+        |ports| (ports.lease, ports.claims) = (Some(lease.clone()), Some(claims.clone())),
+    );
+    let peer = &member.nodes[0];
+    member.replica.set_linked(peer.stream, true);
+    lease.extend(u64::MAX);
+    let granted = corqtt_port::claims::Verdict::Granted {
+        number: 1,
+        clean_start: true,
+    };
+    let mut client = claims::claimed(&member.broker, &sent, "c", granted);
+    assert_eq!(client.packet(), (0x20, vec![0, 0]));
+    // stands for what the client's next connection retains on another node
+    let elsewhere = member.replica.stamp();
+    // as after a pause, the shard's next turn finds that the lease has ended a second ago
+    let ended_ns = corqtt_port::kernel::boottime_ns() - 1_000_000_000;
+    lease.revoke();
+    lease.extend(ended_ns);
+    client.send(&publish_bytes(0x31, "c", 0, b"online"));
+    let next_stamp = || peer.copies().2[0].2;
+    let online = next_stamp();
+    client.send(&publish_bytes(0x31, "other", 0, b"value"));
+    assert!(next_stamp() > elsewhere);
+    drop(client);
+    let will = next_stamp();
+    assert!(
+        online < will && will < elsewhere,
+        "{online:?} {will:?} {elsewhere:?}"
+    );
+    member.broker.drain(());
+}
+
+#[test]
 fn what_is_retained_goes_to_every_node_that_is_there_and_puback_waits_for_them() {
     each(&SOME, |setup| {
         let member = Member::start(setup);

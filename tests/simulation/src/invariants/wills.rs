@@ -56,8 +56,17 @@ fn expected(
     // again
     let ended_before = killed_ms.is_some_and(|at_ms| ended_ms < at_ms);
     let is_unheard = ended_before || cut_off(ended_ms).is_some();
+    // between connections that a partition hides from each other, the nodes' clocks decide which is the later one
+    let may_seem_later = |other: &Connection| {
+        let since_ms = history.cut_off_since_ms(other.node, connection.asked_ms..accepted_ms + 1);
+        !history.clocks_agree
+            && since_ms
+                .zip(other.accepted_ms)
+                .is_some_and(|(since_ms, at_ms)| since_ms <= at_ms)
+    };
     let is_back = history.connections.iter().any(|other| {
-        other.client_id == connection.client_id && other.asked_ms > connection.asked_ms
+        other.client_id == connection.client_id
+            && (other.asked_ms > connection.asked_ms || other.node != node && may_seem_later(other))
     });
     // other nodes may have published the will as soon as they lost contact with its node
     let gone_ms = cut_off(ended_ms).map_or(ended_ms, |at_ms| at_ms.min(ended_ms));
