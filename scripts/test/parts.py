@@ -3,7 +3,7 @@
 
 from fnmatch import fnmatchcase
 
-from stages import MUTANT_JOBS
+from stages import MUTANT_JOBS, SOAKS
 
 # By name, the patterns of a part's jobs, as STAGE or STAGE/JOB.
 PARTS = {
@@ -15,8 +15,8 @@ PARTS = {
     "cluster": ("cluster", "upgrade", "deploy"),
     "damage": ("damage",),
     "simulation": ("simulation",),
-    "soak-fjall": ("soak/soak-2", "soak/*-fjall"),
-    "soak-redb": ("soak/*-redb",),
+    "short-soaks": ("soak/soak-2",),
+    **{name: (f"soak/{name}",) for name in SOAKS},
     "library": ("library",),
     "release": ("release",),
     "package": ("package/package",),

@@ -30,6 +30,8 @@ MUTANT_JOBS = {
     for script, count in MUTANTS.items()
     for share in range(1, count + 1)
 }
+# The long soaks, with their stores and numbers of nodes.
+SOAKS = {f"soak-{nodes}-nodes-{store}": (store, nodes) for store, nodes in itertools.product(("fjall", "redb"), (3, 5))}
 # Seeds that have found a fault. 444: a node that was bypassed waited for its own paused outbox.
 FOUND_WITH_COPIES = (444, 524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
 
@@ -111,9 +113,10 @@ def soak(full: bool) -> Iterator[Job]:
     needs = [tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES]
     short = pytest("soak", Variant(), needs=needs, without=full_only(full), workers=0)
     skip = None if os.geteuid() == 0 else "network namespaces and small disks need root"
-    for seed, (store, nodes) in enumerate(itertools.product(("fjall", "redb") * full, (3, 5)), 1):
+    for seed, (name, (store, nodes)) in enumerate(SOAKS.items() if full else (), 1):
         command = ["scripts/soak.sh", "--minutes=15", f"--seed={seed}", f"--nodes={nodes}", f"--store={store}"]
-        yield Job(f"soak-{nodes}-nodes-{store}", command, needs=[*short.needs, tools.PREVIOUS], env=short.env, skip=skip)
+        # Each takes more than a core, and a leaving node has only drain-timeout to move its queues.
+        yield Job(name, command, Load.EXCLUSIVE, [*short.needs, tools.PREVIOUS], env=short.env, skip=skip)
     yield short
 
 
