@@ -240,6 +240,10 @@ class Sender(Visitor, Publisher):
         """Whether it has sent this message again after a refusal that it could not tell from a lost connection."""
         return False
 
+    def may_be_overtaken(self, key, _arrived_at):
+        """Whether this message was sent again, so that later ones may have arrived before it."""
+        return key in self.repeated
+
     def tick(self, now):
         # it does not make up for a time in which it could not send
         if not self.has_more():

@@ -136,7 +136,7 @@ class Tally:
         for key, (first, *_) in receiver.arrivals.items():
             name, qos, number = key
             sender = self.senders[name]
-            if key in sender.repeated:
+            if sender.may_be_overtaken(key, first.at):
                 continue
             flow = (name, qos, sender.sent[key].connection, session_of(receiver, first))
             if number < highest.get(flow, 0):
