@@ -787,7 +787,7 @@ fn a_presence_that_is_read_after_a_pause_is_dated_back_with_its_will() {
     // stands for what the client's next connection retains on another node
     let elsewhere = member.replica.stamp();
     // as after a pause, the shard's next turn finds that the lease has ended a second ago
-    let ended_ns = corqtt_port::kernel::boottime_ns() - 1_000_000_000;
+    let ended_ns = boottime_ns() - 1_000_000_000;
     lease.revoke();
     lease.extend(ended_ns);
     client.send(&publish_bytes(0x31, "c", 0, b"online"));
