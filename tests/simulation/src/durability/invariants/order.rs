@@ -2,7 +2,7 @@
 //! One connection's messages with the same topic and QoS are first delivered in order [MQTT5-4.6.0-5]. Messages for a
 //! shared group are exempt, because they take different paths to its members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::super::faults::Fault;
 use super::super::record::{Arrival, LEASE_MAX_MS, Message, Record, overlap};
@@ -57,7 +57,7 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
 }
 
 /// Whether a message was sent again after a full store may have refused it, with an answer that its client never read. A store
-/// is also full if a follower's disk is, and the other follower is away.
+/// is also full if a follower's disk is, and the other follower is away or has a full disk too.
 fn may_have_been_refused(record: &Record, message: &Message) -> bool {
     let is_full = |node: usize, at_ms: u64| {
         let mut fills = record.faults.iter().filter_map(|(ms, fault)| match fault {
@@ -76,8 +76,8 @@ fn may_have_been_refused(record: &Record, message: &Message) -> bool {
     });
     unanswered.any(|&(at_ms, on)| {
         let has_outage = record.outages.iter().any(|of| of.1.contains(&at_ms));
-        let matters = |node: &usize| has_outage || *node == record.connections[on].node;
-        (filled.clone().filter(matters)).any(|node| is_full(node, at_ms))
+        let full = BTreeSet::from_iter(filled.clone().filter(|node| is_full(*node, at_ms)));
+        full.contains(&record.connections[on].node) || full.len() + usize::from(has_outage) >= 2
     })
 }
 
