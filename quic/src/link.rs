@@ -9,7 +9,9 @@
 
 use std::convert::Infallible;
 use std::fmt;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -679,7 +681,14 @@ async fn read_long(
     while bytes.len() < length {
         read_some(recv, &mut bytes).await?;
     }
+    take_end(recv);
     Ok(bytes.split_to(length).freeze())
+}
+
+/// Reads the end of a QUIC stream, if it has arrived. Dropping a stream before its end costs a packet with STOP_SENDING.
+fn take_end(recv: &mut RecvStream) {
+    let mut context = Context::from_waker(Waker::noop());
+    _ = pin!(recv.read_chunk(1, true)).poll(&mut context);
 }
 
 #[cfg(test)]

@@ -301,6 +301,33 @@ fn a_request_is_answered() {
     });
 }
 
+#[test]
+fn a_small_request_takes_one_packet() {
+    const REQUESTS: u64 = 200;
+    run(async {
+        let (dialer, acceptor) = (endpoint(&secrets(&[SECRET])), endpoint(&secrets(&[SECRET])));
+        let (link, arrivals) = link(&dialer, &acceptor).await;
+        let before = link.metrics().sent_packets;
+        for _ in 0..REQUESTS {
+            let answering = async {
+                let begun = arrivals.next().await.expect("a request");
+                let Ok(Arrival::Request(request)) = begun.read().await else {
+                    panic!("not a request");
+                };
+                // as a broker does, which waits for its disk
+                tokio::task::yield_now().await;
+                request.answer(b"yes").await.expect("the link is there");
+            };
+            let (answer, ()) = tokio::join!(link.request(b"well?"), answering);
+            assert_eq!(answer.expect("an answer"), &b"yes"[..]);
+            tokio::task::yield_now().await;
+        }
+        // a few more probe the path, or only acknowledge
+        let sent = link.metrics().sent_packets - before;
+        assert!(sent < REQUESTS * 3 / 2, "{sent} packets");
+    });
+}
+
 async fn stream(arrivals: &Arrivals) -> Opening {
     let begun = arrivals.next().await.expect("a stream");
     match begun.read().await {
