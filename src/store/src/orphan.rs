@@ -169,7 +169,7 @@ impl AdoptedStore {
                 let (queue, seq) = (queue.clone(), queued.seq);
                 match (queued.message, queued.delivery.group, successor) {
                     (Some(message), Some(group), _) if seq > shared_after => {
-                        ops.push(self.pass_on(message, &group, targets));
+                        ops.push(self.pass_on(message, &group, None, targets));
                     }
                     (Some(message), None, Some(client_id)) => {
                         self.relay(message, client_id, targets, &mut ops)?;
@@ -246,11 +246,19 @@ impl AdoptedStore {
         }
     }
 
-    fn pass_on(&mut self, message: Arc<Message>, group: &str, targets: &ForwardTargets) -> Op {
-        let groups = vec![group.into()];
+    /// `of_will` lets a node drop a superseded will. QoS 2 needs a serial of its own instead.
+    fn pass_on(
+        &mut self,
+        message: Arc<Message>,
+        group: &str,
+        of_will: Option<Serial>,
+        targets: &ForwardTargets,
+    ) -> Op {
+        let entry = self.outbox_entry(message, targets);
         Op::Posted(Box::new(OutboxEntry {
-            groups,
-            ..self.outbox_entry(message, targets)
+            groups: vec![group.into()],
+            serial: entry.serial.or(of_will),
+            ..entry
         }))
     }
 
@@ -266,15 +274,9 @@ impl AdoptedStore {
             self.idle()
                 .replay_intents(hash_seed, replayer, &mut RestoreCounts::default())?
         {
-            // the id lets a node drop a superseded will; QoS 2 needs a serial of its own instead
             let of_will = intent.take_will_id().map(Serial::of_will);
             for (group, _) in intent.groups {
-                let entry = self.outbox_entry(intent.message.clone(), targets);
-                ops.push(Op::Posted(Box::new(OutboxEntry {
-                    groups: vec![group],
-                    serial: entry.serial.or(of_will),
-                    ..entry
-                })));
+                ops.push(self.pass_on(intent.message.clone(), &group, of_will, targets));
             }
             let (id, shard) = (intent.id, ShardId(0));
             ops.push(Op::Settled { id, shard });
@@ -528,7 +530,7 @@ impl OrphanedStore for AdoptedStore {
             }
             let message = Arc::new(batch.message(&publish).to_message());
             for group in batch.name_of(&publish.groups).split_terminator('\0') {
-                ops.push(self.pass_on(message.clone(), group, targets));
+                ops.push(self.pass_on(message.clone(), group, None, targets));
             }
             if publish.plain {
                 let will_id = publish.will();
