@@ -215,7 +215,9 @@ def test_a_thousand_clients(mqtt):
     clients = [mqtt.client() for _ in range(count)]
     for client in clients:
         client.start_connect()
-    mqtt.loop.until(lambda: all(client.connack for client in clients), "1000 CONNACKs", 30)
+    # Each has its own deadline: over QUIC, the handshakes take this process longer than one.
+    for client in clients:
+        mqtt.loop.until(lambda client=client: client.connack, "a CONNACK")
     asked = [client.start_subscribe((mqtt.topic(str(index)), 1)) for index, client in enumerate(clients)]
     assert all(client.granted(mid) == [1] for client, mid in zip(clients, asked, strict=True))
     for index, client in enumerate(clients):

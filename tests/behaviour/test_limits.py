@@ -197,11 +197,13 @@ def test_the_connection_limit_leaves_room_for_the_descriptors_of_many_shards(spa
 
 
 def test_refusals_are_told_by_number(spawn):
-    """A hundred refusals are two or three lines, not a hundred."""
+    """A hundred refusals are one line a second, not a hundred."""
     own = spawn(conf=limits(connections=1))
     kept = admitted(own)
+    began = time.monotonic()
     for _ in range(100):
         assert_refused(own, V311)
+    seconds = time.monotonic() - began
     told = re.compile(r"limit reached.* limit=connections times=(\d+)")
 
     def times(lines):
@@ -209,7 +211,7 @@ def test_refusals_are_told_by_number(spawn):
 
     own.await_lines(lambda lines: times(lines) == 100, "every refusal is told")
     lines = [line for line in own.lines if "limit=connections " in line]
-    assert len(lines) <= 5, lines
+    assert len(lines) <= seconds + 3, lines
     assert not any("connection refused" in line for line in own.lines)
     kept.close()
 
