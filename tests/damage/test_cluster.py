@@ -176,3 +176,18 @@ def test_the_operator_accepts_a_loss_if_every_copy_is_damaged(stopped):
     cluster.bring_back(*cluster.places)
     await_healing(cluster)
     assert len(take_queue(cluster.nodes[PLACE], name, topic)) > MESSAGES - 100
+
+
+@pytest.mark.full
+def test_the_operator_accepts_a_loss_on_the_only_node_of_a_cluster(tmp_path):
+    with running(tmp_path, 1, store="redb", mqtt=LIMITS) as cluster:
+        [(name, topic)] = store_queues(cluster.nodes[0], 1, MESSAGES).items()
+        cluster.nodes[0].terminate()
+        assert cluster.nodes[0].wait() == 0
+        own = cluster.directory / "0/store"
+        flip(own / "corqtt.redb", (own / "corqtt.redb").read_bytes().index(f"700 {topic}".encode()))
+        with pytest.raises(AssertionError, match=r"is damaged and has no copy.*DAMAGED-STORE/ACCEPT"):
+            cluster.spawn(0, start_seconds=20)
+        (own / "DAMAGED-STORE/ACCEPT").touch()
+        cluster.bring_back(0)
+        assert take_queue(cluster.nodes[0], name, topic) == list(range(MESSAGES))

@@ -139,8 +139,10 @@ class SpawnedBroker(Broker):
         self._reader.start()
         try:
             self._await_start(start_seconds)
-        except BaseException:
+        except BaseException as error:
             self.kill()
+            if not isinstance(error, ExitedAtStart):
+                error.add_note(self.log_tail())
             raise
 
     def _flags(self, conf, listeners, flags, shards, runtime, level):

@@ -329,8 +329,7 @@ impl Supervisor {
                     .get(&id)
                     .and_then(|(of, _)| of.upgrade());
                 let (is_open, damage) = (open.is_some(), open.and_then(|of| of.engine_damage()));
-                // a damaged leader hands its store over by itself
-                let is_useless = damage.is_some() && owner.placement.leader != id;
+                let is_useless = damage.is_some() && !stays_when_damaged(view, owner, id);
                 is_starting |= of.role == Role::New;
                 match self.running.get_mut(&id).map(Running::has_ended) {
                     _ if self.is_primary(id) => {}
@@ -490,6 +489,16 @@ impl Supervisor {
             let _ = files().remove_dir(&self.settings.directory);
         }
     }
+}
+
+/// A damaged leader hands its store over by itself. A primary without another voter cannot, and would keep its owner from
+/// going on with a repaired store.
+fn stays_when_damaged(view: &View, owner: &NodeView, id: ReplicaId) -> bool {
+    let placement = &owner.placement;
+    let mut others = placement.replicas.iter().filter(|(other, _)| **other != id);
+    placement.leader == id
+        && (!placement.is_primary(owner.row.node, id)
+            || others.any(|(_, of)| of.votes() && view.is_member(of.node)))
 }
 
 /// Whether a replica that no placement lists is damaged, and its store has too few voters to do without what is left of it. It
