@@ -215,7 +215,7 @@ def test_a_thousand_clients(mqtt):
     clients = [mqtt.client() for _ in range(count)]
     for client in clients:
         client.start_connect()
-    # Each has its own deadline: over QUIC, the handshakes take this process longer than one.
+    # Each client has its own deadline: over QUIC, a thousand handshakes can take over 30 s.
     for client in clients:
         mqtt.loop.until(lambda client=client: client.connack, "a CONNACK")
     asked = [client.start_subscribe((mqtt.topic(str(index)), 1)) for index, client in enumerate(clients)]
