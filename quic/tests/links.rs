@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_quic::{
     Accepted, Arrival, Arrivals, CumulativeAck, Endpoint, Identity, Incoming, Link, LinkError,
-    Opening, Stream,
+    Opening, Request, Stream,
 };
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::RootCertStore;
@@ -283,10 +283,7 @@ fn a_request_is_answered() {
         let (link, arrivals) = link(&dialer, &acceptor).await;
         let body = vec![7; 3 << 20];
         let answering = async {
-            let begun = arrivals.next().await.expect("a request");
-            let Ok(Arrival::Request(request)) = begun.read().await else {
-                panic!("not a request");
-            };
+            let request = request(&arrivals).await;
             let length = request.body().len().to_string();
             request
                 .answer(length.as_bytes())
@@ -310,10 +307,7 @@ fn a_small_request_takes_one_packet() {
         let before = link.metrics().sent_packets;
         for _ in 0..REQUESTS {
             let answering = async {
-                let begun = arrivals.next().await.expect("a request");
-                let Ok(Arrival::Request(request)) = begun.read().await else {
-                    panic!("not a request");
-                };
+                let request = request(&arrivals).await;
                 // as a broker does, which waits for its disk
                 tokio::task::yield_now().await;
                 request.answer(b"yes").await.expect("the link is there");
@@ -326,6 +320,14 @@ fn a_small_request_takes_one_packet() {
         let sent = link.metrics().sent_packets - before;
         assert!(sent < REQUESTS * 3 / 2, "{sent} packets");
     });
+}
+
+async fn request(arrivals: &Arrivals) -> Request {
+    let begun = arrivals.next().await.expect("a request");
+    match begun.read().await {
+        Ok(Arrival::Request(request)) => request,
+        other => panic!("{other:?}"),
+    }
 }
 
 async fn stream(arrivals: &Arrivals) -> Opening {

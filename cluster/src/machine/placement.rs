@@ -123,11 +123,20 @@ impl Placement {
 
     /// Whether a replica may go on without asking others: it has every committed row, or no other voter can ever return.
     pub(crate) fn may_lead_alone(&self, id: ReplicaId, is_member: impl Fn(NodeId) -> bool) -> bool {
-        let mut others = self.replicas.iter().filter(|(other, _)| **other != id);
         self.replicas.get(&id).is_some_and(Replica::votes)
             && (self.writer == id
                 || self.is_covered(|other, _| other == id)
-                || !others.any(|(_, of)| of.votes() && is_member(of.node)))
+                || !self.has_other_voter(id, is_member))
+    }
+
+    /// Whether a voter besides this replica is on a node that is still a member.
+    pub(crate) fn has_other_voter(
+        &self,
+        id: ReplicaId,
+        is_member: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let mut others = self.replicas.iter().filter(|(other, _)| **other != id);
+        others.any(|(_, of)| of.votes() && is_member(of.node))
     }
 
     pub(crate) const fn name(&mut self, id: ReplicaId) {

@@ -495,10 +495,9 @@ impl Supervisor {
 /// going on with a repaired store.
 fn stays_when_damaged(view: &View, owner: &NodeView, id: ReplicaId) -> bool {
     let placement = &owner.placement;
-    let mut others = placement.replicas.iter().filter(|(other, _)| **other != id);
     placement.leader == id
         && (!placement.is_primary(owner.row.node, id)
-            || others.any(|(_, of)| of.votes() && view.is_member(of.node)))
+            || placement.has_other_voter(id, |node| view.is_member(node)))
 }
 
 /// Whether a replica that no placement lists is damaged, and its store has too few voters to do without what is left of it. It
