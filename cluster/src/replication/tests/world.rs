@@ -87,7 +87,10 @@ impl Shared {
     }
 }
 
-struct Links(NodeId, Arc<Mutex<Shared>>);
+/// The tasks that stand for the replicas' threads. A panic in one would end a broker, so it fails the test.
+type Tasks = Arc<Mutex<JoinSet<()>>>;
+
+struct Links(NodeId, Arc<Mutex<Shared>>, Tasks);
 
 impl Links {
     async fn delay(&self) {
@@ -126,7 +129,7 @@ impl MainRaft for Links {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> io::Result<()> {
-        tokio::spawn(task);
+        lock(&self.2).spawn(task);
         Ok(())
     }
 }
@@ -146,6 +149,7 @@ pub(super) struct Node {
 
 pub(super) struct World {
     shared: Arc<Mutex<Shared>>,
+    tasks: Tasks,
     pub(super) nodes: Vec<Node>,
     directory: Directory,
 }
@@ -177,6 +181,7 @@ pub(super) fn run(nodes: usize, seed: u64, test: impl AsyncFnOnce(&mut World)) {
     shared.apply(shared.tables.replicas_entry(3));
     let mut world = World {
         shared: Arc::new(Mutex::new(shared)),
+        tasks: Tasks::default(),
         nodes: Vec::new(),
         directory: Directory::new(),
     };
@@ -307,6 +312,9 @@ impl World {
     /// Does what the cluster threads would: declares deaths, announces nodes, and makes views.
     async fn tick(&mut self) {
         sleep(TICK).await;
+        while let Some(ended) = lock(&self.tasks).try_join_next() {
+            ended.expect("no replica panics");
+        }
         for at in 0..self.nodes.len() {
             if let Some(Err(failed)) = self.nodes[at].writing.try_join_next() {
                 std::panic::resume_unwind(failed.into_panic());
@@ -361,7 +369,8 @@ impl World {
         }
         // a node's tables lag now and then
         if !shared.dice.roll().is_multiple_of(4) {
-            let main: Arc<dyn MainRaft> = Arc::new(Links(me, self.shared.clone()));
+            let main: Arc<dyn MainRaft> =
+                Arc::new(Links(me, self.shared.clone(), self.tasks.clone()));
             replication.update(&main, view).expect("a task");
         }
     }
