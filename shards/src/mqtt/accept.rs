@@ -29,9 +29,11 @@ use crate::tenants::quotas::Room;
 /// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The bound is needed because
 /// `connect_number` wraps, and connections live for years.
 const LATE_MAX: u32 = 1 << 20;
-/// Only a connection younger than this (ms) waits for the unread input of its client's old connection. A CONNECT above
-/// `CARRY_BYTES` does not wait.
+/// Only a connection younger than this (ms), and than half of `connect-timeout`, waits for the unread input of its client's
+/// old connection. A CONNECT above `CARRY_BYTES` does not wait.
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
+/// This much unread input may have closed TCP's receive window, which begins at 64 KiB or less.
+const FULL_WINDOW_BYTES: u64 = 32 << 10;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 
 /// When the unread input of a client's old connection will be read.
@@ -80,6 +82,17 @@ impl Shard {
         has_more.then_some(UnreadInput::Soon)
     }
 
+    /// As [`Self::unread_input`], for an old connection whose FIN may wait behind a closed window. A live client can keep it
+    /// closed, so the caller must bound the wait.
+    fn full_window(&mut self, client_id: &str) -> Option<UnreadInput> {
+        let old = self.connection_of(client_id);
+        let connection = self.connections.get(old)?;
+        let is_read = connection.stage == Stage::Live
+            && !(connection.closing || connection.paused || connection.decoding_waits());
+        let is_full = is_read && connection.unread_bytes() >= FULL_WINDOW_BYTES;
+        (is_full && !self.is_fenced(old)).then_some(UnreadInput::Soon)
+    }
+
     /// Continues with a CONNECT that has passed its login. May first wait for the unread input of the client's old
     /// connection.
     pub(crate) fn open_session(
@@ -91,12 +104,12 @@ impl Shard {
     ) {
         // the connection's start is not stored, so it is estimated from the CONNECT deadline, which is at least
         // `connect-timeout` after the start
-        let timeout = self.config.limits.connect_timeout;
-        let deadline_ms = self.connections[slot].clock_ms;
-        let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
-        let may_wait =
-            self.now.mono_ms < begun_ms + UNREAD_INPUT_WAIT_MS && packet.len() <= CARRY_BYTES;
-        if may_wait && let Some(words) = self.unread_input(admitted.client_id(connect)) {
+        let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+        let begun_ms = self.connections[slot].clock_ms.saturating_sub(timeout_ms);
+        let wait_ms = UNREAD_INPUT_WAIT_MS.min(timeout_ms / 2);
+        let may_wait = self.now.mono_ms < begun_ms + wait_ms && packet.len() <= CARRY_BYTES;
+        let id = admitted.client_id(connect);
+        if may_wait && let Some(words) = self.unread_input(id).or_else(|| self.full_window(id)) {
             let key = self.hold_connect(slot, packet, admitted);
             return match words {
                 UnreadInput::Soon => self.jobs.push(Job::Packet(key)),

@@ -132,10 +132,15 @@ impl Connection {
 
     /// Whether the client has sent more than CONNECT. Assumed for a connection with layers, which may hold bytes.
     pub(crate) fn has_more_than_connect(&self) -> bool {
-        let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
         self.has_bytes_after_connect
             || self.layers.is_some()
             || !matches!(self.carry, Carry::Empty)
-            || self.fd.as_ref().is_some_and(unread)
+            || self.unread_bytes() > 0
+    }
+
+    /// The input that waits in the kernel.
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        let unread = |fd| rustix::io::ioctl_fionread(fd).ok();
+        self.fd.as_ref().and_then(unread).unwrap_or(0)
     }
 }

@@ -439,3 +439,49 @@ fn large_packets_on_their_way_delay_nobody_else() {
         assert!(manual.turn().bytes_received > before, "they go on too");
     }
 }
+
+/// Sends the CONNECT of a second connection, and runs the turn that reads it while `input` of the first one is unread.
+fn come_back(manual: &mut ManualShard, old: &mut Client, input: &[u8]) -> Client {
+    let mut again = Client::open(address(&manual.config));
+    manual.turn();
+    again.send(&connect_bytes(4, "device", 0x02, &[]));
+    let polled = manual.shard.poll_kernel(Some(DEADLINE));
+    polled.expect("the epoll descriptor");
+    old.send(input);
+    manual.shard.turn();
+    again
+}
+
+#[test]
+fn a_take_over_waits_for_input_that_may_have_closed_the_window() {
+    let mut manual = ManualShard::new(|_| {});
+    let mut watching = connect_bytes(4, "watcher", 0x02, &[]);
+    watching.extend(subscribe_bytes(1, "#", 0));
+    let mut watcher = manual.client(&watching, 2);
+    let with_will = connect_bytes(4, "device", 0x06, b"\x00\x04will\x00\x04dead");
+    let mut old = manual.client(&with_will, 1);
+    let burst = publish_bytes(0x30, "burst", 0, &[0; 10_000]).repeat(4);
+    let mut again = come_back(&mut manual, &mut old, &burst);
+    old.send(&[0xE0, 0]);
+    let end = publish_bytes(0x32, "end", 1, b"");
+    assert_eq!(manual.exchange(&mut again, &end, 2), [0x20, 0x40]);
+    for wanted in ["burst", "burst", "burst", "burst", "end"] {
+        assert_eq!(watcher.message().0, wanted);
+    }
+}
+
+#[test]
+fn a_connection_that_keeps_its_window_closed_is_taken_over_in_time() {
+    let mut manual = ManualShard::new(|_| {});
+    let mut old = manual.client(&connect_bytes(4, "device", 0x02, &[]), 1);
+    let bounded = old.stream().set_write_timeout(Some(DEADLINE));
+    bounded.expect("a socket option");
+    let burst = publish_bytes(0x30, "burst", 0, &[0; 10_000]).repeat(4);
+    let mut again = come_back(&mut manual, &mut old, &burst);
+    let connack = std::thread::spawn(move || again.packet());
+    while !connack.is_finished() {
+        old.try_send(&burst);
+        manual.turn();
+    }
+    assert_eq!(connack.join().expect("an answer"), (0x20, vec![0, 0]));
+}
