@@ -345,9 +345,9 @@ def release(_full: bool) -> Iterator[Job]:
     """one pass of the main suites against the release build"""
     variant = Variant(build="release")
     for folder in ("behaviour", "wire", "transports", "stores"):
-        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS])
+        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS], without=["doubles"])
     for folder in ("cluster", "compatibility"):
-        yield pytest(folder, variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full"])
+        yield pytest(folder, variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full", "doubles"])
 
 
 @stage

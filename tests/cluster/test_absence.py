@@ -83,6 +83,7 @@ def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_c
         deadline.pause()
 
 
+@pytest.mark.doubles
 @pytest.mark.parametrize("returns", [True, full(False)], ids=["restarted", "adopted"])
 def test_a_groups_message_between_shards_goes_to_another_node_if_a_crash_leaves_no_member(own_cluster, returns):
     # with `reject`, a message for clean members has an intent record too

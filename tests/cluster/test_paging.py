@@ -85,6 +85,7 @@ def test_a_connect_at_the_holder_is_admitted_during_a_long_move(own_cluster):
 
 
 @pytest.mark.full
+@pytest.mark.doubles
 @pytest.mark.parametrize("store", ("fjall", "redb"))
 @pytest.mark.parametrize("returns_to", (0, 2), ids=("old-holder", "new-holder"))
 def test_a_crash_at_the_step_stage_loses_nothing_and_leaves_no_pages(own_cluster, store, returns_to):

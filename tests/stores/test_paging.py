@@ -230,6 +230,7 @@ def test_the_long_queue_of_a_group_member_is_passed_on(store, ends, plain_step):
     assert_no_queue_rows(store, broker)
 
 
+@pytest.mark.doubles
 @pytest.mark.parametrize("store", ["redis"], indirect=True)
 def test_a_damaged_chunk_costs_only_its_messages(store):
     broker, size = store.start(), 100
@@ -248,6 +249,7 @@ def test_a_damaged_chunk_costs_only_its_messages(store):
     assert_no_queue_rows(store, broker)
 
 
+@pytest.mark.doubles
 @pytest.mark.parametrize("store", ["redis"], indirect=True)
 def test_a_drain_waits_while_redis_is_away(store):
     broker = store.start()
