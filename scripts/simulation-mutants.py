@@ -113,16 +113,14 @@ OVERTAKING = {
         "!lock(&self.bypass.catching_up).is_empty()",
         "lock(&self.bypass.catching_up).len() == usize::MAX",
     ),
-}
-COPIES = {
     "outbox-stays-paused": (
         "cluster/src/handover/mod.rs",
         "self.is_catching_up() && self.proposer.status().is_current()",
         "self.is_catching_up() && self.holder.lease.is_current()",
     ),
 }
-MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--copies": COPIES}
-MUTANTS |= KEEPING | ABSENCE | OVERTAKING | COPIES
+MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING
 
 
 def main():

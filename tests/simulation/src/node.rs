@@ -269,6 +269,10 @@ impl Node {
         self.connect_to(TENANTS[0])
     }
 
+    pub(super) fn report_full(&self, is_full: bool) {
+        self.process.iter().for_each(|of| of.report_full(is_full));
+    }
+
     pub(super) fn ban(&self, entry: &str) {
         self.process.iter().for_each(|process| process.ban(entry));
     }

@@ -6,6 +6,7 @@
 //! ```
 //!
 //! In half of the seeds the link to the new holder lasts into the move, and carries messages from after the cut.
+//! In a third, the old holder is full until the cut, so that the outbox is paused while its node has no lease.
 
 use anyhow::{Context, ensure};
 
@@ -17,6 +18,8 @@ const TOPIC: &str = "readings";
 const MESSAGES: [usize; 2] = [5, 40];
 /// The pause between two messages after the move. Together they last longer than a new link and a new lease take.
 const PAUSE_MS: u64 = 100;
+/// Long enough for a full node to tell its peers, which it does once a second.
+const FULL_MS: u64 = 1500;
 
 /// Runs the scenario. Returns a summary and the violations.
 pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
@@ -35,6 +38,11 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     world.leave(subscriber);
 
     let is_cut_late = world.chance(2);
+    if world.chance(3) {
+        world.nodes[old].report_full(true);
+        world.turn_until(FULL_MS, |_| false);
+        world.nodes[old].report_full(false);
+    }
     world.network.set_cut(silent, old, true);
     world.network.set_cut(silent, new, !is_cut_late);
     for _ in 0..MESSAGES[0] {

@@ -275,6 +275,13 @@ impl Process {
         }
     }
 
+    /// Tells the shards whether the store is full, as its writer does.
+    pub(super) fn report_full(&self, is_full: bool) {
+        for inbox in &self.inboxes {
+            inbox.push(ToShard::Store(Answer::Full(is_full)));
+        }
+    }
+
     pub(super) fn scrub(&self) {
         if let (Some(store), Some(threads)) = (&self.store, self.threads) {
             store.scrub(threads, self.proposer.replication().cloned());
