@@ -20,6 +20,7 @@ use crate::error::{LEAVING_REASON, LinkError, REFUSED};
 use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots};
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
+use crate::runtime::LinkRuntime;
 
 /// A link ends when nothing is received for this long, or for three of QUIC's probe timeouts if that is longer. An idle link
 /// carries a keep-alive every second.
@@ -75,8 +76,7 @@ impl Endpoint {
     /// When the socket cannot be used.
     pub fn new(socket: UdpSocket, identity: &Identity) -> Result<Self, LinkError> {
         let (config, server) = (endpoint_config(identity), Some(server_config(identity)));
-        let runtime = Arc::new(quinn::TokioRuntime);
-        let quinn = quinn::Endpoint::new(config, server, socket, runtime)?;
+        let quinn = quinn::Endpoint::new(config, server, socket, Arc::new(LinkRuntime))?;
         Ok(Self::over(quinn, identity))
     }
 

@@ -29,6 +29,7 @@ mod identity;
 mod incoming;
 mod link;
 mod outgoing;
+mod runtime;
 
 pub use compat::{InvalidMark, Knock, LinkNumbers, Mark, MarkSender, MarkWriter, Place, Places};
 pub use endpoint::{Caller, Endpoint, PendingLink, SILENCE_MAX};
