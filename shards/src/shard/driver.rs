@@ -29,6 +29,8 @@ const NO_WAIT: Duration = Duration::ZERO;
 const FIRST_WAIT: Duration = TICK;
 /// An idle executor wakes up at least this often, in case it has parked although the shard's task is runnable.
 const TICK: Duration = Duration::from_millis(250);
+/// The preempt timer interrupts `epoll_wait`, and the shard has no other task to make room for. The default is 100 ms.
+const PREEMPT_AFTER: Duration = Duration::from_secs(1);
 
 /// A shard could not be started.
 #[derive(Debug)]
@@ -225,6 +227,7 @@ fn run_glommio(new: impl FnOnce() -> rustix::io::Result<Shard>, cpu: Option<usiz
     let executor = LocalExecutorBuilder::new(placement)
         .io_memory(EXECUTOR_MEMORY_BYTES)
         .ring_depth(RING_DEPTH)
+        .preempt_timer(PREEMPT_AFTER)
         .make();
     let executor = match executor {
         Ok(executor) => executor,
