@@ -144,7 +144,7 @@ impl Shard {
 
     fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
         // unread input may hold a DISCONNECT that the client sent before it went to the other node
-        if self.unread_input(client_id).is_some() {
+        if self.unread_input(client_id, false).is_some() {
             return Reply::NotYet;
         }
         if let Some(session) = self.sessions.find(client_id) {

@@ -53,7 +53,14 @@ impl Shard {
 
     /// When the unread input of the client's old, hung-up connection will be read; `None` if there is nothing to wait for.
     /// That input may end with DISCONNECT, which discards the will.
-    pub(crate) fn unread_input(&mut self, client_id: &str) -> Option<UnreadInput> {
+    ///
+    /// A FIN can wait behind a closed window. A live client can keep its window closed too, so only a caller that
+    /// `has_deadline` waits for such a connection.
+    pub(crate) fn unread_input(
+        &mut self,
+        client_id: &str,
+        has_deadline: bool,
+    ) -> Option<UnreadInput> {
         let old = self.connection_of(client_id);
         let connection = self.connections.get(old)?;
         if connection.closing {
@@ -75,22 +82,13 @@ impl Shard {
         }
         let goes_on = connection.fanning_out || connection.is_held();
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
+        let is_full =
+            has_deadline && is_read && self.connections[old].unread_bytes() >= FULL_WINDOW_BYTES;
         let has_more = (is_read || goes_on) && self.connections.has_hung_up(old);
         if has_more && is_read {
             self.connections.make_ready(old);
         }
-        has_more.then_some(UnreadInput::Soon)
-    }
-
-    /// As [`Self::unread_input`], for an old connection whose FIN may wait behind a closed window. A live client can keep it
-    /// closed, so the caller must bound the wait.
-    fn full_window(&mut self, client_id: &str) -> Option<UnreadInput> {
-        let old = self.connection_of(client_id);
-        let connection = self.connections.get(old)?;
-        let is_read = connection.stage == Stage::Live
-            && !(connection.closing || connection.paused || connection.decoding_waits());
-        let is_full = is_read && connection.unread_bytes() >= FULL_WINDOW_BYTES;
-        (is_full && !self.is_fenced(old)).then_some(UnreadInput::Soon)
+        (has_more || is_full).then_some(UnreadInput::Soon)
     }
 
     /// Continues with a CONNECT that has passed its login. May first wait for the unread input of the client's old
@@ -108,8 +106,7 @@ impl Shard {
         let begun_ms = self.connections[slot].clock_ms.saturating_sub(timeout_ms);
         let wait_ms = UNREAD_INPUT_WAIT_MS.min(timeout_ms / 2);
         let may_wait = self.now.mono_ms < begun_ms + wait_ms && packet.len() <= CARRY_BYTES;
-        let id = admitted.client_id(connect);
-        if may_wait && let Some(words) = self.unread_input(id).or_else(|| self.full_window(id)) {
+        if may_wait && let Some(words) = self.unread_input(admitted.client_id(connect), true) {
             let key = self.hold_connect(slot, packet, admitted);
             return match words {
                 UnreadInput::Soon => self.jobs.push(Job::Packet(key)),
