@@ -71,7 +71,7 @@ pub struct Session {
     pub(crate) inflight_bytes: usize,
     /// How many of the `resend` slots got their packet id on this connection and were never sent. When this equals `resend`,
     /// nothing from an earlier connection is left to resend.
-    pub(crate) fresh: usize,
+    pub(crate) fresh: u16,
     pub(crate) queue: Lazy<Queue>,
     /// The size of the whole queue, including its stored range.
     pub(crate) queue_bytes: usize,
@@ -103,7 +103,7 @@ pub struct Session {
     pub(crate) will_at: Option<Moment>,
 }
 
-const _: () = assert!(size_of::<Session>() <= 208);
+const _: () = assert!(size_of::<Session>() <= 200);
 
 /// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug)]

@@ -181,8 +181,8 @@ impl Session {
     pub(super) fn may_commit(&self, limits: &Limits) -> bool {
         self.durable
             && self.connected
-            && self.resend == self.fresh
-            && usize::from(self.unacked) + self.fresh < usize::from(self.receive_maximum)
+            && self.resend == usize::from(self.fresh)
+            && self.fresh < self.receive_maximum.saturating_sub(self.unacked)
             && self.outbound.len() < usize::from(limits.inflight_max)
             && self.queue.head.front().is_some_and(|queued| {
                 queued.qos == QoS::ExactlyOnce || self.fresh > 0 && !queued.is_shared()
@@ -334,7 +334,7 @@ impl Session {
             }
         }
         self.resend -= 1;
-        self.fresh -= usize::from(first && self.fresh > 0);
+        self.fresh -= u16::from(first && self.fresh > 0);
         let (qos, retain, extra) = (flight.qos, flight.retain, flight.extra.clone());
         let seq = flight.seq;
         let Some(message) = flight.message.clone() else {
