@@ -121,7 +121,9 @@ def scrubber(asked: argparse.Namespace) -> Figures:
         found: dict[bool, list[float]] = {False: [], True: []}
         for scrubs in (False, True) * asked.rounds:
             get(cluster.nodes[0], "/api/v1/scrub", method="POST" if scrubs else "GET")
-            found[scrubs].append(p2p(cluster, "--away", "--pairs=20", "--rate=20000", "--duration=10")["ack_p99_us"] / 1000)
+            # one compaction multiplies a run's p99, so there are many short runs
+            runs = (p2p(cluster, "--away", "--pairs=20", "--rate=20000", "--duration=4") for _ in range(4))
+            found[scrubs] += [run["ack_p99_us"] / 1000 for run in runs]
             assert highest(cluster, "corqtt_scrub_running") == scrubs
             while highest(cluster, "corqtt_scrub_running"):
                 time.sleep(0.5)
