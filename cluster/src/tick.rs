@@ -1,17 +1,71 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Times the cluster thread's periodic work. Waking an idle thread costs far more than a check, so the checks share wake-ups.
 
+use std::cell::RefCell;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use corqtt_port::kernel::wall_ns;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 /// The period of checks that run while nothing happens. Longer ones are multiples of it.
 pub(crate) const TICK: Duration = Duration::from_millis(200);
 
+thread_local! {
+    /// The time of the last tick, on a thread that has called [`start_ticker`].
+    static TICKS: RefCell<Option<watch::Receiver<Instant>>> = const { RefCell::new(None) };
+}
+
+/// Takes this thread's ticks from one kernel timer. A sleep of Tokio that is longer than 64 ms wakes the thread twice, the first
+/// time only to move within the timer wheel.
+pub(crate) fn start_ticker() {
+    let (ticked, ticks) = watch::channel(Instant::now());
+    TICKS.set(Some(ticks));
+    // after an error, `next_tick` sleeps by itself
+    tokio::spawn(async move { drop(tick(&ticked).await) });
+}
+
+async fn tick(ticked: &watch::Sender<Instant>) -> io::Result<()> {
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+    #[allow(
+        deprecated,
+        reason = "it is sound for an `OwnedFd`, and its successor is unsafe"
+    )]
+    let timer = AsyncFd::<OwnedFd>::new(timer)?;
+    loop {
+        let once = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: until_tick(wall_ns(), TICK)
+                .try_into()
+                .map_err(io::Error::other)?,
+        };
+        // this also clears the last expiry, so the timer is never read
+        timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
+        timer.readable().await?.clear_ready();
+        ticked.send_replace(Instant::now());
+    }
+}
+
 /// Sleeps until the wall clock is at a multiple of `period`. Nodes with synchronised clocks then wake together too, and their
 /// requests share rounds. A clock that is wrong or jumps only moves the phase.
 pub(crate) async fn next_tick(period: Duration) {
-    tokio::time::sleep(until_tick(wall_ns(), period)).await;
+    let (now, left) = (Instant::now(), until_tick(wall_ns(), period));
+    // the ticker reads the clocks by itself, so its tick can come a little earlier
+    let is_due = |at: &Instant| *at > now + left.saturating_sub(TICK / 16);
+    if period.as_nanos().is_multiple_of(TICK.as_nanos())
+        && let Some(mut ticks) = TICKS.with_borrow(Clone::clone)
+        && ticks.wait_for(is_due).await.is_ok()
+    {
+        return;
+    }
+    sleep_until(now + left).await;
 }
 
 fn until_tick(now_ns: u64, period: Duration) -> Duration {
@@ -33,5 +87,24 @@ mod tests {
     fn a_sleep_ends_at_a_multiple_of_its_period_and_is_never_very_short() {
         let left = [1000, 1001, 1180, 1199].map(|ms| until_tick(ms * 1_000_000, TICK).as_millis());
         assert_eq!(left, [200, 199, 20, 201]);
+    }
+
+    #[tokio::test]
+    async fn the_ticker_ends_sleeps_without_tokios_timers() {
+        start_ticker();
+        let (began, mut ticks) = (
+            Instant::now(),
+            TICKS.with_borrow(Clone::clone).expect("a ticker"),
+        );
+        for _ in 0..5 {
+            next_tick(TICK).await;
+            assert!(ticks.borrow_and_update().has_changed());
+        }
+        assert!(began.elapsed() > 3 * TICK);
+        let parks = tokio::runtime::Handle::current()
+            .metrics()
+            .worker_park_count(0);
+        let periods = began.elapsed().div_duration_f64(TICK).ceil() as u64;
+        assert!(parks <= periods + 1, "the thread was parked {parks} times");
     }
 }

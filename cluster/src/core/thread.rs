@@ -15,6 +15,7 @@ use super::settings::{CoreError, CoreExtensions, CoreSettings, Credentials, Join
 use super::surroundings::Real;
 use crate::carrier::Carrier;
 use crate::raft::RaftTiming;
+use crate::tick::start_ticker;
 
 /// The handle that owns a node's cluster thread.
 #[derive(Debug)]
@@ -120,6 +121,7 @@ impl Core {
             match runtime {
                 Ok(runtime) => {
                     runtime.block_on(async {
+                        start_ticker();
                         let real = Real(extensions.timing);
                         let begin =
                             begin_with(settings, extensions, rows, on_event, carrier, &real);

@@ -25,12 +25,13 @@ const RING_DEPTH: usize = 128;
 const LOCKED_KIB_PER_SHARD: u64 = 256;
 const NO_WAIT: Duration = Duration::ZERO;
 /// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
-/// CPU as ten such waits, which a fleet that sends now and then would pay for each message.
-const FIRST_WAIT: Duration = TICK;
+/// CPU as ten such waits, which a fleet that sends now and then would pay for each message. A cluster's shard has a turn
+/// every second, and so saves the wake-ups of [`TICK`].
+const FIRST_WAIT: Duration = Duration::from_secs(2);
 /// An idle executor wakes up at least this often, in case it has parked although the shard's task is runnable.
 const TICK: Duration = Duration::from_millis(250);
 /// The preempt timer interrupts `epoll_wait`, and the shard has no other task to make room for. The default is 100 ms.
-const PREEMPT_AFTER: Duration = Duration::from_secs(1);
+const PREEMPT_AFTER: Duration = Duration::from_secs(60);
 
 /// A shard could not be started.
 #[derive(Debug)]
