@@ -47,7 +47,7 @@ CROSSING_BATCHES = 1000
 PROFILE = "callgrind.out"
 # For `Setup.shards`: as many as --shards says.
 MANY = "many"
-# Covers one update of $SYS.
+# The default interval of $SYS, so that one update is counted.
 IDLE_SECONDS = 10
 # Two counts of one binary's instructions differ by about this factor, because the batches differ.
 COUNT_TOLERANCE = 1.01
@@ -315,6 +315,8 @@ class Setup:
         settings = {"program": program, "shards": asked.shards if self.shards == MANY else self.shards, "prefix": prefix}
         with contextlib.ExitStack() as stack:
             if self.is_cluster:
+                # the harness would update $SYS every second
+                settings["mqtt"] = {"options": {"sys-topic-resend-interval": IDLE_SECONDS}}
                 cluster = stack.enter_context(running(directory, asked.nodes, store=store, **settings))
                 brokers = cluster.nodes
             else:
