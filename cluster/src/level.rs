@@ -48,6 +48,8 @@ impl ProtocolLevel {
     pub const SINKS: Self = Self(7);
     /// A node that confirms a client's wills names its newest timestamp.
     pub(crate) const WILL_STAMPS: Self = Self(7);
+    /// The Raft log has a journal, which a node that is rolled back to an older release would ignore.
+    pub(crate) const RAFT_JOURNAL: Self = Self(7);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::TENANTS;
 

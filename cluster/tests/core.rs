@@ -945,45 +945,64 @@ impl Diverted {
     }
 }
 
-/// Starts a cluster of one, diverts its Raft log to `other`, and proposes an entry, as an idle node writes nothing.
+/// The files of the Raft log, each with the size of an entry that is written to it.
+const LOG_FILES: [(&str, usize); 2] = [("log.journal", 1), ("log.redb", 20_000)];
+
+/// Starts a cluster of one, diverts a file of its Raft log to `other`, and proposes an entry, as an idle node writes nothing.
 /// The receiver hears when the proposal has ended.
-fn writing_its_log_to(other: File) -> (Node, Diverted, std::sync::mpsc::Receiver<bool>) {
+fn writing_its_log_to(
+    other: File,
+    (name, bytes): (&str, usize),
+) -> (Node, Diverted, std::sync::mpsc::Receiver<bool>) {
     let mut node = Node::new("one", &[], Bootstrap::Force);
     node.start();
     node.state().wait_for(|reported| reported.has_lease);
-    let diverted = Diverted::to(other, &node.settings.directory.join("log.redb"));
-    let proposer = node.proposer();
-    let (ended, has_ended) = std::sync::mpsc::channel();
-    node.proposer().spawn(async move {
-        let ban = Entry::Ban {
-            client_id: "c".into(),
-            is_banned: true,
-        };
-        let _ = ended.send(proposer.propose(&ban, LIMIT).await.is_ok());
-    });
+    let propose = || {
+        let proposer = node.proposer();
+        let (ended, has_ended) = std::sync::mpsc::channel();
+        node.proposer().spawn(async move {
+            let ban = Entry::Ban {
+                client_id: "c".repeat(bytes).into(),
+                is_banned: true,
+            };
+            let _ = ended.send(proposer.propose(&ban, LIMIT).await.is_ok());
+        });
+        has_ended
+    };
+    node.wait_until(|_| node.settings.directory.join("log.journal").exists());
+    // this entry is written once the journal is complete
+    assert_eq!(propose().recv_timeout(LIMIT), Ok(true));
+    let diverted = Diverted::to(other, &node.settings.directory.join(name));
+    let has_ended = propose();
     (node, diverted, has_ended)
 }
 
 #[test]
 fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
-    let read_only = File::open("/dev/null").expect("Linux has it");
-    let (node, _, _) = writing_its_log_to(read_only);
-    node.state().wait_for(|reported| {
-        let out = reported.out.as_ref();
-        out.is_some_and(|out| out.contains("raft has ended") && out.contains("Bad file descriptor"))
-    });
+    for file in LOG_FILES {
+        let read_only = File::open("/dev/null").expect("Linux has it");
+        let (node, _, _) = writing_its_log_to(read_only, file);
+        node.state().wait_for(|reported| {
+            let out = reported.out.as_ref();
+            out.is_some_and(|out| {
+                out.contains("raft has ended") && out.contains("Bad file descriptor")
+            })
+        });
+    }
 }
 
 #[test]
 fn a_node_whose_disk_is_full_waits_for_room_and_then_writes_its_log() {
-    let full = File::options().read(true).write(true).open("/dev/full");
-    let (node, diverted, has_ended) = writing_its_log_to(full.expect("Linux has it"));
-    let early = has_ended.recv_timeout(Duration::from_secs(1));
-    assert!(early.is_err(), "it ended without room: {early:?}");
-    diverted.undo();
-    assert_eq!(has_ended.recv_timeout(LIMIT), Ok(true));
-    node.state()
-        .wait_for(|reported| reported.has_lease && reported.out.is_none());
+    for file in LOG_FILES {
+        let full = File::options().read(true).write(true).open("/dev/full");
+        let (node, diverted, has_ended) = writing_its_log_to(full.expect("Linux has it"), file);
+        let early = has_ended.recv_timeout(Duration::from_secs(1));
+        assert!(early.is_err(), "it ended without room: {early:?}");
+        diverted.undo();
+        assert_eq!(has_ended.recv_timeout(LIMIT), Ok(true));
+        node.state()
+            .wait_for(|reported| reported.has_lease && reported.out.is_none());
+    }
 }
 
 #[test]

@@ -29,7 +29,15 @@ BESIDE = {
     "users": r"dashboard/(users\.json|initial.*)",
     "buffer": r"events/webhooks/hook/webhook\.redb",
 }
-RAFT = {"log": r"log\.redb", "node": "node", "node-copy": r"node\.json", "members": "members", "snapshot": "snapshot"}
+RAFT = {
+    "log": r"log\.redb",
+    "journal": r"log\.journal",
+    "journal-mark": "SYNCED",
+    "node": "node",
+    "node-copy": r"node\.json",
+    "members": "members",
+    "snapshot": "snapshot",
+}
 LOG = {"segment": "log/[0-9a-f]{16}", "log-mark": "log/SYNCED"}
 # The node that is damaged.
 NAME = "node2"

@@ -15,7 +15,7 @@ from compatibility.write import fill_log
 from damage import kinds
 from damage.load import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue
 from damage.test_single import offline
-from harness import V5
+from harness import V5, Deadline
 from harness.broker import ExitedAtStart
 from harness.damage import flip
 from harness.redis import store_flags
@@ -79,6 +79,9 @@ def test_nothing_is_lost(stopped, request, store, kind, how, state):
     if state == "running" or kind == "reserve":
         cluster.bring_back(*cluster.places)
         cluster.await_copies(PLACE)
+        deadline = Deadline("the Raft log has its journal")
+        while not (cluster.directory / f"{PLACE}/raft/SYNCED").exists():
+            deadline.pause()
         if state == "stopped":
             cluster.kill()
     kinds.damage(cluster.directory / str(PLACE), kinds.of_node(store)[kind], how, request.node.name)

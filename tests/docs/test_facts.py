@@ -35,6 +35,7 @@ def test_the_protocol_level():
     [
         ("Store rows", "src/store/src/rows.rs", "FORMAT"),
         ("Raft log entries", "cluster/src/entry.rs", "VERSION"),
+        ("log.journal", "cluster/src/raft/journal.rs", "VERSION"),
         ("Raft snapshots", "cluster/src/machine/snapshot.rs", "SNAPSHOT_VERSION"),
         ("placement", "cluster/src/machine/placement.rs", "VERSION"),
         ("Backups", "src/store/src/backup/file.rs", "VERSION"),

@@ -24,11 +24,18 @@ use super::local_node::{self, LocalNode};
 use crate::entry::{Entry, NodeId, Timeouts};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, MemberRowCounts};
-use crate::raft::{LOG_FILE as LOG, RaftNode, replay};
+use crate::raft::{JOURNAL_FILE, LOG_FILE as LOG, RaftNode, replay};
 
 const NODE: &str = "node";
 /// The files of the Raft directory that hold a node's cluster state.
-pub(super) const FILES: [&str; 5] = [local_node::COPY, NODE, LOG, "snapshot", "members"];
+pub(super) const FILES: [&str; 6] = [
+    local_node::COPY,
+    NODE,
+    LOG,
+    JOURNAL_FILE,
+    "snapshot",
+    "members",
+];
 const DRAFT: &str = "recovering";
 const DECIDED: &str = "recovered";
 /// How many entries are proposed together, and how long writing them may take.

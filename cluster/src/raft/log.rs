@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Stores the Raft log and the vote in redb. Whatever `storage-sync` says, both are synced before Raft relies on them, so an
+//! Stores the Raft log and the vote. Whatever `storage-sync` says, both are synced before Raft relies on them, so an
 //! entry that a quorum has is never lost (Ongaro and Ousterhout 2014, section 5.4).
 //!
 //! A dedicated thread writes. Everything that arrives during one commit forms the next commit. Entries can be read at once,
-//! because those that are not on disk yet are kept in memory. [`Synced`] says who waits for them.
+//! because those that are not in the database yet are kept in memory. [`Synced`] says who waits for them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,30 +13,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 
-use corqtt_port::integrity::DamageFlag;
-use corqtt_redb::{AroundWrite, Verifier};
 use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError, Vote};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use serde::Serialize;
+use redb::{Database, ReadableDatabase, ReadableTable};
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 
-use super::full_disk::with_room;
+use super::log_files::{self, Change, LOG, LogFiles, PURGED, VOTE};
+use super::network::written;
 use super::synced::{Synced, Unsynced};
 use super::{LOG_FILE, Types, any, indexes};
 use crate::threads::lock;
 
-const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
-const VOTE: &str = "vote";
-const PURGED: &str = "purged";
-
 /// The byte limit for the entries of one request to a follower. The entry that crosses it is the request's last.
 const BATCH_BYTES_MAX: usize = 128 << 10;
-
-/// redb's default cache is 1 GiB. Little is needed, because the log is read mostly at its end.
-const CACHE_BYTES: usize = 4 << 20;
 
 type Id = LogId<u64>;
 type Failure = StorageError<u64>;
@@ -62,29 +52,38 @@ impl fmt::Display for OpenError {
 impl std::error::Error for OpenError {}
 
 /// An operation for the writer thread, which executes them in order.
-enum Op {
-    /// The sequence number of this append, and the encoded entries by index.
-    Append(u64, Vec<(u64, Vec<u8>)>),
-    /// Deletes the entries from this index on.
-    Truncate(u64),
-    /// Deletes the entries up to and including this one.
-    Purge(Id),
-    Put(&'static str, Vec<u8>, oneshot::Sender<Result<(), String>>),
+struct Op {
+    change: Change,
+    /// The sequence number of an append, and otherwise 0.
+    append: u64,
+    done: Option<oneshot::Sender<Result<(), String>>>,
+}
+
+impl From<Change> for Op {
+    fn from(change: Change) -> Self {
+        Self {
+            change,
+            append: 0,
+            done: None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 struct Tail {
-    /// Entries that are not on disk yet, by index, each with the sequence number of its append.
+    /// Entries that are not in the database yet, by index, each with the sequence number of its append.
     entries: BTreeMap<u64, (u64, Entry<Types>)>,
     /// The number of appends so far.
     appends: u64,
+    /// How many appends are durable.
+    synced: u64,
     last: Option<Id>,
     purged: Option<Id>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    database: Database,
+    database: Arc<Database>,
     tail: Mutex<Tail>,
     unsynced: watch::Sender<Unsynced>,
 }
@@ -97,7 +96,11 @@ impl Shared {
     fn change_tail<T>(&self, change: impl FnOnce(&mut Tail) -> T) -> T {
         let mut tail = self.tail();
         let outcome = change(&mut tail);
-        let first = tail.entries.keys().next().copied();
+        let newest = tail.entries.iter().rev();
+        let first = newest
+            .take_while(|(_, (append, _))| *append > tail.synced)
+            .last()
+            .map(|(index, _)| *index);
         self.unsynced.send_if_modified(|unsynced| {
             unsynced
                 .as_mut()
@@ -107,14 +110,7 @@ impl Shared {
     }
 
     fn meta<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, String> {
-        let read = || -> Result<Option<Vec<u8>>, redb::Error> {
-            let table = self.database.begin_read()?.open_table(META)?;
-            Ok(table.get(key)?.map(|value| value.value().to_vec()))
-        };
-        match read().map_err(|error| error.to_string())? {
-            Some(bytes) => decode(&bytes).map(Some),
-            None => Ok(None),
-        }
+        log_files::meta(&self.database, key).map_err(|error| error.to_string())
     }
 
     fn read(
@@ -123,8 +119,8 @@ impl Shared {
         bytes_max: usize,
     ) -> Result<Vec<Entry<Types>>, String> {
         let Range { start, end } = indexes(&range);
-        // Read memory first: an entry that leaves memory meanwhile is on disk by then. Clamp the range, because the disk may
-        // still have truncated or purged entries.
+        // Read memory first: an entry that leaves memory meanwhile is in the database by then. Clamp the range, because the
+        // database may still have truncated or purged entries.
         let (start, end, fresh) = {
             let tail = self.tail();
             let after = |id: Option<Id>| id.map_or(0, |id| id.index + 1);
@@ -175,13 +171,8 @@ impl Shared {
     }
 }
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    // postcard fails only for sequences of unknown length, and this value has none
-    postcard::to_stdvec(value).expect("raft's values are plain")
-}
-
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    postcard::from_bytes(bytes).map_err(|error| error.to_string())
+    log_files::decode(bytes).map_err(|error| error.to_string())
 }
 
 /// A handle to this node's Raft log. openraft and its log readers hold clones.
@@ -198,6 +189,15 @@ struct Writer {
     ops: Option<mpsc::Sender<Op>>,
     thread: Option<JoinHandle<()>>,
     is_closing: Arc<AtomicBool>,
+}
+
+impl Writer {
+    fn ask(&self, op: impl Into<Op>) {
+        if let Some(ops) = &self.ops {
+            // the writer runs until the last sender is dropped
+            let _ = ops.send(op.into());
+        }
+    }
 }
 
 impl Drop for Writer {
@@ -222,31 +222,11 @@ impl LogStore {
             path: path.clone(),
             cause,
         };
-        std::fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
         let is_closing = Arc::<AtomicBool>::default();
-        let prepare = || -> Result<Database, redb::Error> {
-            let (file, is_closing) = (path.clone(), is_closing.clone());
-            // redb never sees that a write had to wait; after an error it would have to be opened again
-            let waits: AroundWrite = Box::new(move |write| {
-                with_room(&file, || !is_closing.load(Ordering::Relaxed), write)
-            });
-            let verifier = Verifier::new(&path, Some(DamageFlag::of(directory)));
-            let mut builder = Database::builder();
-            let database =
-                corqtt_redb::open(builder.set_cache_size(CACHE_BYTES), &verifier, Some(waits))?;
-            let begun = database.begin_write()?;
-            begun.open_table(LOG)?;
-            begun.open_table(META)?;
-            begun.commit()?;
-            Ok(database)
-        };
-        let database = prepare().map_err(|error| failed(error.to_string()))?;
-        // sync the directory, so that a new file's name is durable too
-        std::fs::File::open(directory)
-            .and_then(|directory| directory.sync_all())
+        let files = LogFiles::open(directory, is_closing.clone())
             .map_err(|error| failed(error.to_string()))?;
         let shared = Arc::new(Shared {
-            database,
+            database: files.database(),
             tail: Mutex::default(),
             unsynced: watch::Sender::new(Ok(None)),
         });
@@ -260,15 +240,20 @@ impl LogStore {
             Some(bytes) => Some(decode::<Entry<Types>>(&bytes).map_err(failed)?.log_id),
             None => None,
         };
-        *shared.tail() = Tail {
-            entries: BTreeMap::new(),
-            appends: 0,
+        let mut tail = Tail {
             last: last.or(purged),
             purged,
+            ..Tail::default()
         };
+        for (index, bytes) in files.journaled() {
+            let entry: Entry<Types> = decode(bytes).map_err(failed)?;
+            tail.last = Some(entry.log_id);
+            tail.entries.insert(*index, (0, entry));
+        }
+        *shared.tail() = tail;
         let (ops, todo) = mpsc::channel();
         let writing = shared.clone();
-        let thread = corqtt_port::threads::spawn("raft-log", move || write(&writing, &todo))
+        let thread = corqtt_port::threads::spawn("raft-log", move || write(&writing, files, &todo))
             .map_err(|error| failed(error.to_string()))?;
         let writer = Writer {
             ops: Some(ops),
@@ -294,91 +279,53 @@ impl LogStore {
         Synced(self.shared.unsynced.subscribe())
     }
 
-    /// Keeps the writer thread from committing until the result is dropped.
-    #[cfg(test)]
-    pub(super) fn stall(&self) -> redb::WriteTransaction {
-        self.shared.database.begin_write().expect("a disk")
-    }
-
-    fn ask(&self, op: Op) {
-        if let Some(ops) = &self.writer.ops {
-            // the writer runs until the last sender is dropped
-            let _ = ops.send(op);
+    /// A function that has later appends use the journal. It does not keep the log open.
+    pub(super) fn journal_starter(&self) -> impl FnOnce() + Send + use<> {
+        let writer = Arc::downgrade(&self.writer);
+        move || {
+            if let Some(writer) = writer.upgrade() {
+                writer.ask(Change::StartJournal);
+            }
         }
     }
 
-    async fn put(&self, key: &'static str, value: &impl Serialize) -> Result<(), String> {
-        let (done, waiting) = oneshot::channel();
-        self.ask(Op::Put(key, encode(value), done));
-        waiting
-            .await
-            .unwrap_or_else(|_| Err("the raft log's writer thread has ended".to_owned()))
+    /// Keeps the writer thread from committing to the database until the result is dropped.
+    #[cfg(test)]
+    pub(super) fn stall(&self) -> redb::WriteTransaction {
+        self.shared.database.begin_write().expect("a disk")
     }
 }
 
 /// The writer thread: commits all operations that have arrived since its last commit. After a failed commit, all later
 /// operations fail too, so that the log on disk has no gap.
-fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
-    let mut failed: Option<String> = None;
+fn write(shared: &Shared, mut files: LogFiles, todo: &mpsc::Receiver<Op>) {
+    let (mut committed, mut appends) = (Ok(()), 0);
     while let Ok(first) = todo.recv() {
-        let ops: Vec<Op> = std::iter::once(first).chain(todo.try_iter()).collect();
-        let committed = match &failed {
-            Some(cause) => Err(cause.clone()),
-            None => commit(shared, &ops).map_err(|error| error.to_string()),
-        };
-        if let Err(cause) = &committed {
-            failed = Some(cause.clone());
-            drop(shared.unsynced.send_replace(Err(cause.clone())));
-        } else {
-            shared.change_tail(|tail| forget(tail, &ops));
+        let (mut changes, mut waiting) = (Vec::new(), Vec::new());
+        for op in std::iter::once(first).chain(todo.try_iter()) {
+            changes.push(op.change);
+            waiting.extend(op.done);
+            appends = op.append.max(appends);
         }
-        for op in ops {
-            if let Op::Put(_, _, done) = op {
-                drop(done.send(committed.clone()));
-            }
+        committed =
+            committed.and_then(|()| files.write(&changes).map_err(|error| error.to_string()));
+        match &committed {
+            Err(cause) => drop(shared.unsynced.send_replace(Err(cause.clone()))),
+            Ok(()) => shared.change_tail(|tail| {
+                tail.synced = appends;
+                if files.journaled().is_empty() {
+                    tail.entries.retain(|_, (append, _)| *append > appends);
+                }
+            }),
+        }
+        for done in waiting {
+            drop(done.send(committed.clone()));
         }
     }
-}
-
-/// Drops from memory the entries that `ops` wrote to disk, unless a later append has replaced them meanwhile.
-fn forget(tail: &mut Tail, ops: &[Op]) {
-    for op in ops {
-        let Op::Append(append, entries) = op else {
-            continue;
-        };
-        for (index, _) in entries {
-            if tail.entries.get(index).is_some_and(|(of, _)| of == append) {
-                tail.entries.remove(index);
-            }
-        }
+    if committed.is_ok() {
+        // after a failure the journal stays, and the next start reads it
+        drop(files.close());
     }
-}
-
-fn commit(shared: &Shared, ops: &[Op]) -> Result<(), redb::Error> {
-    let begun = shared.database.begin_write()?;
-    {
-        let mut log = begun.open_table(LOG)?;
-        let meta = || begun.open_table(META);
-        for op in ops {
-            match op {
-                Op::Append(_, entries) => {
-                    for (index, bytes) in entries {
-                        log.insert(index, &bytes[..])?;
-                    }
-                }
-                Op::Truncate(from) => log.retain_in::<u64, _>(from.., |_, _| false)?,
-                Op::Purge(upto) => {
-                    meta()?.insert(PURGED, &encode(upto)[..])?;
-                    log.retain_in::<u64, _>(..=upto.index, |_, _| false)?;
-                }
-                Op::Put(key, value, _) => {
-                    meta()?.insert(*key, &value[..])?;
-                }
-            }
-        }
-    }
-    begun.commit()?;
-    Ok(())
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -428,7 +375,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), Failure> {
-        self.put(VOTE, vote).await.map_err(write_error)
+        let (done, waiting) = oneshot::channel();
+        self.writer.ask(Op {
+            done: Some(done),
+            ..Change::Vote(*vote).into()
+        });
+        let ended = |_| Err("the raft log's writer thread has ended".to_owned());
+        waiting.await.unwrap_or_else(ended).map_err(write_error)
     }
 
     /// Returns the vote as uncommitted. Otherwise a restarted leader would resume without an election, and answer reads
@@ -454,13 +407,16 @@ impl RaftLogStorage<Types> for LogStore {
             tail.appends += 1;
             let append = tail.appends;
             for entry in entries {
-                rows.push((entry.log_id.index, encode(&entry)));
+                rows.push((entry.log_id.index, written(&entry)));
                 tail.last = Some(entry.log_id);
                 tail.entries.insert(entry.log_id.index, (append, entry));
             }
             append
         });
-        self.ask(Op::Append(append, rows));
+        self.writer.ask(Op {
+            append,
+            ..Change::Append(rows).into()
+        });
         flushed.log_io_completed(Ok(()));
         Ok(())
     }
@@ -477,7 +433,7 @@ impl RaftLogStorage<Types> for LogStore {
             tail.entries.split_off(&log_id.index);
             tail.last = before.first().map(|entry| entry.log_id).or(tail.purged);
         });
-        self.ask(Op::Truncate(log_id.index));
+        self.writer.ask(Change::Truncate(log_id.index));
         Ok(())
     }
 
@@ -492,7 +448,7 @@ impl RaftLogStorage<Types> for LogStore {
             tail.last = tail.last.max(Some(log_id));
             tail.entries.retain(|index, _| *index > log_id.index);
         });
-        self.ask(Op::Purge(log_id));
+        self.writer.ask(Change::Purge(log_id));
         Ok(())
     }
 }

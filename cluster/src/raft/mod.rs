@@ -6,7 +6,9 @@ mod batcher;
 mod compaction;
 mod consensus;
 pub(crate) mod full_disk;
+mod journal;
 mod log;
+mod log_files;
 pub(crate) mod network;
 mod node;
 mod outcome;
@@ -40,6 +42,7 @@ use state::StateMachine;
 use crate::machine::Answer;
 
 pub(crate) const LOG_FILE: &str = "log.redb";
+pub(crate) const JOURNAL_FILE: &str = "log.journal";
 
 openraft::declare_raft_types!(
     /// The types of the main Raft, and of the stores' groups.

@@ -8,7 +8,7 @@ use corqtt_port::integrity::{DamageFlag, damaged};
 use openraft::storage::{RaftLogReader, RaftStateMachine};
 
 use super::state::snapshot_end;
-use super::{LOG_FILE, LogStore, StateMachine};
+use super::{LOG_FILE, LogStore, StateMachine, journal};
 use crate::entry::NodeId;
 use crate::machine::Machine;
 
@@ -25,11 +25,11 @@ pub(crate) async fn replay(me: NodeId, directory: &Path) -> io::Result<Machine> 
     Ok(state.tables().look(Machine::clone))
 }
 
-/// Verifies the snapshot, and the log unless this process has it open.
+/// Verifies the snapshot and the journal, and the database unless this process has it open.
 pub(crate) fn verify_files(directory: &Path) -> io::Result<()> {
     let (end, path) = (snapshot_end(directory)?, directory.join(LOG_FILE));
     if corqtt_redb::open_files().iter().any(|of| of.path() == path) {
-        return Ok(());
+        return journal::verify_open(directory);
     }
     let log = LogStore::open(directory);
     DamageFlag::of(directory).check()?;

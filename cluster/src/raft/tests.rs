@@ -10,7 +10,7 @@ use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{Config, EmptyNode, Raft, StorageError, Vote};
+use openraft::{Config, EmptyNode, Entry, EntryPayload, Raft, StorageError, Vote};
 use tokio::time::timeout;
 
 use super::network::{Network, take_entries};
@@ -24,12 +24,17 @@ fn state(directory: &Path) -> StateMachine {
     StateMachine::open(ME, directory, Box::new(|_| ())).expect("no snapshot, or a good one")
 }
 
-struct Stores;
+struct Stores {
+    has_journal: bool,
+}
 
 impl StoreBuilder<Types, LogStore, StateMachine, Directory> for Stores {
     async fn build(&self) -> Result<(Directory, LogStore, StateMachine), StorageError<u64>> {
         let directory = Directory::new();
         let log = LogStore::open(directory.path()).expect("a log");
+        if self.has_journal {
+            log.journal_starter()();
+        }
         let state = state(directory.path());
         Ok((directory, log, state))
     }
@@ -37,7 +42,9 @@ impl StoreBuilder<Types, LogStore, StateMachine, Directory> for Stores {
 
 #[test]
 fn log_and_machine_are_what_openraft_expects() {
-    Suite::test_all(Stores).expect("all of its tests pass");
+    for has_journal in [false, true] {
+        Suite::test_all(Stores { has_journal }).expect("all of its tests pass");
+    }
 }
 
 #[test]
@@ -71,6 +78,147 @@ fn vote_and_entries_are_there_after_a_restart() {
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
         assert_eq!(indexes, (5..=16).collect::<Vec<u64>>());
     });
+}
+
+/// What a kill would leave of an open log.
+fn copy_of(directory: &Path) -> Directory {
+    let copy = Directory::new();
+    std::fs::create_dir_all(copy.path()).expect("a disk");
+    for file in std::fs::read_dir(directory).expect("a log").flatten() {
+        std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("a disk");
+    }
+    copy
+}
+
+async fn assert_has(log: &mut LogStore, entries: &[Entry<Types>]) {
+    assert_eq!(log.try_get_log_entries(..).await.expect("a disk"), entries);
+    let last = log.get_log_state().await.expect("a disk").last_log_id;
+    assert_eq!(last, entries.last().map(|entry| entry.log_id));
+}
+
+async fn with_journal(directory: &Path) -> LogStore {
+    let mut log = LogStore::open(directory).expect("a log");
+    log.journal_starter()();
+    // a vote is written behind all earlier changes
+    log.save_vote(&Vote::new(1, 7)).await.expect("a disk");
+    log
+}
+
+#[test]
+fn a_log_with_a_journal_has_its_synced_entries_after_each_kill() {
+    run(async {
+        let (mut directory, mut entries) = (Directory::new(), Vec::<Entry<Types>>::new());
+        let mut log = with_journal(directory.path()).await;
+        for step in 1..=150 {
+            // the journal fills up between these
+            if step % 41 == 0 {
+                let replaced = entries.split_off(entries.len() - 3);
+                log.truncate(replaced[0].log_id).await.expect("a disk");
+            } else if step % 97 == 0 {
+                log.purge(entries.remove(0).log_id).await.expect("a disk");
+            }
+            let index = entries.last().map_or(0, |last| last.log_id.index + 1);
+            let bytes = if step % 53 == 0 {
+                20_000
+            } else {
+                step * 3571 % 12_000
+            };
+            let entry = Entry {
+                payload: EntryPayload::Normal(Proposal(vec![step as u8; bytes].into())),
+                ..blank_ent(step as u64, 7, index)
+            };
+            entries.push(entry.clone());
+            log.blocking_append([entry]).await.expect("a disk");
+            log.synced().upto(index).await.expect("a disk");
+            assert_has(&mut log, &entries).await;
+            let copy = copy_of(directory.path());
+            if step % 60 == 0 {
+                log = with_journal(copy.path()).await;
+                directory = copy;
+            } else {
+                assert_has(&mut LogStore::open(copy.path()).expect("a log"), &entries).await;
+            }
+        }
+        drop(log);
+        assert!(!directory.path().join(JOURNAL_FILE).exists());
+        assert_has(
+            &mut LogStore::open(directory.path()).expect("a log"),
+            &entries,
+        )
+        .await;
+    });
+}
+
+#[test]
+fn a_small_append_needs_only_the_journal_and_a_start_misses_it() {
+    let directory = Directory::new();
+    run(async {
+        let mut log = with_journal(directory.path()).await;
+        let _stall = log.stall();
+        log.blocking_append([blank_ent(1, 7, 0)])
+            .await
+            .expect("a disk");
+        log.synced().upto(0).await.expect("a disk");
+        let copy = copy_of(directory.path());
+        std::fs::remove_file(copy.path().join(JOURNAL_FILE)).expect("a journal");
+        let error = verify_files(copy.path()).expect_err("an entry is lost");
+        assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{error}");
+    });
+}
+
+#[test]
+fn a_journal_is_not_replayed_over_what_an_older_release_has_written() -> Result<(), redb::Error> {
+    let directory = Directory::new();
+    let copy = run(async {
+        let mut log = with_journal(directory.path()).await;
+        log.blocking_append([blank_ent(1, 7, 0)])
+            .await
+            .expect("a disk");
+        log.synced().upto(0).await.expect("a disk");
+        copy_of(directory.path())
+    });
+    let database = redb::Database::open(copy.path().join(LOG_FILE))?;
+    let (begun, newer) = (database.begin_write()?, blank_ent::<Types>(2, 7, 0));
+    begun
+        .open_table(log_files::LOG)?
+        .insert(0, &network::written(&newer)[..])?;
+    begun.commit()?;
+    drop(database);
+    let error = verify_files(copy.path()).expect_err("two entries have one index");
+    assert!(
+        error.to_string().contains("log.journal is damaged"),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_journal_of_version_1_opens_and_a_later_one_is_refused() -> Result<(), redb::Error> {
+    /// With the salt 7: a blank entry at index 5, of node 7 in term 3.
+    const RECORD: &[u8] =
+        b"\x78\x9a\xfc\x8f\x84\xf6\xe6\x70\x07\x00\x00\x00\x01\x05\x04\x03\x07\x05\x00";
+    let directory = Directory::new();
+    drop(LogStore::open(directory.path()));
+    let mut journal = RECORD.to_vec();
+    journal.resize(128 << 10, 0);
+    std::fs::write(directory.path().join(JOURNAL_FILE), journal)?;
+    for version in [2, 1] {
+        let database = redb::Database::open(directory.path().join(LOG_FILE))?;
+        let begun = database.begin_write()?;
+        let meta = redb::TableDefinition::<&str, &[u8]>::new("meta");
+        begun
+            .open_table(meta)?
+            .insert("journal", &[version, 7][..])?;
+        begun.commit()?;
+        drop(database);
+        match (version, LogStore::open(directory.path())) {
+            (1, log) => run(assert_has(&mut log.expect("a log"), &[blank_ent(3, 7, 5)])),
+            (_, log) => {
+                assert!(log.is_err_and(|error| error.to_string().contains("has version 2")))
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether `wait` is still pending once every other task has run for a while.

@@ -147,6 +147,17 @@ impl SyncMark {
         }
     }
 
+    /// Deletes a directory's mark, if it has one.
+    ///
+    /// # Errors
+    /// When the directory cannot be written.
+    pub fn remove(directory: &Path) -> io::Result<()> {
+        match files().remove_file(&directory.join(SYNCED)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     /// Call this after the sync.
     pub fn set(&self, [first, second]: [u64; 2]) {
         let mut bytes = [Self::VERSION; 25];
