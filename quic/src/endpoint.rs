@@ -13,9 +13,7 @@ use quinn::{
     ServerConfig, TransportConfig, VarInt,
 };
 
-use quinn_proto::HashedConnectionIdGenerator;
-use ring::hmac;
-
+use crate::connection_ids::ConnectionIds;
 use crate::error::{LEAVING_REASON, LinkError, REFUSED};
 use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots};
 use crate::identity::Identity;
@@ -262,13 +260,10 @@ impl PendingLink {
 /// link to this node's previous process then gets a reset for its next packet and redials, instead of waiting for
 /// [`SILENCE_MAX`].
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
-    let reset = identity.reset();
-    let made = hmac::sign(reset, b"connection ids");
-    let (ids, _) = made.as_ref().as_chunks();
-    let ids = ids.first().copied().map_or(0, u64::from_le_bytes);
+    let reset = identity.reset().clone();
     let mut config = EndpointConfig::new(Arc::new(reset.clone()));
     config
-        .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)))
+        .cid_generator(move || Box::new(ConnectionIds::new(&reset)))
         // Several stale links may each send one packet and then back off, so the interval is short. A reset is smaller than
         // the packet that causes it, so resets cannot amplify traffic.
         .min_reset_interval(RESET_INTERVAL)

@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod compat;
+mod connection_ids;
 #[cfg(feature = "doubles")]
 pub mod doubles;
 mod endpoint;

@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Connection ids that a node recognises as its own, also after a restart.
+
+use std::time::Duration;
+
+use quinn_proto::{ConnectionId, ConnectionIdGenerator, HashedConnectionIdGenerator, InvalidCid};
+use ring::hmac;
+use ring::rand::{SecureRandom, SystemRandom};
+
+const ID_BYTES: usize = 8;
+/// quinn does not check whether the id in a Retry packet is in use, and the dial times out if it is. With the three random
+/// bytes of quinn's own generator, a few dozen connections make that happen to one dial in 100,000.
+const NONCE_BYTES: usize = 5;
+
+/// Generates ids that consist of a random nonce and its truncated HMAC. Only such ids are answered with a stateless reset.
+pub(crate) struct ConnectionIds {
+    key: hmac::Key,
+    /// Recognises the ids of earlier releases, which peers may still use after this node's upgrade.
+    earlier: HashedConnectionIdGenerator,
+}
+
+impl ConnectionIds {
+    pub(crate) fn new(reset_key: &hmac::Key) -> Self {
+        let key = hmac::sign(reset_key, b"key of connection ids");
+        let earlier = hmac::sign(reset_key, b"connection ids");
+        let earlier = earlier.as_ref().first_chunk().copied();
+        Self {
+            key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()),
+            earlier: HashedConnectionIdGenerator::from_key(earlier.map_or(0, u64::from_le_bytes)),
+        }
+    }
+
+    fn id_of(&self, nonce: [u8; NONCE_BYTES]) -> ConnectionId {
+        let mut id = [0; ID_BYTES];
+        id[..NONCE_BYTES].copy_from_slice(&nonce);
+        let tag = hmac::sign(&self.key, &nonce);
+        id[NONCE_BYTES..].copy_from_slice(&tag.as_ref()[..ID_BYTES - NONCE_BYTES]);
+        ConnectionId::new(&id)
+    }
+}
+
+impl ConnectionIdGenerator for ConnectionIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        let mut nonce = [0; NONCE_BYTES];
+        SystemRandom::new()
+            .fill(&mut nonce)
+            .expect("the kernel has random bytes");
+        self.id_of(nonce)
+    }
+
+    fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
+        let nonce = id.first_chunk().ok_or(InvalidCid)?;
+        if self.id_of(*nonce) == *id {
+            return Ok(());
+        }
+        self.earlier.validate(id)
+    }
+
+    fn cid_len(&self) -> usize {
+        ID_BYTES
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    fn ids(secret: &[u8]) -> ConnectionIds {
+        ConnectionIds::new(&hmac::Key::new(hmac::HMAC_SHA256, secret))
+    }
+
+    #[test]
+    fn ids_hardly_ever_repeat() {
+        const COUNT: usize = 30_000;
+        let mut ids = ids(b"ours");
+        let distinct: HashSet<_> = (0..COUNT).map(|_| ids.generate_cid()).collect();
+        // three random bytes would repeat about 27 times
+        assert!(distinct.len() >= COUNT - 2, "{}", distinct.len());
+    }
+
+    #[test]
+    fn only_ids_of_the_same_key_are_recognised() {
+        let mut former = ids(b"ours");
+        for id in [
+            former.id_of([7; NONCE_BYTES]),
+            former.earlier.generate_cid(),
+        ] {
+            assert!(ids(b"ours").validate(&id).is_ok());
+            assert!(ids(b"theirs").validate(&id).is_err());
+            for length in 0..ID_BYTES {
+                assert!(former.validate(&ConnectionId::new(&id[..length])).is_err());
+            }
+        }
+    }
+}
