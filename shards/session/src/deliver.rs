@@ -160,7 +160,7 @@ impl Session {
         let is_instant = expiry_secs == Some(0);
         let passes = (limits.memory_full || is_instant)
             && self.queue.is_empty()
-            && self.resend == usize::from(self.fresh)
+            && self.resend == u32::from(self.fresh)
             && self.may_begin(limits)
             && out
                 .as_deref()

@@ -192,8 +192,8 @@ impl<T> PacketIds<T> {
     /// The oldest live entry among the last `left` slots. Lowers `left` past any holes, so that this entry is the first of
     /// those slots. Removals keep `left` valid, since slots leave only at the front. A push may drop holes, so push between
     /// two calls only if those slots have no holes, and then raise `left` by one.
-    pub(crate) fn oldest_of_last(&mut self, left: &mut usize) -> Option<(PacketId, &mut T)> {
-        let start = self.slots.len().saturating_sub(*left);
+    pub(crate) fn oldest_of_last(&mut self, left: &mut u32) -> Option<(PacketId, &mut T)> {
+        let start = self.slots.len().saturating_sub(*left as usize);
         let Some(holes) = self
             .slots
             .range(start..)
@@ -202,7 +202,7 @@ impl<T> PacketIds<T> {
             *left = 0;
             return None;
         };
-        *left = self.slots.len() - start - holes;
+        *left = (self.slots.len() - start - holes) as u32;
         let (id, entry) = self.slots.get_mut(start + holes)?;
         Some((*id, entry.as_mut()?))
     }
@@ -348,7 +348,7 @@ mod tests {
             ids.push(id(value), value);
         }
         ids.remove(id(5));
-        let mut left = ids.slots();
+        let mut left = ids.slots() as u32;
         let mut walked = Vec::new();
         while let Some((id, _)) = ids.oldest_of_last(&mut left) {
             walked.push(id.value());

@@ -63,7 +63,7 @@ pub struct Session {
     pub(crate) unacked: u16,
     /// How many slots at the end of `outbound` are still to be sent or skipped on this connection, including the empty slots
     /// of removed messages. No message is sent from the queue until this is 0.
-    pub(crate) resend: usize,
+    pub(crate) resend: u32,
     /// Whether the `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
     pub(crate) outbound: Lazy<PacketIds<Flight>>,
@@ -100,13 +100,12 @@ pub struct Session {
     pub(crate) over: bool,
     /// When the session expires. Set only while the client is disconnected.
     pub(crate) expires_at: Option<Moment>,
-    pub(crate) will_at: Option<Moment>,
 }
 
-const _: () = assert!(size_of::<Session>() <= 200);
+const _: () = assert!(size_of::<Session>() <= 184);
 
 /// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment(NonZeroU64);
 
 impl Moment {
@@ -217,7 +216,6 @@ impl Session {
             journal: None,
             over: false,
             expires_at: None,
-            will_at: None,
         }
     }
 
@@ -381,7 +379,7 @@ impl Session {
         // [MQTT-3.1.2-8] [MQTT-3.1.2-12] [MQTT5-3.1.2-7] the new connection's will, or none; [MQTT5-3.1.3-9] a delayed
         // earlier will is discarded
         self.will = opening.will;
-        self.will_at = None;
+        self.set_will_at(None);
         // [MQTT-4.1.0-1] [MQTT-4.1.0-2] [MQTT5-4.1.0-1] no session ends while it is connected
         self.expires_at = None;
         self.received_unacked = 0;
@@ -406,7 +404,7 @@ impl Session {
         {
             self.releases_due |= flight.resume();
         }
-        self.resend = self.outbound.slots();
+        self.resend = self.outbound.slots() as u32;
         self.fresh = 0;
         self.connected = true;
     }
@@ -459,7 +457,7 @@ impl Session {
                 ended,
             };
         }
-        self.will_at = Some(Moment::at(now.mono_ms + u64::from(delay_secs) * 1000));
+        self.set_will_at(Some(now.mono_ms + u64::from(delay_secs) * 1000));
         Closed { will: None, ended }
     }
 
@@ -495,8 +493,7 @@ impl Session {
             .map(Moment::ms)
             .zip(Some(self.session_expiry_secs));
         let delay = self
-            .will_at
-            .map(Moment::ms)
+            .will_at_ms()
             .zip(self.will().map(|will| will.delay_secs));
         expiry.or(delay).map_or(0, |(at_ms, secs)| {
             (u64::from(secs) * 1000).saturating_sub(at_ms.saturating_sub(now.mono_ms))
@@ -512,17 +509,25 @@ impl Session {
     /// Takes the will out and cancels its delay. The caller publishes the will, as when the delay or the session ends
     /// `[MQTT5-3.1.3-9]`, or drops it, as when another node publishes it.
     pub fn take_will(&mut self) -> Option<Box<Will>> {
-        self.will_at = None;
+        self.set_will_at(None);
         self.will.take()
+    }
+
+    /// When the will's delay ends; `None` unless it is running.
+    pub(crate) fn will_at_ms(&self) -> Option<u64> {
+        self.will()?.due_at.map(Moment::ms)
+    }
+
+    fn set_will_at(&mut self, mono_ms: Option<u64>) {
+        if let Some(will) = &mut self.will {
+            will.due_at = mono_ms.map(Moment::at);
+        }
     }
 
     /// The next deadline of a disconnected session; `None` if there is none, or the client is connected.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<Deadline> {
-        match (
-            self.will_at.map(Moment::ms),
-            self.expires_at.map(Moment::ms),
-        ) {
+        match (self.will_at_ms(), self.expires_at.map(Moment::ms)) {
             (Some(will), Some(end)) if will < end => Some(Deadline::Will(will)),
             (Some(will), None) => Some(Deadline::Will(will)),
             (_, Some(end)) => Some(Deadline::Expiry(end)),
@@ -662,10 +667,11 @@ impl Session {
         if self.session_expiry_secs != u32::MAX {
             self.expires_at = Some(Moment::at(now.mono_ms + left_ms(self.session_expiry_secs)));
         }
-        self.will_at = will
-            .as_ref()
-            .map(|will| Moment::at(now.mono_ms + left_ms(will.delay_secs)));
         self.will = will;
+        self.set_will_at(
+            self.will()
+                .map(|will| now.mono_ms + left_ms(will.delay_secs)),
+        );
     }
 
     /// Takes the queued messages of every shared group for which `has_other` reports another member. Messages in flight stay

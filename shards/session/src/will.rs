@@ -5,6 +5,7 @@ use corqtt_codec::{Message, MessageRef, Payload};
 
 use crate::Now;
 use crate::held::Counted;
+use crate::session::Moment;
 
 /// A will as CONNECT brought it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct Will {
     /// In a cluster: when the client connected, or last retained a message on the will's topic (ns); 0: unknown. A retained
     /// will has to be stamped later than this.
     pub retained_after_ns: u64,
+    /// When its delay ends. Kept here, so that a session without a will does not pay for it.
+    pub(crate) due_at: Option<Moment>,
     pub(crate) counted: Counted,
 }
 
@@ -63,6 +66,7 @@ impl Will {
             name: 0,
             is_known: false,
             retained_after_ns: 0,
+            due_at: None,
         }
     }
 

@@ -181,7 +181,7 @@ impl Session {
     pub(super) fn may_commit(&self, limits: &Limits) -> bool {
         self.durable
             && self.connected
-            && self.resend == usize::from(self.fresh)
+            && self.resend == u32::from(self.fresh)
             && self.fresh < self.receive_maximum.saturating_sub(self.unacked)
             && self.outbound.len() < usize::from(limits.inflight_max)
             && self.queue.head.front().is_some_and(|queued| {

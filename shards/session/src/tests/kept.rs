@@ -408,10 +408,7 @@ fn a_restored_session_expires_as_if_it_had_been_there() {
         bench.session.expires_at.map(Moment::ms),
         Some(bench.now.mono_ms + 7000)
     );
-    assert_eq!(
-        bench.session.will_at.map(Moment::ms),
-        Some(bench.now.mono_ms + 1000)
-    );
+    assert_eq!(bench.session.will_at_ms(), Some(bench.now.mono_ms + 1000));
 }
 
 #[test]
