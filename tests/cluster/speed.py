@@ -49,6 +49,8 @@ PROFILE = "callgrind.out"
 MANY = "many"
 # The default interval of $SYS, so that one update is counted.
 IDLE_SECONDS = 10
+# a new cluster places its copies, and watches them closely for 2 s after each change
+START_UP_SECONDS = 5
 # Two counts of one binary's instructions differ by about this factor, because the batches differ.
 COUNT_TOLERANCE = 1.01
 COMMANDED_DEVICES = 200
@@ -186,6 +188,7 @@ def per_idle_second(read: Callable[[int], float]) -> Load:
     def load(stage: Stage) -> float:
         for node in stage.nodes:
             await_rest(node.pid)
+        time.sleep(START_UP_SECONDS)
         before = sum(read(node.pid) for node in stage.nodes)
         time.sleep(IDLE_SECONDS)
         return (sum(read(node.pid) for node in stage.nodes) - before) / IDLE_SECONDS
