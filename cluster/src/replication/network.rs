@@ -140,7 +140,12 @@ impl Peer {
     async fn read_page(&self, cursor: Vec<u8>) -> Option<SnapshotPage> {
         self.await_able(|| false).await?;
         let (began, source) = (Instant::now(), self.replica.source());
-        match run_blocking(move || source.read_page(&cursor)).await {
+        let read = match self.replica.engine_damage() {
+            // the new copy could become the store, so it takes no rows from an engine that may lack some
+            Some(damage) => Err(io::Error::other(damage)),
+            None => run_blocking(move || source.read_page(&cursor)).await,
+        };
+        match read {
             Ok(page) => {
                 let seconds = page.0.len() as f64 / SNAPSHOT_BYTES_PER_SECOND;
                 sleep_until(began + Duration::from_secs_f64(seconds)).await;

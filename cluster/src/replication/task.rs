@@ -23,7 +23,7 @@ use super::protocol::{Answer, Request};
 use super::replica::LocalReplica;
 use super::storage::note_returned;
 use super::view::{NodeView, View};
-use crate::machine::{Placement, Replica, ReplicaId};
+use crate::machine::{Placement, Replica, ReplicaId, Role};
 use crate::raft::Types;
 use crate::threads::run_blocking;
 
@@ -257,18 +257,24 @@ impl Task {
         Ok(Some(next))
     }
 
-    /// Makes a voter that has this leader's whole log the writer, and gives this replica up. Nothing else is proposed meanwhile.
+    /// Makes a follower that has this leader's whole log the writer, and gives this replica up. Nothing else is proposed
+    /// meanwhile, so a leader that is the only voter has to take a learner.
     fn hand_over(&self, next: &mut Placement) {
         let (replica, last) = (&self.replica, self.replica.writer.log().last_index());
         let is_able = |(id, of): &(&ReplicaId, &Replica)| {
-            of.votes()
+            (of.votes() || of.role == Role::Learner)
                 && replica
                     .followers()
                     .get(id)
                     .is_some_and(|of| of.matched == last)
         };
-        if let Some((&heir, _)) = next.replicas.iter().find(is_able) {
+        let able = next.replicas.iter().filter(is_able);
+        if let Some((&heir, &of)) = able.min_by_key(|(_, of)| !of.votes()) {
             reached("a damaged replica hands its store over");
+            if !of.votes() {
+                let role = Role::Joining;
+                next.replicas.insert(heir, Replica { role, ..of });
+            }
             next.name(heir);
             next.confirm_leader(replica.owner);
             next.lose(replica.id());

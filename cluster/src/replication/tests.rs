@@ -405,6 +405,26 @@ fn a_store_is_adopted_if_its_owner_dies_just_before_it_promotes_a_learner() {
 }
 
 #[test]
+fn a_damaged_adopter_that_is_the_only_voter_hands_its_store_to_a_learner() {
+    run(3, 12, async |world| {
+        world.kill(OWNER).await;
+        world.await_commits(5).await;
+        let damaged = adopter(world).expect("an adopter");
+        let (replica, other) = (world.placement().leader, 3 - damaged);
+        world.kill(other).await;
+        let is_alone = |world: &World| !world.placement().has_other_voter(replica, |_| true);
+        world.until("the adopter is alone", is_alone).await;
+        world.await_commits(5).await;
+        let engine =
+            lock(&world.nodes[damaged].disk.followers)[&directory_on(world, damaged)].clone();
+        engine.is_damaged.store(true, Ordering::Relaxed);
+        world.pass(10).await;
+        world.assert_whole().await;
+        assert!(!world.placement().replicas.contains_key(&replica));
+    });
+}
+
+#[test]
 fn a_replica_that_cannot_be_opened_is_kept_while_its_store_needs_it() {
     run(3, 10, async |world| {
         world.wipe(OWNER).await;

@@ -33,6 +33,7 @@ pub(super) struct Engine {
     live: Mutex<State>,
     synced: Mutex<State>,
     is_full: Arc<AtomicBool>,
+    pub(super) is_damaged: AtomicBool,
 }
 
 impl Engine {
@@ -103,6 +104,11 @@ impl ReplicaEngine for Engine {
     fn apply(&self, log: &ReplicaLog, upto: u64) -> io::Result<u64> {
         self.has_room()?;
         self.catch_up(log, upto)
+    }
+
+    fn damage(&self) -> Option<String> {
+        let is_damaged = self.is_damaged.load(Ordering::Relaxed);
+        is_damaged.then(|| "a wrong checksum".into())
     }
 
     fn adopt(&self, _: LogWriter, _: &str) -> io::Result<Box<dyn OrphanedStore>> {
