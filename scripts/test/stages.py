@@ -33,7 +33,7 @@ MUTANT_JOBS = {
 # The long soaks, with their stores and numbers of nodes.
 SOAKS = {f"soak-{nodes}-nodes-{store}": (store, nodes) for store, nodes in itertools.product(("fjall", "redb"), (3, 5))}
 # Seeds that have found a fault.
-FOUND_WITH_COPIES = (12, 524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
+FOUND_WITH_COPIES = (524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]

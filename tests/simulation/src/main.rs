@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Simulates clusters; see [`corqtt_simulation`].
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 
 thread_local! {
-    static DRAWN: Cell<u64> = const { Cell::new(0) };
-    static DRAWN_FOR_KEYS: Cell<u64> = const { Cell::new(0) };
+    static DRAWN: RefCell<Dice> = const { RefCell::new(Dice::new(1)) };
+    static DRAWN_FOR_KEYS: RefCell<Dice> = const { RefCell::new(Dice::new(1)) };
 }
 
 /// # Safety
 /// `buffer` has room for `length` bytes.
-unsafe fn draw(state: &Cell<u64>, buffer: *mut u8, length: usize) -> isize {
+unsafe fn draw(dice: &mut Dice, buffer: *mut u8, length: usize) -> isize {
     for at in 0..length {
-        // a Weyl sequence; it need not be unpredictable
-        state.set(state.get().wrapping_add(0x9E37_79B9_7F4A_7C15));
+        // short strings must not repeat, or connection ids would collide
+        let roll = dice.roll();
         // SAFETY: `at < length`, and the caller provides `length` bytes.
-        unsafe { buffer.add(at).write((state.get() >> 56) as u8) };
+        unsafe { buffer.add(at).write((roll >> 56) as u8) };
     }
     length as isize
 }
@@ -31,7 +32,7 @@ unsafe fn draw(state: &Cell<u64>, buffer: *mut u8, length: usize) -> isize {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     // SAFETY: the caller provides `length` bytes.
-    DRAWN.with(|state| unsafe { draw(state, buffer, length) })
+    DRAWN.with_borrow_mut(|dice| unsafe { draw(dice, buffer, length) })
 }
 
 /// Replaces the C library's `syscall`, through which ring draws its keys. QUIC's reaction to a packet that it cannot decrypt
@@ -53,7 +54,8 @@ unsafe extern "C" fn syscall(
     type Syscall = unsafe extern "C" fn(libc::c_long, ...) -> isize;
     if number == libc::SYS_getrandom {
         // SAFETY: the first two arguments of that call are a buffer and its length.
-        return DRAWN_FOR_KEYS.with(|state| unsafe { draw(state, first as *mut u8, second) });
+        return DRAWN_FOR_KEYS
+            .with_borrow_mut(|dice| unsafe { draw(dice, first as *mut u8, second) });
     }
     // SAFETY: glibc defines the function with this type, and the arguments are the caller's.
     unsafe {
