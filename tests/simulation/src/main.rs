@@ -65,15 +65,21 @@ unsafe extern "C" fn syscall(
     }
 }
 
-/// Replaces the C library's `clock_gettime`, so that [`std::time::Instant`] follows the clock of the node whose turn it is.
+/// Replaces the C library's `clock_gettime`, so that [`std::time`] follows the clocks of the node whose turn it is. quinn puts the
+/// wall clock's time into its tokens.
 ///
 /// # Safety
 /// `time` may be written.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> i32 {
-    match simulated::clocks().filter(|_| clock == libc::CLOCK_MONOTONIC) {
-        Some(clocks) => {
-            let now = Duration::from_nanos(clocks.boottime_ns);
+    let simulated_ns = simulated::clocks().and_then(|clocks| match clock {
+        libc::CLOCK_MONOTONIC => Some(clocks.boottime_ns),
+        libc::CLOCK_REALTIME => Some(clocks.wall_ns),
+        _ => None,
+    });
+    match simulated_ns {
+        Some(ns) => {
+            let now = Duration::from_nanos(ns);
             let (tv_sec, tv_nsec) = (now.as_secs() as _, now.subsec_nanos().into());
             // SAFETY: the caller provides `time`.
             unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
