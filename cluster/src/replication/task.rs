@@ -269,13 +269,13 @@ impl Task {
                     .is_some_and(|of| of.matched == last)
         };
         let able = next.replicas.iter().filter(is_able);
-        if let Some((&heir, &of)) = able.min_by_key(|(_, of)| !of.votes()) {
+        if let Some((&adopter, &of)) = able.min_by_key(|(_, of)| !of.votes()) {
             reached("a damaged replica hands its store over");
             if !of.votes() {
                 let role = Role::Joining;
-                next.replicas.insert(heir, Replica { role, ..of });
+                next.replicas.insert(adopter, Replica { role, ..of });
             }
-            next.name(heir);
+            next.name(adopter);
             next.confirm_leader(replica.owner);
             next.lose(replica.id());
         }
