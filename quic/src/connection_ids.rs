@@ -13,7 +13,8 @@ const ID_BYTES: usize = 8;
 const NONCE_BYTES: usize = 5;
 
 /// Generates ids that consist of a random nonce and its truncated HMAC. Only such ids are answered with a stateless reset.
-pub(crate) struct ConnectionIds {
+#[doc(hidden)]
+pub struct ConnectionIds {
     key: hmac::Key,
     /// Recognises the ids of earlier releases, which peers may still use after this node's upgrade.
     earlier: HashedConnectionIdGenerator,
@@ -30,6 +31,12 @@ impl ConnectionIds {
         }
     }
 
+    /// For an endpoint whose ids no later process has to recognise.
+    #[must_use]
+    pub fn with_random_key() -> Self {
+        Self::new(&hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()))
+    }
+
     fn id_of(&self, nonce: [u8; NONCE_BYTES]) -> ConnectionId {
         let mut id = [0; ID_BYTES];
         id[..NONCE_BYTES].copy_from_slice(&nonce);
@@ -39,13 +46,23 @@ impl ConnectionIds {
     }
 }
 
+fn random<const BYTES: usize>() -> [u8; BYTES] {
+    let mut bytes = [0; BYTES];
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("the kernel has random bytes");
+    bytes
+}
+
+impl std::fmt::Debug for ConnectionIds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectionIds").finish_non_exhaustive()
+    }
+}
+
 impl ConnectionIdGenerator for ConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        let mut nonce = [0; NONCE_BYTES];
-        SystemRandom::new()
-            .fill(&mut nonce)
-            .expect("the kernel has random bytes");
-        self.id_of(nonce)
+        self.id_of(random())
     }
 
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {

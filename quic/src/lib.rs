@@ -33,6 +33,7 @@ mod outgoing;
 mod runtime;
 
 pub use compat::{InvalidMark, Knock, LinkNumbers, Mark, MarkSender, MarkWriter, Place, Places};
+pub use connection_ids::ConnectionIds;
 pub use endpoint::{Caller, Endpoint, PendingLink, SILENCE_MAX};
 pub use error::LinkError;
 pub use frame::{CumulativeAck, FRAME_BYTES_MAX, Frame, InvalidFrame, OWN_BODY_BYTES_MIN};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use corqtt_quic::ConnectionIds;
 use corqtt_shards::{Certificates, Limited, Limits, Listener};
 use corqtt_transport::tls::Terms;
 use quinn::{EndpointConfig, Incoming, ServerConfig, TokioRuntime, VarInt};
@@ -48,8 +49,10 @@ impl Endpoint {
         let certificates = listener.certificates.clone().context("no certificate")?;
         let terms = certificates.current();
         let server = config::server(&terms, zero_rtt)?;
+        let mut endpoint = EndpointConfig::default();
+        endpoint.cid_generator(|| Box::new(ConnectionIds::with_random_key()));
         let quinn = quinn::Endpoint::new(
-            EndpointConfig::default(),
+            endpoint,
             Some(server.clone()),
             listener.bound.udp_socket()?,
             Arc::new(TokioRuntime),
