@@ -287,6 +287,12 @@ impl Task {
         let has_room = |id| replica.linked_node(id).is_some() && !is_full(id);
         let lacks_room = members.voter_ids().any(is_full) && !is_majority(members, has_room);
         if lacks_room != replica.writer.lacks_room() {
+            match lacks_room {
+                true => log::warn!(
+                    "too few of a store's copies are in reach and have room: requests that need the store are refused; free space on the other nodes"
+                ),
+                false => log::info!("enough of a store's copies have room again"),
+            }
             replica
                 .writer
                 .progress()

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::super::faults::Fault;
-use super::super::record::{Arrival, LEASE_MAX_MS, Message, Record, overlap};
+use super::super::record::{Arrival, Component, LEASE_MAX_MS, Message, Record, overlap};
 use super::super::story::Finding;
 
 /// The time within which a store notices that its disk has room again.
@@ -59,11 +59,11 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
 /// Whether a message was sent again after a full store may have refused it, with an answer that its client never read. A store
 /// is also full if a follower's disk is, and the other follower is away or has a full disk too.
 fn may_have_been_refused(record: &Record, message: &Message) -> bool {
-    let is_full = |node: usize, at_ms: u64| {
+    let is_full = |node: usize, owner: usize, at_ms: u64| {
         let mut fills = record.faults.iter().filter_map(|(ms, fault)| match fault {
             Fault::Fill(of, Some(_)) if *of == node => (*ms <= at_ms).then_some(true),
             Fault::Fill(of, None) if *of == node => {
-                (*ms + ROOM_NOTICED_MS < at_ms).then_some(false)
+                (room_noticed_ms(record, node, owner, *ms) < at_ms).then_some(false)
             }
             _ => None,
         });
@@ -76,9 +76,19 @@ fn may_have_been_refused(record: &Record, message: &Message) -> bool {
     });
     unanswered.any(|&(at_ms, on)| {
         let has_outage = record.outages.iter().any(|of| of.1.contains(&at_ms));
-        let full = BTreeSet::from_iter(filled.clone().filter(|node| is_full(*node, at_ms)));
-        full.contains(&record.connections[on].node) || full.len() + usize::from(has_outage) >= 2
+        let owner = record.connections[on].node;
+        let full = BTreeSet::from_iter(filled.clone().filter(|node| is_full(*node, owner, at_ms)));
+        full.contains(&owner) || full.len() + usize::from(has_outage) >= 2
     })
+}
+
+/// By when the store of `owner` knows that the disk of `node` has room. Over a cut link it learns that once they have linked again.
+fn room_noticed_ms(record: &Record, node: usize, owner: usize, freed_ms: u64) -> u64 {
+    let link = Component::Link(node.min(owner), node.max(owner));
+    let usual = freed_ms..freed_ms + ROOM_NOTICED_MS;
+    let mut outages = record.outages.iter();
+    let cut = outages.rfind(|(of, during)| *of == link && overlap(during, &usual));
+    cut.map_or(usual.end, |(_, during)| during.end + LEASE_MAX_MS)
 }
 
 /// Whether a message may rightly be late: a fresh start left it in the replaced session, or the session moved and the
