@@ -93,6 +93,29 @@ def test_nothing_is_lost(stopped, request, store, kind, how, state):
     assert_nothing_lost(cluster, topics)
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(("store", "name"), [("fjall", "fjall"), ("redb", "corqtt.redb")])
+def test_an_engine_that_is_older_than_its_log_is_replaced(stopped, name):
+    cluster, topics = stopped
+    own = cluster.directory / f"{PLACE}/store"
+    older = shutil.copytree(own, cluster.directory / "older")
+    segment = own_log(cluster, PLACE, PLACE)
+    cluster.bring_back(*cluster.places)
+    deadline = Deadline("the log is purged", HEALING_SECONDS)
+    while segment.exists():
+        store_queues(cluster.nodes[PLACE], SESSIONS, MESSAGES)
+        deadline.pause()
+    topics = [*topics]
+    topics[PLACE] = topics[PLACE] | store_queues(cluster.nodes[PLACE], 1, MESSAGES)
+    cluster.kill()
+    (own / name).rename(older / "newer")
+    (older / name).rename(own / name)
+    cluster.bring_back(*cluster.places)
+    await_healing(cluster)
+    assert "older than its log" in str(scrub(cluster.nodes[PLACE], kinds.NAME))
+    assert_nothing_lost(cluster, topics)
+
+
 def own_log(cluster, place, owner):
     """The newest segment of the log that this node has of that node's store."""
     return kinds.files_of(cluster.directory / str(place), f"store/replicas/.*-node{owner + 1}/{kinds.LOG['segment']}")[-1]

@@ -475,6 +475,12 @@ impl ReplicaLog {
         lock(&self.log)
     }
 
+    /// The index of the last purged entry. The replica's engine has synced all entries up to it.
+    #[must_use]
+    pub fn purged_index(&self) -> u64 {
+        index_of(self.lock().purged())
+    }
+
     /// The index of the last entry, committed or not.
     #[must_use]
     pub fn last_index(&self) -> u64 {

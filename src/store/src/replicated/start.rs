@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Brings an engine up to date with its log when a store is opened. None of this needs the cluster.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use corqtt_cluster::{LogWriter, ReplicaLog, find_replica, find_returned, replica_damage};
 use corqtt_port::files::{Open, files};
-use corqtt_port::integrity::DamageFlag;
+use corqtt_port::integrity::{DamageFlag, damaged};
 use corqtt_port::simulation::reached;
 use corqtt_settings::StorageWay;
 
@@ -41,6 +41,15 @@ impl std::fmt::Display for Unfit {
 
 impl std::error::Error for Unfit {}
 
+/// Flags the engine in `directory` as damaged if it lacks entries that its log has purged. An engine cannot notice by itself
+/// that all its files are older ones, or that its sync mark is gone along with its end.
+fn ensure_no_gap(applier: &Applier, log: &ReplicaLog, directory: &Path) -> io::Result<()> {
+    if applier.applied() >= log.purged_index() {
+        return Ok(());
+    }
+    DamageFlag::of(directory).note(Err(damaged(directory, "it is older than its log")))
+}
+
 /// Opens the log of a node's own engine and applies its tail. The error is [`Unfit`] if they do not fit each other.
 fn own_log(applier: &mut Applier, path: &Path, id: u64) -> anyhow::Result<ReplicaLog> {
     let unusable = |why: String| anyhow::Error::from(Unfit(why));
@@ -54,6 +63,7 @@ fn own_log(applier: &mut Applier, path: &Path, id: u64) -> anyhow::Result<Replic
         ErrorKind::InvalidData | ErrorKind::NotFound => unusable(error.to_string()),
         _ => error.into(),
     })?;
+    ensure_no_gap(applier, &log, path)?;
     if applier.applied() > log.last_index() {
         log.set_damaged("it has lost its end");
     }
@@ -175,6 +185,7 @@ pub(crate) fn take_back(
         let open = || {
             let log = ReplicaLog::open(&directory)?;
             let mut applier = Applier::new(open_engine(way, &directory, options)?)?;
+            ensure_no_gap(&applier, &log, &directory)?;
             applier.catch_up(&log, log.last_index())?;
             anyhow::Ok((log, applier))
         };
