@@ -420,6 +420,10 @@ impl Shard {
             + more;
         let out = self.connections.output(slot);
         let state = &mut self.sessions[session];
+        if routed.stored {
+            let batch = self.persistence.batch_mut();
+            batch.note_publisher(state.publisher, self.now.mono_ms);
+        }
         let key = state
             .session
             .acknowledge(qos, id, routed.reason(), answers, out);

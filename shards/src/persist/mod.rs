@@ -13,6 +13,7 @@ pub(crate) mod commit_delay;
 pub(crate) mod ended_queues;
 pub(crate) mod ending_sessions;
 pub(crate) mod forwards;
+pub(crate) mod group_commit;
 pub(crate) mod in_flight;
 pub(crate) mod long_batch;
 pub(crate) mod message_ids;

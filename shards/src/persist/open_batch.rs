@@ -4,6 +4,7 @@
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
 //! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message or an acknowledgement ends the
 //! hold. So does a message for a slow client, and any wait for the commit that subscribers' acknowledgements cannot end.
+//! In a cluster, [`GroupCommit`] may keep the messages for slow clients a little longer.
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use corqtt_port::store::{Batch, Op, Ops, Token};
 use corqtt_session::Change;
 
 use crate::persist::commit_delay::{CommitDelay, Decision};
+use crate::persist::group_commit::GroupCommit;
 use crate::persist::in_flight::InFlight;
 use crate::slot::SessionSlot;
 
@@ -43,6 +45,7 @@ pub(crate) struct OpenBatch {
     /// The messages in `ops` that an acknowledgement can still take out.
     in_flight: InFlight,
     delay: CommitDelay,
+    group: GroupCommit,
     /// Atomic changes that span several turns and are not complete. The batch cannot leave before they are.
     incomplete: u32,
     /// Retained messages in `ops`.
@@ -52,12 +55,13 @@ pub(crate) struct OpenBatch {
 }
 
 impl OpenBatch {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_cluster: bool) -> Self {
         Self {
             token: Token(1),
             ops: Ops::default(),
             in_flight: InFlight::default(),
             delay: CommitDelay::default(),
+            group: GroupCommit::new(is_cluster),
             incomplete: 0,
             retained: 0,
             message_bytes: 0,
@@ -86,8 +90,19 @@ impl OpenBatch {
     /// Makes the batch leave whole and without a delay, unless it is unused.
     pub(super) fn end_hold(&mut self) {
         if !self.is_unused() {
-            self.delay.end();
+            self.flush_soon();
         }
+    }
+
+    const fn flush_soon(&mut self) {
+        self.delay.end();
+        self.group.end();
+    }
+
+    /// The client with this hash of its id has published a message that is in the batch.
+    #[inline]
+    pub(crate) fn note_publisher(&mut self, publisher: u64, now_ms: u64) {
+        self.group.handle_message(publisher, now_ms);
     }
 
     /// Operations in the batch.
@@ -139,18 +154,18 @@ impl OpenBatch {
 
     /// Whether [`Self::poll`] would say [`Decision::Flush`] whatever the time is.
     pub(super) fn wants_flush(&self) -> bool {
-        self.delay.is_over() || self.ops.is_empty()
+        self.delay.is_over() && self.group.deadline_ms().is_none() || self.ops.is_empty()
     }
 
     /// Adds an operation that no acknowledgement can cancel.
     pub(super) fn push(&mut self, op: Op) {
         self.ops.push(op);
-        self.delay.end();
+        self.flush_soon();
     }
 
     pub(super) fn push_queue_op(&mut self, op: QueueOp) {
         self.ops.push_queue_op(op);
-        self.delay.end();
+        self.flush_soon();
     }
 
     /// Counts a retained message of that size against the batch's limits.
@@ -189,7 +204,7 @@ impl OpenBatch {
             Change::Dequeued { seq } => {
                 return self.push_dequeued(session, client_id, *seq, now_ms);
             }
-            _ => self.delay.end(),
+            _ => self.flush_soon(),
         }
         self.ops.push(Op::Changed {
             client_id: client_id(),
@@ -229,17 +244,22 @@ impl OpenBatch {
     pub(super) fn poll(&mut self, now_ms: u64) -> Decision {
         match self.delay.poll(now_ms, self.positions(), &self.in_flight) {
             Decision::Hold if self.ops.is_empty() => Decision::Flush,
+            Decision::Flush if !self.ops.is_empty() && self.group.poll(now_ms) => Decision::Hold,
             decision => decision,
         }
     }
 
     /// When to [poll](Self::poll) next (monotonic ms).
     pub(super) fn deadline_ms(&self) -> Option<u64> {
+        if self.delay.is_over() {
+            return self.group.deadline_ms();
+        }
         self.delay.deadline_ms(self.in_flight.is_empty())
     }
 
     /// Takes all operations, and opens the next batch.
-    pub(super) fn take_all(&mut self) -> Batch {
+    pub(super) fn take_all(&mut self, now_ms: u64) -> Batch {
+        self.group.begin(now_ms);
         self.delay.begin(self.positions());
         self.in_flight.clear();
         (self.retained, self.message_bytes) = (0, 0);

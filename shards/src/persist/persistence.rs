@@ -71,7 +71,7 @@ impl Persistence {
             pager: Pager::new(store.paging(), config.shards),
             ended_queues: EndedQueues::default(),
             store: StorePort::new(store),
-            batch: OpenBatch::new(),
+            batch: OpenBatch::new(config.nodes > 0),
             long: LongBatch::default(),
             backlog: StoreBacklog::new(config.shards),
             waiting: WaitQueues::new(),
@@ -409,7 +409,7 @@ impl Persistence {
                 self.backlog.begin_slice();
                 self.long.begin_batch();
                 self.pager.begin_commit();
-                let batch = self.batch.take_all();
+                let batch = self.batch.take_all(now_ms);
                 if batch.ops.is_empty() {
                     return Some(NextBatch::Cancelled(batch.token));
                 }

@@ -100,7 +100,7 @@ impl Shard {
                         let groups = batch.name_of(&publish.groups);
                         let number = batch.first + index as u64;
                         let routed = self.handle_forwarded(message, publish, groups, from, number);
-                        self.finish_item(from, number, &routed, publish.is_owed);
+                        self.finish_item(from, number, &routed, publish);
                         routed.continues
                     };
                     if continues {
@@ -190,7 +190,7 @@ impl Shard {
                 self.route_in_run(&mut run, &message, id, resume, &mut routed);
                 // a message that leaves nothing to wait for leaves `routed` fit for the next one
                 if !routed.is_done() {
-                    self.finish_item(from, item, &routed, false);
+                    self.finish_item(from, item, &routed, publish);
                     if routed.continues {
                         break true;
                     }
@@ -213,8 +213,12 @@ impl Shard {
 
     /// Notes what the ack of a routed item waits for, and whether it reports a refusal.
     #[inline]
-    fn finish_item(&mut self, from: ShardId, item: u64, routed: &Routed, has_intent: bool) {
-        self.inbound.writes(from).add(routed, has_intent);
+    fn finish_item(&mut self, from: ShardId, item: u64, routed: &Routed, publish: &Publish) {
+        self.inbound.writes(from).add(routed, publish.is_owed);
+        if routed.stored {
+            let batch = self.persistence.batch_mut();
+            batch.note_publisher(publish.publisher, self.now.mono_ms);
+        }
         if self.config.is_node(from) {
             self.await_forwarded_item(from, item, routed);
         }
