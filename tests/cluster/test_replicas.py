@@ -14,7 +14,19 @@ from api.plant import publish_numbered
 from cluster.faults import stopped
 from cluster.keeping import READY_SECONDS, Plan, run
 from cluster.losses import destroy, fill, replace, small_disks
-from cluster.sessions import HASTY, admitted, await_adoption, is_logged, leave, payloads_so_far, resumed, sleeper
+from cluster.sessions import (
+    HASTY,
+    UNAVAILABLE,
+    admitted,
+    attempt,
+    await_adoption,
+    is_logged,
+    leave,
+    payloads_so_far,
+    resumed,
+    sleeper,
+    throughout,
+)
 from harness import DEADLINE, V5, Deadline, unique
 from harness.broker import binary
 from harness.cluster import Cluster, get
@@ -243,3 +255,38 @@ def test_full_disks_refuse_publishers_and_let_queues_drain(tmp_path, store, full
             deadline.pause()
         assert client.expect_message().payload == b"again"
         assert not is_logged(cluster, "a copy of a store cannot be used")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_room", [True, False], ids=["room-again", "still-full"])
+def test_a_session_leaves_a_store_that_was_full_beyond_the_holder_timeout(tmp_path, has_room):
+    with small_disks(tmp_path, [0], store="fjall", cluster=HASTY | {"holder-timeout": "3s"}) as cluster:
+        (holder, sender, taker), topic = cluster.nodes, unique("t/")
+        first, second = sleeper(holder, topic), sleeper(holder, topic)
+        publisher, _ = admitted(sender, V5, unique("c"), clean=True, block=None)
+        filler, sent = fill(cluster.directory / "0/store"), []
+        deadline = Deadline("the session moves", READY_SECONDS)
+
+        def send():
+            sent.append(b"%d" % len(sent))
+            assert publisher.publish(topic, sent[-1], qos=1).reason == 0
+            deadline.pause()
+
+        while sum(each["messages"] for each in get(sender, "/api/v1/cluster/held")[1]) < 10:
+            send()
+        # the timeout runs from the first hand-over that waits for the outbox
+        assert attempt(taker, V5, first)[1].reason == UNAVAILABLE
+        assert all(get(sender, "/api/v1/cluster/held")[1] for _ in throughout(3))
+        if has_room:
+            filler.unlink()
+            holder.await_lines(lambda _: is_logged(cluster, "the store has room again"), "the store has room")
+        with ThreadPoolExecutor() as pool:
+            moving = pool.submit(resumed, taker, V5, second)
+            while has_room and not moving.done():
+                send()
+        client = moving.result()
+        received = payloads_so_far(client, publisher, topic, 1)
+        if not has_room:
+            filler.unlink()
+            received += [client.expect_message().payload for _ in sent[len(received) :]]
+        assert received == sent

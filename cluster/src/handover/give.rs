@@ -121,6 +121,7 @@ impl HandOvers {
         self.thaw_at_end(client_id.clone(), began);
         loop {
             if let Reply::Filters(filters) = self.step(&client_id, began, Step::Freeze).await? {
+                self.recheck_full().await?;
                 let has_queue =
                     self.moves_in_pages() && self.range_bytes(&client_id, began).await? > 0;
                 return self.first_page(began, &client_id, encode_filters(&filters), has_queue);

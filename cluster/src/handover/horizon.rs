@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::threads::lock;
 
 /// How long a node delays its answer in the hope that its floor reaches the wanted index.
 const FLOOR_WAIT: Duration = Duration::from_millis(250);
+/// A full store commits what has waited before it reports that it has room. The report follows within this time.
+const ROOM_REPORTED: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
@@ -27,6 +30,8 @@ pub(super) struct Horizon {
     /// stores of dead members.
     arrived: Mutex<Range<u64>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Whether this node's store was full when the shards were last asked.
+    was_full: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +51,12 @@ struct Peer {
 impl Horizon {
     pub(super) fn arrived(&self) -> Range<u64> {
         lock(&self.arrived).clone()
+    }
+
+    pub(super) fn note_full(&self, is_full: bool) {
+        if self.was_full.swap(is_full, Ordering::Relaxed) && !is_full {
+            self.excuse_lags();
+        }
     }
 
     /// Gives lagging peers a new `holder-timeout`, because this node itself could not take their messages.
@@ -78,6 +89,23 @@ impl HandOvers {
             self.unlinked_for(*node).max(lags_for) < self.holder.holder_timeout
         });
         members
+    }
+
+    /// Asks whether this node's store is still full, if a hand-over would otherwise go on without a lagging peer.
+    pub(super) async fn recheck_full(&self) -> Outcome<()> {
+        let is_overdue = |peer: &Peer| {
+            peer.lags
+                .is_some_and(|(since, _)| since.elapsed() >= self.holder.holder_timeout)
+        };
+        let skips = lock(&self.horizon.peers).values().any(is_overdue);
+        if skips && self.horizon.was_full.load(Ordering::Relaxed) {
+            sleep(ROOM_REPORTED).await;
+            if !self.has_current_tables() {
+                return Err(HandOverError::CutOff);
+            }
+            self.horizon.note_full(self.tidy().await.is_full);
+        }
+        Ok(())
     }
 
     /// The other members from which messages may still come: all but those whose adoption is finalised.

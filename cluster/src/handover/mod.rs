@@ -431,7 +431,6 @@ impl HandOvers {
     /// The periodic work that must be punctual: peers resume sending to a node with a full store unless that node repeats
     /// [`Question::Pause`] within `FULL_FOR`.
     async fn keep_tidy(self: Arc<Self>) {
-        let mut was_full = false;
         loop {
             next_tick(TIDY_PERIOD).await;
             self.watch_links();
@@ -439,15 +438,13 @@ impl HandOvers {
             if self.has_current_tables() {
                 let left = self.tidy().await;
                 self.forwarding_until.store(left.until, Ordering::Relaxed);
+                self.horizon.note_full(left.is_full);
                 if left.is_full {
                     let members = self.members().into_iter();
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
                     // failures are ignored: a peer that cannot be reached sends no messages either
                     let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
-                } else if was_full {
-                    self.horizon.excuse_lags();
                 }
-                was_full = left.is_full;
             } else {
                 self.horizon.excuse_lags();
             }

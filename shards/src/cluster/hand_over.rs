@@ -80,7 +80,10 @@ impl Shard {
             .config
             .routes_stream()
             .filter(|_| matches!(step, Step::Adopt { .. }));
-        let is_stored = matches!(step, Step::Copy { .. } | Step::Adopt { .. });
+        // A full store that commits nothing has to stop a hand-over before its copy. The copy's forwarding record would
+        // outlast the abort, and put the peers' waiting messages behind newer ones.
+        let awaits_commit = matches!(step, Step::Copy { .. } | Step::Adopt { .. })
+            || matches!(step, Step::Freeze) && self.persistence.is_full();
         let reply = match (step, session) {
             (Step::Freeze, _) => self.freeze(&client_id, began),
             (Step::Shadow(filters), _) => self.shadow(&client_id, began, filters),
@@ -103,7 +106,7 @@ impl Shard {
                 }
             }
         }
-        if is_stored && self.persistence.lags() {
+        if awaits_commit && self.persistence.lags() {
             self.persistence.wait(waiter);
             answers += 1;
         }
