@@ -14,6 +14,7 @@ const NONCE_BYTES: usize = 5;
 
 /// Generates ids that consist of a random nonce and its truncated HMAC. Only such ids are answered with a stateless reset.
 #[doc(hidden)]
+#[non_exhaustive]
 pub struct ConnectionIds {
     key: hmac::Key,
     /// Recognises the ids of earlier releases, which peers may still use after this node's upgrade.

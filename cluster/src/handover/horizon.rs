@@ -48,6 +48,13 @@ struct Peer {
     finalised: Option<u64>,
 }
 
+impl Peer {
+    fn lags_for(&self) -> Duration {
+        self.lags
+            .map_or(Duration::ZERO, |(since, _)| since.elapsed())
+    }
+}
+
 impl Horizon {
     pub(super) fn arrived(&self) -> Range<u64> {
         lock(&self.arrived).clone()
@@ -82,10 +89,9 @@ impl HandOvers {
             });
         });
         members.retain(|node| {
-            let lags = lock(&self.horizon.peers)
+            let lags_for = lock(&self.horizon.peers)
                 .get(node)
-                .and_then(|peer| peer.lags);
-            let lags_for = lags.map_or(Duration::ZERO, |(since, _)| since.elapsed());
+                .map_or(Duration::ZERO, Peer::lags_for);
             self.unlinked_for(*node).max(lags_for) < self.holder.holder_timeout
         });
         members
@@ -93,10 +99,7 @@ impl HandOvers {
 
     /// Asks whether this node's store is still full, if a hand-over would otherwise go on without a lagging peer.
     pub(super) async fn recheck_full(&self) -> Outcome<()> {
-        let is_overdue = |peer: &Peer| {
-            peer.lags
-                .is_some_and(|(since, _)| since.elapsed() >= self.holder.holder_timeout)
-        };
+        let is_overdue = |peer: &Peer| peer.lags_for() >= self.holder.holder_timeout;
         let skips = lock(&self.horizon.peers).values().any(is_overdue);
         if skips && self.horizon.was_full.load(Ordering::Relaxed) {
             sleep(ROOM_REPORTED).await;
