@@ -77,7 +77,8 @@ def site(tmp_path):
 def rebalance_under_load(site, *flags):
     """Returns the seconds that it took, and a function that gives the wills since its beginning."""
     devices, node = site.fleet.devices, site.cluster.nodes[0]
-    (publisher, _), (watcher, _) = opened(node), opened(node)
+    # neither sends PINGREQ, and the watcher can be silent for two minutes
+    (publisher, _), (watcher, _) = opened(node, keep_alive=0), opened(node, keep_alive=0)
     watcher.subscribe("wills/#", 1)
     connects, sent = [device.connects for device in devices], collections.defaultdict(set)
     with ThreadPoolExecutor(1) as pool:
