@@ -226,6 +226,23 @@ def test_idle_connections_stay_within_memory_max():
         await_limit(target, "memory-max-connection")
 
 
+def test_handshakes_stay_within_a_memory_max_that_tcp_clients_have_filled():
+    limits = {"connect-timeout": "60s"}
+    with contextlib.ExitStack() as running, own(limits, small_memory_max=128 * MIB, newcomers=False) as target:
+        _, address = running.enter_context(tunnel(target))
+        with contextlib.ExitStack() as held:
+            filler = held.enter_context(contextlib.closing(mqtt.Wire(target, V5)))
+            filler.connect(keep_alive=0)
+            for number in range(2500):
+                filler.send(mqtt.subscribe(V5, 1, (f"hostile/{number}".ljust(60_000, "x"), 0)))
+                if any(filler.expect(mqtt.SUBACK).codes):
+                    break
+            await_limit(target, "memory-max")
+            for _ in range(2 * UNUSED_MAX):
+                held.enter_context(socket.create_connection(address))
+            await_limit(target, "memory-max-connection", "connect-rate", count=UNUSED_MAX)
+
+
 def test_subscribers_that_acknowledge_no_packet_stay_within_memory_max():
     """As when their network is gone: the tunnel stands still while messages come for them."""
     # A small out-buffer, so that most of the memory is the QUIC listener's.

@@ -15,13 +15,10 @@ use tokio::time::timeout;
 
 use super::config;
 use super::connection::{Connection, Shards};
+use super::memory::MemoryLimit;
 use super::stream::LINGER;
 use super::unused::Unused;
 
-/// The memory of an idle connection, rounded up. `scripts/quic-bench.sh` measures it.
-const CONNECTION_BYTES: u64 = 48 << 10;
-/// A `memory-max` that has room for fewer connections does not cover the process itself either.
-const CONNECTIONS_MIN: u64 = 256;
 /// How long clients get at shutdown to acknowledge the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -33,7 +30,7 @@ pub(super) struct Endpoint {
     current: (Arc<Terms>, Arc<ServerConfig>),
     zero_rtt: bool,
     connect_timeout: Duration,
-    connections_max: usize,
+    memory: MemoryLimit,
     unused: Arc<Unused>,
     shards: Arc<Shards>,
 }
@@ -44,6 +41,7 @@ impl Endpoint {
         listener: &Listener,
         zero_rtt: bool,
         limits: &Limits,
+        memory: MemoryLimit,
         shards: Arc<Shards>,
     ) -> anyhow::Result<Self> {
         let certificates = listener.certificates.clone().context("no certificate")?;
@@ -63,7 +61,7 @@ impl Endpoint {
             current: (terms, Arc::new(server)),
             zero_rtt,
             connect_timeout: limits.connect_timeout,
-            connections_max: connections_max(limits.memory_bytes_max),
+            memory,
             unused: Unused::new(limits.connections_per_ip_max),
             shards,
         })
@@ -99,7 +97,7 @@ impl Endpoint {
             return None;
         }
         let remote = incoming.remote_address();
-        let slot = if self.quinn.open_connections() < self.connections_max {
+        let slot = if self.memory.has_room(self.quinn.open_connections()) {
             self.unused.take(is_validated.then(|| remote.ip()))
         } else {
             Err(Limited::MemoryConnections)
@@ -140,16 +138,5 @@ impl Endpoint {
             self.current.0 = terms;
         }
         self.current.1.clone()
-    }
-}
-
-/// The QUIC connections that fit into half of `memory-max`. The shards count memory outside themselves only up to that half.
-fn connections_max(memory_bytes_max: u64) -> usize {
-    match memory_bytes_max {
-        0 => usize::MAX,
-        bytes => {
-            let connections = (bytes / 2 / CONNECTION_BYTES).max(CONNECTIONS_MIN);
-            usize::try_from(connections).unwrap_or(usize::MAX)
-        }
     }
 }

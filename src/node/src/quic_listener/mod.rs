@@ -7,6 +7,7 @@
 mod config;
 mod connection;
 mod endpoint;
+mod memory;
 mod stream;
 mod unused;
 
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 
 use self::connection::Shards;
 use self::endpoint::Endpoint;
+use self::memory::MemoryLimit;
 use corqtt_settings::{ListenerSocket, Settings};
 
 /// The thread of all QUIC listeners. Dropping it closes their connections, and waits for the thread.
@@ -62,7 +64,8 @@ impl QuicListeners {
         for (number, listener, zero_rtt) in ours {
             let _entered = runtime.enter();
             let shards = Arc::new(Shards::new(inboxes.to_vec(), number));
-            let endpoint = Endpoint::open(listener, zero_rtt, &config.limits, shards)
+            let memory = MemoryLimit::new(config.limits.memory_bytes_max, config.taken_bytes);
+            let endpoint = Endpoint::open(listener, zero_rtt, &config.limits, memory, shards)
                 .with_context(|| format!("listener {}", listener.id))?;
             tasks.push(runtime.spawn(endpoint.serve(stopped.clone())));
         }
