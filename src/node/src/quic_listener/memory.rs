@@ -5,8 +5,7 @@
 const CONNECTION_BYTES: u64 = 48 << 10;
 /// A `memory-max` that has room for fewer connections does not cover the process itself either.
 const CONNECTIONS_MIN: usize = 256;
-/// The end of `memory-max` that is left for what open connections send, which the shards take up to a share of their own
-/// however large the process is. At most 1/`RESERVE_PART` of the limit.
+/// The end of `memory-max` that is left for what open connections send; at most 1/`RESERVE_PART` of the limit.
 const RESERVE_BYTES: u64 = 40 << 20;
 const RESERVE_PART: u64 = 3;
 
@@ -15,7 +14,7 @@ pub(super) struct MemoryLimit {
     bytes_max: u64,
     /// Measures the process.
     taken_bytes: Option<fn() -> u64>,
-    /// The number of connections when the process last had room.
+    /// The most connections that the process has had room for.
     fitted: usize,
 }
 
@@ -35,7 +34,7 @@ impl MemoryLimit {
         }
         // The shards count memory outside themselves only up to half of the limit.
         let is_within_half = (open as u64) < self.bytes_max / 2 / CONNECTION_BYTES;
-        if is_within_half && !self.is_process_full() {
+        if open >= self.fitted && is_within_half && !self.is_process_full() {
             self.fitted = open + 1;
         }
         // The heap may never shrink, so a full process still lets a connection reuse the memory of a closed one.
@@ -68,6 +67,8 @@ mod tests {
     fn a_full_process_keeps_its_number_of_connections_until_it_has_room() {
         let mut limit = MemoryLimit::new(BYTES_MAX, Some(|| 0));
         assert!(limit.has_room(499));
+        // all close, and the first returns
+        assert!(limit.has_room(0));
         limit.taken_bytes = Some(|| BYTES_MAX);
         assert_eq!(capacity(&mut limit), Some(500));
         limit.taken_bytes = Some(|| 0);
