@@ -945,8 +945,9 @@ impl Diverted {
     }
 }
 
+const TOO_LARGE_FOR_JOURNAL: usize = 20_000;
 /// The files of the Raft log, each with the size of an entry that is written to it.
-const LOG_FILES: [(&str, usize); 2] = [("log.journal", 1), ("log.redb", 20_000)];
+const LOG_FILES: [(&str, usize); 2] = [("log.journal", 1), ("log.redb", TOO_LARGE_FOR_JOURNAL)];
 
 /// Starts a cluster of one, diverts a file of its Raft log to `other`, and proposes an entry, as an idle node writes nothing.
 /// The receiver hears when the proposal has ended.
@@ -957,7 +958,7 @@ fn writing_its_log_to(
     let mut node = Node::new("one", &[], Bootstrap::Force);
     node.start();
     node.state().wait_for(|reported| reported.has_lease);
-    let propose = || {
+    let propose = |bytes| {
         let proposer = node.proposer();
         let (ended, has_ended) = std::sync::mpsc::channel();
         node.proposer().spawn(async move {
@@ -970,10 +971,18 @@ fn writing_its_log_to(
         has_ended
     };
     node.wait_until(|_| node.settings.directory.join("log.journal").exists());
-    // this entry is written once the journal is complete
-    assert_eq!(propose().recv_timeout(LIMIT), Ok(true));
+    // A device cannot be resized, so the database grows now, by far more than the last entry needs. These entries are
+    // written once the journal is complete.
+    let database = node.settings.directory.join("log.redb");
+    let length = || std::fs::metadata(&database).expect("it is open").len();
+    let has_grown = (0..100).any(|_| {
+        let before = length();
+        assert_eq!(propose(TOO_LARGE_FOR_JOURNAL).recv_timeout(LIMIT), Ok(true));
+        length() > before + 10 * TOO_LARGE_FOR_JOURNAL as u64
+    });
+    assert!(has_grown);
     let diverted = Diverted::to(other, &node.settings.directory.join(name));
-    let has_ended = propose();
+    let has_ended = propose(bytes);
     (node, diverted, has_ended)
 }
 
