@@ -53,6 +53,8 @@ def test_nodes_of_64_shards_lose_nothing_that_is_under_way(tmp_path, fault):
     assert figures["acked"] > 0
 
 
+# A minute alone on two cores, and five beside the other workers. Each wait has its own deadline.
+@pytest.mark.timeout(900)
 def test_16_nodes_form_a_cluster_and_deliver_each_message_once(own_cluster):
     cluster = own_cluster(count=NODES)
     await_equal_tables(cluster)
