@@ -265,9 +265,11 @@ def test_a_restart_stays_a_restart(site):
 @pytest.mark.full
 def test_a_killed_surplus_pod_keeps_its_sessions_until_they_are_given_up(site):
     cluster = StatefulSet(site, 3)
+    first = cluster.pods[0]
+    # Before pod 1's store has its third copy, pod 0 can adopt it alone.
+    first.until(lambda: ask(first, "/readyz?copies=complete")[0] == 200, "each store has its copies")
     cluster.pods.pop().stop(signal.SIGKILL)
     cluster.scale(1)
-    first = cluster.pods[0]
     cluster.release.refresh(first)
     first.until(lambda: first.log.count("scaled away before it had handed everything over") == 2, "both pods are named")
     assert members(first) == cluster.ids
