@@ -7,9 +7,10 @@ import signal
 import pytest
 
 from bridges.brokers import bridge, report, rule, set_bridges
-from bridges.testbed import three_nodes
+from bridges.testbed import cluster_with, place_of, three_nodes
 from bridges.traffic import Traffic
-from harness import V5
+from cluster.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
+from harness import V5, unique
 from harness.http import Api
 
 BOTH = rule("#", "both", 2)
@@ -77,3 +78,36 @@ def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
         for node in others:
             set_bridges(node)
         assert Api(others[0]).get("/api/v1/client", id="$bridge:hub")["client"] is None
+
+
+@pytest.mark.full
+def test_a_bridge_that_moves_while_a_subscribers_node_is_down_loses_and_repeats_nothing(bed):
+    """The messages wait in the outboxes of two nodes, between which there is no order."""
+    remote = bed.broker()
+    cluster = cluster_with(bed, 5, bridge(remote.bridge_port, rule("#", "in", 2)), **{"dead-node-timeout": "120s"})
+    name = report(cluster.nodes[0])["node"]
+    first = place_of(name)
+    holder, witness, *_ = (place for place in range(5) if place != first)
+    session, publisher = sleeper(cluster.nodes[holder], "down"), bed.client(remote)
+    older, newer = [b"1", b"2", b"3"], [b"4", b"5", b"6"]
+
+    def publish_into_outbox(place, payloads):
+        for payload in payloads:
+            publisher.publish("down", payload, qos=2)
+        await_held(cluster.nodes[place], [f"node{holder + 1}"], len(payloads))
+
+    cluster.nodes[holder].kill()
+    publish_into_outbox(first, older)
+    cluster.nodes[first].process.send_signal(signal.SIGTERM)
+    assert cluster.nodes[first].wait() == 0
+    moved = report(cluster.nodes[witness], lambda found: found["state"] == "connected" and found["node"] != name, 60)
+    second = place_of(moved["node"])
+    publish_into_outbox(second, newer)
+
+    cluster.bring_back(holder)
+    await_held(cluster.nodes[second], [])
+    cluster.bring_back(first)
+    await_held(cluster.nodes[first], [])
+    subscriber = resumed(cluster.nodes[holder], V5, session)
+    marker, _ = admitted(cluster.nodes[holder], V5, unique("c"))
+    assert payloads_so_far(subscriber, marker, "down", 2) in (older + newer, newer + older)

@@ -46,14 +46,24 @@ def until(client, last):
     return found
 
 
-def three_nodes(bed, block, **cluster):
-    """The name of the node that runs the bridge, that node, and the two others."""
+def cluster_with(bed, count, block, **cluster):
+    """A cluster whose nodes all vote, and have this bridge."""
     made = Cluster(
-        3, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]}
+        count, directory=bed.directory, store="fjall", at_once=True, cluster=cluster, level="info", mqtt={"bridges": [block]}
     )
     bed.callback(made.kill)
     bed.brokers += made.nodes
     made.await_votes()
+    return made
+
+
+def place_of(name):
+    return int(name.removeprefix("node")) - 1
+
+
+def three_nodes(bed, block, **cluster):
+    """The name of the node that runs the bridge, that node, and the two others."""
+    made = cluster_with(bed, 3, block, **cluster)
     name = report(made.nodes[0])["node"]
-    running = made.nodes[int(name.removeprefix("node")) - 1]
+    running = made.nodes[place_of(name)]
     return name, running, [node for node in made.nodes if node is not running]
