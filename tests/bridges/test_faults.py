@@ -7,10 +7,11 @@ import signal
 import pytest
 
 from bridges.brokers import bridge, report, rule, set_bridges
-from bridges.testbed import cluster_with, place_of, three_nodes
+from bridges.testbed import cluster_with, three_nodes
 from bridges.traffic import Traffic
 from cluster.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
 from harness import V5, unique
+from harness.cluster import place_of
 from harness.http import Api
 
 BOTH = rule("#", "both", 2)

@@ -5,7 +5,7 @@ import contextlib
 
 from harness import V5, unique
 from harness.client import World
-from harness.cluster import Cluster
+from harness.cluster import Cluster, place_of
 
 from .brokers import Corqtt, Mosquitto, report
 from .link import Link
@@ -55,10 +55,6 @@ def cluster_with(bed, count, block, **cluster):
     bed.brokers += made.nodes
     made.await_votes()
     return made
-
-
-def place_of(name):
-    return int(name.removeprefix("node")) - 1
 
 
 def three_nodes(bed, block, **cluster):

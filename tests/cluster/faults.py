@@ -15,7 +15,7 @@ import time
 
 from cluster.figures import await_equal_tables, running
 from harness import V5, Deadline, unique
-from harness.cluster import get
+from harness.cluster import get, place_of
 from harness.namespaces import Namespaces
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, ack, connect, publish, will_of
 
@@ -70,7 +70,7 @@ class Scene:
 def leader(cluster, place=0):
     with cluster.inside(place):
         name = get(cluster.nodes[place], "/readyz")[1]["leader"]
-    return int(name.removeprefix("node")) - 1
+    return place_of(name)
 
 
 def follower(cluster):

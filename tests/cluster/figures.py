@@ -10,7 +10,7 @@ from pathlib import Path
 
 from harness import V5, Deadline, unique
 from harness.broker import TARGET
-from harness.cluster import Cluster, get
+from harness.cluster import Cluster, get, place_of
 from harness.wire import PUBACK, SUBACK, Wire, publish, subscribe
 
 QOS = (0, 1, 2)
@@ -112,7 +112,7 @@ def subscriptions(cluster):
 def failover(cluster):
     """The leader is killed."""
     name = get(cluster.nodes[0], "/readyz")[1]["leader"]
-    place = int(name.removeprefix("node")) - 1
+    place = place_of(name)
     others = [node for at, node in enumerate(cluster.nodes) if at != place]
     clients = [client(node) for node in others]
     cluster.nodes[place].kill()

@@ -26,7 +26,7 @@ from cluster.speed import bench, medians
 from cluster.storm import Figure, Figures, fleet
 from harness import V5
 from harness.broker import TARGET
-from harness.cluster import Cluster, get
+from harness.cluster import Cluster, get, place_of
 from harness.slow_disk import slow_disk
 
 MEMORY_MAX_MIB = 256
@@ -172,7 +172,7 @@ def voter(asked: argparse.Namespace) -> Figures:
                     time.sleep(1)
             yield from figures
             with phase("drain, whole and in order") as figures:
-                require(generator.step("drain", cluster.nodes[int(store["leader"].removeprefix("node")) - 1]))
+                require(generator.step("drain", cluster.nodes[place_of(store["leader"])]))
             yield from figures
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed, sleeper
 from harness import V5, Deadline, unique
-from harness.cluster import get
+from harness.cluster import get, place_of
 from harness.wire import DISCONNECT, opened
 
 # no timeout can be the reason why a client is let in
@@ -91,7 +91,7 @@ def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
 def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds, share):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
     name_of_victim = next(each["name"] for each in get(cluster.nodes[0], "/cluster/ms")[1] if each["raft"] == role)
-    victim = cluster.nodes[int(name_of_victim.removeprefix("node")) - 1]
+    victim = cluster.nodes[place_of(name_of_victim)]
     old, new = (node for node in cluster.nodes if node is not victim)
     name = sleeper(old, share + topic)
     opened(victim)[0].publish(topic, b"queued", qos=1)

@@ -29,7 +29,7 @@ from cluster.sessions import (
 )
 from harness import DEADLINE, V5, Deadline, unique
 from harness.broker import binary
-from harness.cluster import Cluster, get
+from harness.cluster import Cluster, get, place_of
 from harness.http import Api
 from harness.redis import store_flags
 
@@ -182,7 +182,7 @@ def test_the_next_node_may_not_stop_while_the_majority_needs_it(tmp_path, settin
 
 def test_the_operator_adopts_from_the_last_copy_and_is_told_what_may_be_missing(own_cluster):
     cluster = own_cluster(count=5, cluster=HASTY | {"holder-timeout": "300s"})
-    _, follower, last = (int(copy["node"].removeprefix("node")) - 1 for copy in cluster.stores()["node1"]["copies"])
+    _, follower, last = (place_of(copy["node"]) for copy in cluster.stores()["node1"]["copies"])
     api = Api(cluster.nodes[max({1, 2, 3, 4} - {follower, last})])
     assert "is not dead" in api.request("POST", "/api/v1/node/node1/adopt").expect(409)["detail"]
     # without the follower, the last copy has every commit

@@ -180,6 +180,11 @@ class Cluster:
             node.kill()
 
 
+def place_of(name):
+    """The place of the node to which `Cluster.spawn` gives this name by default."""
+    return int(name.removeprefix("node")) - 1
+
+
 def is_ready(node, query=""):
     try:
         return get(node, f"/readyz{query}")[0] == 200
