@@ -83,9 +83,9 @@ def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
 
 @pytest.mark.full
 def test_a_bridge_that_moves_while_a_subscribers_node_is_down_loses_and_repeats_nothing(bed):
-    """The messages wait in the outboxes of two nodes, between which there is no order."""
+    """The messages wait in the outboxes of two nodes, between which there is no order. Without copies, nobody adopts them."""
     remote = bed.broker()
-    cluster = cluster_with(bed, 5, bridge(remote.bridge_port, rule("#", "in", 2)), **{"dead-node-timeout": "120s"})
+    cluster = cluster_with(bed, 5, bridge(remote.bridge_port, rule("#", "in", 2)), replicas=1)
     name = report(cluster.nodes[0])["node"]
     first = place_of(name)
     holder, witness, *_ = (place for place in range(5) if place != first)
