@@ -9,8 +9,8 @@ import pytest
 from bridges.brokers import bridge, report, rule, set_bridges
 from bridges.testbed import cluster_with, three_nodes
 from bridges.traffic import Traffic
-from cluster.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
-from harness import V5, unique
+from cluster.sessions import await_held, resumed, sleeper
+from harness import V5
 from harness.cluster import place_of
 from harness.http import Api
 
@@ -76,39 +76,73 @@ def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
         traffic.verify()
     if fault == signal.SIGTERM:
         assert running.wait() == 0
+        assert not [line for node in others for line in node.lines if "a bridge waits" in line]
         for node in others:
             set_bridges(node)
         assert Api(others[0]).get("/api/v1/client", id="$bridge:hub")["client"] is None
 
 
-@pytest.mark.full
-def test_a_bridge_that_moves_while_a_subscribers_node_is_down_loses_and_repeats_nothing(bed):
-    """The messages wait in the outboxes of two nodes, between which there is no order. Without copies, nobody adopts them."""
-    remote = bed.broker()
-    cluster = cluster_with(bed, 5, bridge(remote.bridge_port, rule("#", "in", 2)), replicas=1)
-    name = report(cluster.nodes[0])["node"]
-    first = place_of(name)
-    holder, witness, *_ = (place for place in range(5) if place != first)
-    session, publisher = sleeper(cluster.nodes[holder], "down"), bed.client(remote)
-    older, newer = [b"1", b"2", b"3"], [b"4", b"5", b"6"]
+class Move:
+    """A bridge has moved while a subscriber's node was down. Its old node has stopped, with `OLDER` in an outbox, and the remote
+    has `NEWER`. Without copies, nobody adopts either node."""
 
-    def publish_into_outbox(place, payloads):
+    OLDER, NEWER = (b"1", b"2", b"3"), (b"4", b"5", b"6")
+
+    def __init__(self, bed, holder_timeout):
+        remote = bed.broker()
+        block = bridge(remote.bridge_port, rule("#", "in", 2))
+        cluster = self.cluster = cluster_with(bed, 5, block, replicas=1, **{"holder-timeout": holder_timeout})
+        name = report(cluster.nodes[0])["node"]
+        self.old = place_of(name)
+        self.holder, witness, *_ = (place for place in cluster.places if place != self.old)
+        self.session, self.publisher = sleeper(cluster.nodes[self.holder], "down"), bed.client(remote)
+
+        cluster.nodes[self.holder].kill()
+        self.publish(self.OLDER)
+        await_held(cluster.nodes[self.old], [f"node{self.holder + 1}"], len(self.OLDER))
+        cluster.nodes[self.old].terminate()
+        assert cluster.nodes[self.old].wait() == 0
+        moved = report(cluster.nodes[witness], lambda found: found["node"] not in (None, name), 60)
+        self.new = cluster.nodes[place_of(moved["node"])]
+        self.publish(self.NEWER)
+
+    def publish(self, payloads):
         for payload in payloads:
-            publisher.publish("down", payload, qos=2)
-        await_held(cluster.nodes[place], [f"node{holder + 1}"], len(payloads))
+            self.publisher.publish("down", payload, qos=2)
 
-    cluster.nodes[holder].kill()
-    publish_into_outbox(first, older)
-    cluster.nodes[first].process.send_signal(signal.SIGTERM)
-    assert cluster.nodes[first].wait() == 0
-    moved = report(cluster.nodes[witness], lambda found: found["state"] == "connected" and found["node"] != name, 60)
-    second = place_of(moved["node"])
-    publish_into_outbox(second, newer)
+    def payloads_after_return(self):
+        """The old node returns last, so that the new one has its chance to overtake."""
+        self.cluster.bring_back(self.holder)
+        await_held(self.new, [])
+        self.cluster.bring_back(self.old)
+        await_held(self.cluster.nodes[self.old], [])
+        subscriber = resumed(self.cluster.nodes[self.holder], V5, self.session)
+        self.publish([b"end"])
+        return tuple(iter(lambda: subscriber.expect_message().payload, b"end"))
 
-    cluster.bring_back(holder)
-    await_held(cluster.nodes[second], [])
-    cluster.bring_back(first)
-    await_held(cluster.nodes[first], [])
-    subscriber = resumed(cluster.nodes[holder], V5, session)
-    marker, _ = admitted(cluster.nodes[holder], V5, unique("c"))
-    assert payloads_so_far(subscriber, marker, "down", 2) in (older + newer, newer + older)
+
+def test_a_bridge_that_moves_does_not_overtake_its_messages_in_an_outbox(bed):
+    assert Move(bed, "300s").payloads_after_return() == Move.OLDER + Move.NEWER
+
+
+@pytest.mark.full
+def test_a_bridge_that_moves_goes_on_without_nodes_that_are_down_and_loses_nothing(bed):
+    move = Move(bed, "8s")
+    await_held(move.new, [f"node{move.holder + 1}"], len(Move.NEWER))
+    assert move.payloads_after_return() == Move.NEWER + Move.OLDER
+
+
+@pytest.mark.full
+def test_a_bridge_whose_node_restarts_waits_for_holder_timeout_at_most(bed):
+    """The absent node has copies, so it is never recorded as down, and it is not adopted in time. It also slows each
+    hand-over, during which the two other nodes must not take the bridge from each other."""
+    remote = bed.broker()
+    timeouts = {"dead-node-timeout": "300s", "holder-timeout": "4s"}
+    cluster = cluster_with(bed, 3, bridge(remote.bridge_port, rule("#", "in", 2)), **timeouts)
+    cluster.await_copies()
+    place = place_of(report(cluster.nodes[0])["node"])
+    cluster.nodes[place - 1].kill()
+    cluster.nodes[place].kill()
+    cluster.bring_back(place)
+    running = cluster.nodes[place_of(report(cluster.nodes[place], seconds=60)["node"])]
+    running.await_lines(lambda lines: any("has waited for holder-timeout" in line for line in lines), "the warning")

@@ -137,6 +137,22 @@ impl Proposer {
         let _ = self.shared.hand_overs.set(hand_overs);
     }
 
+    /// Whether a hand-over of the client's session is running.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_handing_over(&self, client_id: &str) -> bool {
+        self.look(|tables| tables.move_of(client_id).is_some())
+    }
+
+    /// Waits until a bridge's new incoming messages cannot overtake its earlier ones, for `holder-timeout` at most.
+    #[doc(hidden)]
+    pub async fn await_bridge_order(&self) {
+        if let Some(hand_overs) = self.shared.hand_overs.get().and_then(Weak::upgrade) {
+            // the task is cancelled when the node stops
+            let _ = self.runtime.spawn(hand_overs.hold_bridge()).await;
+        }
+    }
+
     /// Whether the tables say that a client id is banned.
     #[must_use]
     pub fn is_banned(&self, client_id: &str) -> bool {

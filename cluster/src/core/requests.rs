@@ -49,6 +49,9 @@ pub(super) const ADMIN: u8 = 48;
 pub(crate) trait HandOverService: Send + Sync {
     /// The encoded response to a peer's request. `None`: the request cannot be decoded.
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
+
+    /// See [`super::Proposer::await_bridge_order`].
+    fn hold_bridge(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }
 
 /// Waits until a member's shards have applied `index`. Returns, for each of the member's streams to this node, the number of

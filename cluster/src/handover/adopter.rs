@@ -612,7 +612,7 @@ impl Adopter {
 
     /// Sends the dead node's outboxes to their target nodes, or to the adopters of dead targets. Returns whether all
     /// outboxes are empty.
-    async fn deliver(&self) -> bool {
+    pub(super) async fn deliver(&self) -> bool {
         let mut are_empty = true;
         for member in self
             .node

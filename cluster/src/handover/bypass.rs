@@ -275,11 +275,8 @@ impl HandOvers {
         let (from, index) = (self.proposer.me(), self.proposer.look(Machine::applied));
         self.ask_peer(holder, &Question::Arrived { from, index })
             .await?;
-        // an entry without effect, proposed for its index: the holder matched the forwarded copies below that index
-        let entry = Entry::ProtocolLevel(self.proposer.protocol_level());
-        let index = self
-            .await_done(self.proposer.propose(&entry, STEP_MAX))
-            .await?;
+        // the holder matched the forwarded copies below this index
+        let index = self.next_index().await?;
         let question = Question::Arrived {
             from: holder,
             index,

@@ -19,6 +19,7 @@
 //! abort it too, such as a Clean Start, the session's expiry, or the end of either node's incarnation.
 
 mod adopter;
+mod bridge_order;
 mod bypass;
 mod give;
 mod horizon;
@@ -47,7 +48,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::bytes_at_once;
 use crate::core::{HAND_OVER, HandOverService, Proposer};
-use crate::entry::{ClientEntry, NodeId, Stage};
+use crate::entry::{ClientEntry, Entry, NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, Move};
@@ -118,6 +119,7 @@ pub struct HandOvers {
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
     bypass: bypass::Bypass,
+    bridge_order: bridge_order::BridgeOrder,
     /// The shards can drop all their forwarding records once all messages matched below this log index have arrived.
     forwarding_until: AtomicU64,
     will_wait: Mutex<wills::DueWillWait>,
@@ -267,6 +269,10 @@ impl HandOverService for HandOvers {
             Some(network::written(&response))
         })
     }
+
+    fn hold_bridge(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.await_bridge_order().await })
+    }
 }
 
 impl HandOvers {
@@ -285,6 +291,7 @@ impl HandOvers {
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
             bypass: bypass::Bypass::default(),
+            bridge_order: bridge_order::BridgeOrder::default(),
             forwarding_until: AtomicU64::new(0),
             will_wait: Mutex::default(),
             full: Mutex::default(),
@@ -505,6 +512,13 @@ impl HandOvers {
 
     async fn agree(&self, entry: ClientEntry) -> Outcome<u64> {
         self.await_done(self.proposer.propose_batched(entry, STEP_MAX, STEP_MAX))
+            .await
+    }
+
+    /// Commits an entry without effect, and returns its index. All messages so far were matched below it.
+    async fn next_index(&self) -> Outcome<u64> {
+        let entry = Entry::ProtocolLevel(self.proposer.protocol_level());
+        self.await_done(self.proposer.propose(&entry, STEP_MAX))
             .await
     }
 

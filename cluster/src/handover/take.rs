@@ -193,6 +193,7 @@ impl HandOvers {
         }
         self.step(client_id, began, Step::Adopt { cut, copy })
             .await?;
+        self.note_bridge_move(client_id, cut).await;
         // There is no need to wait until every node has applied these routes, which would take a whole lease while a member
         // is silent. Each node applies them before the old holder's routes are removed, and the old holder forwards what it
         // still receives.

@@ -71,6 +71,11 @@ impl Machine {
         row.is_dead.then_some(row.died_at)
     }
 
+    /// The index of the last entry that ended an incarnation of the node, which may be live again; 0 if none has.
+    pub(crate) fn last_death_of(&self, node: NodeId) -> u64 {
+        self.state.nodes.get(&node).map_or(0, |row| row.died_at)
+    }
+
     /// The index of the last entry that ended a current member's incarnation or made a bypassed member's will due; 0 if none
     /// has.
     pub(crate) fn last_death(&self) -> u64 {

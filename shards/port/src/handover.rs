@@ -23,6 +23,9 @@ pub use crate::forwarding::ForwardingRecord;
 use crate::outbox::OutboxEntry;
 use crate::store::{Terms, Will};
 
+/// The start of the client id of a bridge's local session.
+pub const BRIDGE_ID_PREFIX: &str = "$bridge:";
+
 /// Cluster thread to shard, with a ticket; each request gets one [`Reply`]. Steps are bounded by the number of hand-overs
 /// that may run at once. If a step were dropped, its hand-over would be aborted after a while, and the client would retry.
 #[derive(Clone, Debug, PartialEq)]

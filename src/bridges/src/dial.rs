@@ -61,10 +61,15 @@ pub(super) struct Dialer {
     pub(super) local: Limits,
     pub(super) broker_id: String,
     pub(super) placement: Placement,
+    /// The bridge may have earlier incoming messages in the cluster, and the remote queues the next ones while it waits.
+    pub(super) keeps_order: bool,
 }
 
 impl Dialer {
     pub(super) async fn round(self) -> Round {
+        if self.keeps_order {
+            self.placement.await_earlier_messages().await;
+        }
         let mut round = Round {
             dialed: None,
             errors: Vec::new(),

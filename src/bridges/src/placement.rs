@@ -41,17 +41,25 @@ impl Placement {
     }
 
     pub(super) const fn publish_rank(&self) {}
+
+    pub(super) fn await_earlier_messages(&self) -> std::future::Ready<()> {
+        std::future::ready(())
+    }
 }
 
 #[cfg(feature = "full")]
 impl Placement {
     /// How long the session must have been without a connection before this node connects. `None`: another node runs the
-    /// bridge, or this node has no lease and cannot know.
+    /// bridge, its session is moving, or this node has no lease and cannot know.
     pub(super) fn delay(&self) -> Option<Duration> {
         let Some(cluster) = &self.host.cluster else {
             return Some(Duration::ZERO);
         };
         let status = Some(cluster.status()).filter(|status| status.is_current())?;
+        // the old holder has lost its connection to the hand-over, and would take the session back
+        if cluster.is_handing_over(&self.client_id) {
+            return None;
+        }
         let mut nodes: Vec<_> = status
             .members
             .iter()
@@ -92,6 +100,13 @@ impl Placement {
                 .filter(|member| member.row.node < status.node);
             let rank = self.host.admission.node_rank();
             rank.store(before.count() as u8, std::sync::atomic::Ordering::Relaxed);
+        }
+    }
+
+    /// Waits for the incoming messages that the bridge's last node, or this one before its restart, may still hold.
+    pub(super) async fn await_earlier_messages(&self) {
+        if let Some(cluster) = &self.host.cluster {
+            cluster.await_bridge_order().await;
         }
     }
 

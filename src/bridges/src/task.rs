@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_codec::QoS;
 use corqtt_platform::backoff::Backoff;
-use corqtt_settings::bridges::MqttBridgeSettings;
+use corqtt_settings::bridges::{MqttBridgeSettings, Rule};
 use corqtt_shards::BridgeSession;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -26,7 +27,7 @@ const STANDBY_POLL: Duration = Duration::from_millis(100);
 /// The least time between two local connections.
 const LOCAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// While a slow hand-over runs, the session looks vacant. Without this, the nodes would keep taking it from each other.
+/// While a claim waits for an adoption or a hand-over to begin, the session looks vacant. Each further claim would move it again.
 const AFTER_CONTENTION: Backoff = Backoff {
     min: Duration::from_secs(2),
     max: Duration::from_secs(16),
@@ -179,7 +180,9 @@ impl Task {
         if local.has_session {
             self.left_open.clear();
         }
+        let is_queued = |rule: &Rule| rule.qos() > QoS::AtMostOnce && !settings.clean_session;
         let dialer = Dialer {
+            keeps_order: local.has_session && settings.inbound.iter().any(is_queued),
             settings: settings.clone(),
             local: local.limits,
             broker_id,
