@@ -4,7 +4,7 @@
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
-from auth.deployment import ACCEPTED, SOURCE, UNAVAILABLE, eventually
+from auth.deployment import ACCEPTED, BAD_LOGIN, BUSY, NOT_AUTHORIZED, SOURCE, UNAVAILABLE, eventually
 from auth.test_files import passwd
 from cluster.keeping import READY_SECONDS
 from cluster.sessions import attempt
@@ -77,7 +77,7 @@ class Nodes:
         deadline = Deadline("a definite answer")
         while True:
             wire, connack = attempt(self[place], V5, client_id, username=name, password=password.encode(), **settings)
-            if connack.reason != UNAVAILABLE:
+            if connack.reason not in (UNAVAILABLE, BUSY):
                 return wire, connack
             wire.close()
             deadline.pause()
@@ -85,6 +85,7 @@ class Nodes:
     def admits(self, place, name, password):
         wire, connack = self.connect(place, name, password, unique("c"), clean=True, block=None)
         with contextlib.closing(wire):
+            assert connack.reason in (ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED), connack
             return connack.reason == ACCEPTED
 
     def await_all(self, name, password, *, admit):
