@@ -135,3 +135,20 @@ def test_a_client_need_not_wait_for_connack(spawn, wire):
         client.send(connect(V311, client_id, clean=False) + publish(V311, topic, payload) + disconnect(V311))
         client.close()
     assert sorted(watcher.expect_message().payload for _ in payloads) == sorted(payloads)
+
+
+@at_once
+@pytest.mark.skipif(transport.CHOSEN != "tcp", reason="a handshake needs a broker that runs")
+def test_what_follows_connect_counts_although_its_connection_is_open_at_the_take_over(spawn, wire):
+    """Both CONNECTs are read in one turn, so the second comes while the first waits for the store."""
+    own = spawn(shards=1, arguments=["--storage-way=redb", "--storage-sync=never"])
+    topic, client_id = unique("t/"), unique()
+    watcher = wire(V311, own)
+    watcher.connect()
+    watcher.subscribe(topic)
+    payloads = [b"first", b"second"]
+    own.process.send_signal(signal.SIGSTOP)
+    for payload in payloads:
+        wire(V311, own).send(connect(V311, client_id, clean=False) + publish(V311, topic, payload))
+    own.process.send_signal(signal.SIGCONT)
+    assert sorted(watcher.expect_message().payload for _ in payloads) == payloads

@@ -55,7 +55,7 @@ impl Shard {
     /// That input may end with DISCONNECT, which discards the will.
     ///
     /// A FIN can wait behind a closed window. A live client can keep its window closed too, so only a caller that
-    /// `has_deadline` waits for such a connection.
+    /// `has_deadline` waits for such a connection, or for one that has sent packets behind its CONNECT.
     pub(crate) fn unread_input(
         &mut self,
         client_id: &str,
@@ -73,8 +73,10 @@ impl Shard {
             let has_more = goes_on && self.connections.has_hung_up(old);
             return has_more.then_some(UnreadInput::BehindStore);
         }
+        // a client need not wait for CONNACK, and its next CONNECT may be read before it has closed
+        let is_pipelined = has_deadline && connection.has_bytes_after_connect;
         if matches!(connection.pending.as_deref(), Some(Pending::Open(_))) {
-            let has_more = self.connections.has_hung_up(old);
+            let has_more = is_pipelined || self.connections.has_hung_up(old);
             return has_more.then_some(UnreadInput::BehindStore);
         }
         if connection.stage != Stage::Live {
@@ -82,13 +84,14 @@ impl Shard {
         }
         let goes_on = connection.fanning_out || connection.is_held();
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
+        let awaits_turn = is_pipelined && is_read && self.connections[old].ready;
         let is_full =
             has_deadline && is_read && self.connections[old].unread_bytes() >= FULL_WINDOW_BYTES;
         let has_more = (is_read || goes_on) && self.connections.has_hung_up(old);
         if has_more && is_read {
             self.connections.make_ready(old);
         }
-        (has_more || is_full).then_some(UnreadInput::Soon)
+        (has_more || is_full || awaits_turn).then_some(UnreadInput::Soon)
     }
 
     /// Continues with a CONNECT that has passed its login. May first wait for the unread input of the client's old
