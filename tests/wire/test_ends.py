@@ -120,15 +120,21 @@ def test_an_earlier_connection_does_not_end_a_later_one(spawn, wire):
         last.close()
 
 
+def watched_broker(spawn, wire):
+    """A broker with a store, a subscriber, and its topic."""
+    # a connection waits one second at most for those before it, and their hundred commits must fit into that on any disk
+    own = spawn(shards=1, arguments=["--storage-way=redb", "--storage-sync=never"])
+    topic, watcher = unique("t/"), wire(V311, own)
+    watcher.connect()
+    watcher.subscribe(topic)
+    return own, watcher, topic
+
+
 @at_once
 def test_a_client_need_not_wait_for_connack(spawn, wire):
     """Section 3.1.4: what it sends behind CONNECT counts, however soon it is back."""
-    # a connection waits one second at most for those before it, and their hundred commits must fit into that on any disk
-    own = spawn(shards=1, arguments=["--storage-way=redb", "--storage-sync=never"])
-    topic, client_id = unique("t/"), unique()
-    watcher = wire(V311, own)
-    watcher.connect()
-    watcher.subscribe(topic)
+    own, watcher, topic = watched_broker(spawn, wire)
+    client_id = unique()
     payloads = [str(number).encode() for number in range(50)]
     for payload in payloads:
         client = wire(V311, own)
@@ -141,11 +147,8 @@ def test_a_client_need_not_wait_for_connack(spawn, wire):
 @pytest.mark.skipif(transport.CHOSEN != "tcp", reason="a handshake needs a broker that runs")
 def test_what_follows_connect_counts_although_its_connection_is_open_at_the_take_over(spawn, wire):
     """Both CONNECTs are read in one turn, so the second comes while the first waits for the store."""
-    own = spawn(shards=1, arguments=["--storage-way=redb", "--storage-sync=never"])
-    topic, client_id = unique("t/"), unique()
-    watcher = wire(V311, own)
-    watcher.connect()
-    watcher.subscribe(topic)
+    own, watcher, topic = watched_broker(spawn, wire)
+    client_id = unique()
     payloads = [b"first", b"second"]
     own.process.send_signal(signal.SIGSTOP)
     for payload in payloads:
