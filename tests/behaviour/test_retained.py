@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Retained messages: kept, replaced, cleared, and which subscriptions get them."""
 
+from itertools import pairwise
+
 import pytest
 
 from harness import V5, unique
-from harness.wire import disconnect, opened, persistent
+from harness.wire import SUBACK, disconnect, opened, persistent, publish, subscribe
 
 
 @pytest.mark.parametrize("qos", (0, 1, 2))
@@ -194,3 +196,31 @@ def test_session_gets_the_rest_on_its_next_connection(broker, version):
         names.add(subscriber.expect_message().topic)
     for number in range(count):
         publisher.publish(f"{topic}/{number}", b"", qos=1, retain=True)
+
+
+@pytest.mark.parametrize("shards", [4, 32])
+def test_subscriber_amid_retained_updates_gets_them_once_and_in_order(spawn, wire, shards):
+    """The look-up on the topic's shard races with the live messages from the publisher's shard."""
+    own = spawn(shards=shards)
+    publisher, *subscribers = clients = [wire(V5, own) for _ in range(5)]
+    for client in clients:
+        client.connect()
+    # each subscriber's part fills a batch between shards
+    updates = [b"%04d" % number for number in range(300 * len(subscribers))]
+    for _ in range(40):
+        prefix = unique("t/")
+        burst = b"".join(publish(V5, f"{prefix}/state", update, retain=True) for update in updates)
+        part = len(burst) // len(subscribers)
+        for at, subscriber in enumerate(subscribers):
+            subscriber.send(subscribe(V5, 1, (f"{prefix}/#", 0)))
+            publisher.send(burst[at * part : (at + 1) * part])
+        for subscriber in subscribers:
+            got, has_suback = [], False
+            while not has_suback or got[-1:] != updates[-1:]:
+                packet = subscriber.receive()
+                if packet.kind == SUBACK:
+                    has_suback = True
+                else:
+                    assert packet.topic == f"{prefix}/state"
+                    got.append(packet.payload)
+            assert [(one, following) for one, following in pairwise(got) if one >= following] == []

@@ -23,6 +23,7 @@ use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
 use crate::retained::holders::Holders;
+use crate::route::flush_locks::FlushLocks;
 use crate::sinks::Capture;
 use crate::tenants::Tenants;
 
@@ -50,6 +51,7 @@ pub struct Admission {
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
     pub(crate) holders: Holders,
+    pub(crate) flush_locks: FlushLocks,
     broker_id: OnceLock<String>,
     /// The sinks at the start.
     pub(crate) sinks: Vec<Capture>,
@@ -246,6 +248,7 @@ impl Admission {
             node_rank: AtomicU8::new(0),
             shares: Shares::new(config.shards),
             holders: Holders::new(config.shards, config.hash_seed),
+            flush_locks: FlushLocks::new(config.shards),
         }
     }
 

@@ -251,6 +251,7 @@ impl Shard {
                 .map(|(group, _)| &**group)
                 .collect();
             let plain = intent.plain & ShardId(shard).bit() != 0;
+            self.outbound.make_room(ShardId(shard), false);
             let stream = &mut self.outbound[ShardId(shard)];
             let item = stream.push_publish(
                 self.me,

@@ -98,7 +98,9 @@ impl PageTable {
         std::mem::take(&mut self.late)
     }
 
-    pub(super) fn put_late(&mut self, late: Vec<Late>) {
+    /// Puts entries of [`Self::take_late`] back, ahead of those that were pushed since.
+    pub(super) fn put_late(&mut self, mut late: Vec<Late>) {
+        late.append(&mut self.late);
         self.late = late;
     }
 

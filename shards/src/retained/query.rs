@@ -8,7 +8,6 @@ use corqtt_topics::ShardId;
 use crate::retained::pages::{AskOrPage, Late};
 use crate::retained::paging::{PAGE_ENTRIES, page_work};
 use crate::shard::Shard;
-use crate::shard::message::ToShard;
 
 impl Shard {
     /// Whether batches from other shards or peers still wait to be handled. They may carry messages to retain here.
@@ -80,12 +79,10 @@ impl Shard {
             next,
         };
         if reply_to == self.me {
-            self.take_page(page);
+            // a later batch may have paused between a retained message and its live copy
+            self.handle_retained_page(page);
         } else {
-            // the flush makes live messages arrive before a page that has them too, so that the asking shard skips the
-            // page's copies
-            self.outbound.flush();
-            self.outbound[reply_to].send(ToShard::RetainedPage(page));
+            self.outbound.send_page(reply_to, page);
         }
     }
 

@@ -41,6 +41,7 @@ impl Shard {
         stamp: Option<Stamp>,
         routed: &mut Routed,
     ) -> Option<Stamp> {
+        self.outbound.begin_retained();
         let message = outgoing.share();
         let stamp = stamp
             .or_else(|| self.presence_stamp(SessionSlot::of(publisher.client?), &message))
@@ -98,6 +99,7 @@ impl Shard {
         stamp: Stamp,
         routed: &mut Routed,
     ) {
+        self.outbound.begin_retained();
         self.cluster.replica().saw(stamp);
         let mut message = outgoing.share();
         let has_expired = |at_ms| at_ms <= self.now.wall_ms;

@@ -79,6 +79,7 @@ impl Shard {
                 }
                 Item::Retain(message, stamp) => {
                     self.inbound.writes(from).add_retained();
+                    self.outbound.note_retained_from(from);
                     if !self.retain_here(message.clone(), *stamp) {
                         let number = batch.first + index as u64;
                         self.inbound.refuse(from, number);

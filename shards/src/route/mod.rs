@@ -5,6 +5,7 @@ pub(crate) mod completion;
 pub(crate) mod deliver;
 pub(crate) mod fan_out;
 pub(crate) mod fan_outs;
+pub(crate) mod flush_locks;
 pub(crate) mod groups;
 pub(crate) mod inbound;
 pub(crate) mod inbound_streams;

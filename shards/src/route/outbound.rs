@@ -122,10 +122,8 @@ impl Shard {
         routed: &mut Routed,
     ) -> bool {
         let is_node = self.config.is_node(ShardId(shard));
-        if self.outbound[ShardId(shard)].is_due() {
-            // flush all streams, so that a retained copy for another shard is not overtaken
-            self.outbound.flush_early();
-        }
+        self.outbound
+            .make_room(ShardId(shard), routed.retained.is_some());
         let waits = waits && message.qos > QoS::AtMostOnce;
         if is_node && self.persistence.has_store() && message.qos > QoS::AtMostOnce {
             let for_peer = PeerMessage {

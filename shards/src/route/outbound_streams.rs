@@ -7,10 +7,12 @@
 use std::ops::{Index, IndexMut};
 
 use corqtt_port::mailbox::Sender;
+use corqtt_port::routes::RetainedPage;
 use corqtt_topics::{Interest, ShardId, StreamSet};
 use smallvec::SmallVec;
 
 use crate::config::Config;
+use crate::route::flush_locks::FlushLocks;
 use crate::route::stream::Stream;
 use crate::shard::message::ToShard;
 
@@ -24,10 +26,20 @@ pub(crate) struct OutboundStreams {
     local: StreamSet,
     /// The stream to the cluster's routes.
     routes: Option<ShardId>,
+    flush_locks: FlushLocks,
+    /// The shards that have sent messages to retain here since the last page of retained messages left.
+    retained_from: StreamSet,
+    /// A batch was due between the copies of a retained message.
+    owes_flush: bool,
 }
 
 impl OutboundStreams {
-    pub(crate) fn new(me: ShardId, mailboxes: Vec<Sender<ToShard>>, config: &Config) -> Self {
+    pub(crate) fn new(
+        me: ShardId,
+        mailboxes: Vec<Sender<ToShard>>,
+        config: &Config,
+        flush_locks: FlushLocks,
+    ) -> Self {
         let count = mailboxes.len();
         let streams = (0..)
             .map(ShardId)
@@ -39,6 +51,9 @@ impl OutboundStreams {
             active: StreamSet::EMPTY,
             local: config.local_shards(),
             routes: config.routes_stream(),
+            flush_locks,
+            retained_from: StreamSet::EMPTY,
+            owes_flush: false,
         }
     }
 
@@ -70,17 +85,58 @@ impl OutboundStreams {
         self.flush_each(Stream::flush);
     }
 
-    /// As [`Self::flush`], which must follow in the same turn; see [`Stream::flush_early`].
-    pub(crate) fn flush_early(&mut self) {
-        self.flush_each(Stream::flush_early);
+    /// Sends all batches if the one for `to` is due, so that it overtakes no retained copy. [`Self::flush`] must follow in
+    /// the same turn; see [`Stream::flush_early`].
+    ///
+    /// `is_retained`: the next item is a copy of a retained message. The copies for this node's shards leave in one flush, or a
+    /// new subscriber could get the message both in a page and live.
+    #[inline]
+    pub(crate) fn make_room(&mut self, to: ShardId, is_retained: bool) {
+        if !self[to].is_due() {
+            return;
+        }
+        if is_retained && self.local.contains(to) {
+            self.owes_flush = true;
+        } else {
+            self.flush_each(Stream::flush_early);
+        }
+    }
+
+    /// Does the flush that [`Self::make_room`] has put off. Call it before the first copy of a retained message.
+    pub(crate) fn begin_retained(&mut self) {
+        if self.owes_flush {
+            self.flush_each(Stream::flush_early);
+        }
+    }
+
+    /// Notes that a shard has sent a message to retain here.
+    pub(crate) fn note_retained_from(&mut self, from: ShardId) {
+        self.retained_from.insert(from);
+    }
+
+    /// Sends a page of retained messages behind the live copies of its messages, whichever shard has routed them. The
+    /// receiver then skips those that a subscriber already has.
+    pub(crate) fn send_page(&mut self, to: ShardId, page: RetainedPage) {
+        self.flush();
+        let senders = std::mem::replace(&mut self.retained_from, StreamSet::EMPTY);
+        self.flush_locks.wait_for(senders & self.local);
+        self[to].send(ToShard::RetainedPage(page));
+    }
+
+    /// Puts all batches into their mailboxes, beginning with those for `first`, and wakes nobody.
+    fn send_batches_locked(&mut self, first: StreamSet) {
+        let _flushing = self.flush_locks.lock(self.me);
+        for to in first.iter().chain(self.active - first) {
+            self.streams[usize::from(to.0)].send_batch();
+        }
     }
 
     fn flush_each(&mut self, flush: impl Fn(&mut Stream)) {
-        for to in self.active {
-            let stream = &mut self.streams[usize::from(to.0)];
-            if stream.has_retained() {
-                flush(stream);
-            }
+        self.owes_flush = false;
+        let retaining = self.active.iter().filter(|to| self[*to].has_retained());
+        let retaining: StreamSet = retaining.collect();
+        if !retaining.is_empty() {
+            self.send_batches_locked(retaining);
         }
         for to in self.active {
             let stream = &mut self.streams[usize::from(to.0)];

@@ -291,7 +291,8 @@ impl Stream {
         is_awaited: bool,
         name: Option<(MessageId, bool)>,
     ) -> u64 {
-        if self.is_due() {
+        // the batches for shards leave together, in `OutboundStreams::make_room`
+        if self.is_to_node && self.is_due() {
             self.flush_early();
         }
         let batch = self.batch(me);
@@ -476,7 +477,8 @@ impl Stream {
         }
     }
 
-    fn send_batch(&mut self) {
+    /// Sends the current batch. The next [`Self::flush`] wakes its receiver.
+    pub(super) fn send_batch(&mut self) {
         let Some(mut batch) = self.batch.take() else {
             return;
         };
@@ -570,9 +572,9 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_sent_before_it_is_large() {
+    fn a_batch_for_a_peer_is_sent_before_it_is_large() {
         let (to, inbox) = mailbox::blocking();
-        let mut stream = Stream::new(to, 1, false);
+        let mut stream = Stream::new(to, 1, true);
         let many = BATCH_ITEMS_MAX as u64 * 2 + 1;
         for payload in [vec![b'x'; 2], vec![b'x'; SHARED_PAYLOAD_BYTES_MIN - 1]] {
             let message = message(&payload);

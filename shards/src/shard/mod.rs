@@ -194,7 +194,12 @@ impl Shard {
             access: Access::new(ports.auth),
             router: Router::new(topics, routes, seed),
             fan_outs: FanOuts::default(),
-            outbound: OutboundStreams::new(me, ports.shards, &config),
+            outbound: OutboundStreams::new(
+                me,
+                ports.shards,
+                &config,
+                limits.admission().flush_locks.clone(),
+            ),
             inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),
             retained,
             pages: PageTable::default(),

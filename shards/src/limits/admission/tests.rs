@@ -26,6 +26,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         broker_id: OnceLock::new(),
         shares: Shares::new(1),
         holders: Holders::new(1, 0),
+        flush_locks: FlushLocks::new(1),
     }
 }
 
