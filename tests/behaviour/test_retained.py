@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Retained messages: kept, replaced, cleared, and which subscriptions get them."""
 
+import os
 from itertools import pairwise
 
 import pytest
@@ -207,7 +208,8 @@ def test_subscriber_amid_retained_updates_gets_them_once_and_in_order(spawn, wir
         client.connect()
     # each subscriber's part fills a batch between shards
     updates = [b"%04d" % number for number in range(300 * len(subscribers))]
-    for _ in range(40):
+    # the doubles take about 10 ms to allow each publish
+    for _ in range(1 if os.environ.get("CORQTT_TEST_DOUBLES") else 40):
         prefix = unique("t/")
         burst = b"".join(publish(V5, f"{prefix}/state", update, retain=True) for update in updates)
         part = len(burst) // len(subscribers)
