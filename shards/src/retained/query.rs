@@ -86,8 +86,8 @@ impl Shard {
         }
     }
 
-    /// Takes another shard's page, after the stream items that arrived before it. The page may repeat the messages of those
-    /// items, or have newer ones for their topics.
+    /// Takes a page from any shard, this one included, after the stream items that arrived before it. The page may repeat the
+    /// messages of those items, or have newer ones for their topics.
     pub(crate) fn handle_retained_page(&mut self, page: RetainedPage) {
         if self.is_behind() {
             self.set_aside(AskOrPage::Page(page));

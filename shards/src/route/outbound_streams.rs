@@ -215,3 +215,69 @@ impl IndexMut<ShardId> for OutboundStreams {
         &mut self.streams[usize::from(to.0)]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corqtt_codec::{MessageRef, Payload, QoS, TopicName};
+    use corqtt_port::mailbox;
+
+    /// Routes the messages to two shards, with a copy for each entry of `copies`. Returns the sizes of each shard's batches.
+    fn batch_sizes(messages: usize, copies: &[u8], retain: bool) -> [Vec<usize>; 2] {
+        let me = ShardId(0);
+        let mailboxes = [mailbox::blocking(), mailbox::blocking()];
+        let streams = mailboxes
+            .iter()
+            .map(|(to, _)| Stream::new(to.clone(), 2, false));
+        let mut outbound = OutboundStreams {
+            me,
+            streams: streams.collect(),
+            active: StreamSet::EMPTY,
+            local: StreamSet::from_bits(0b11),
+            routes: None,
+            flush_locks: FlushLocks::new(2),
+            retained_from: StreamSet::EMPTY,
+            owes_flush: false,
+        };
+        let message = MessageRef {
+            topic: TopicName::trusted("topic"),
+            qos: QoS::AtMostOnce,
+            retain,
+            properties: &[],
+            expires_at_ms: None,
+            payload: Payload::borrowed(b"x"),
+        };
+        for _ in 0..messages {
+            if retain {
+                outbound.begin_retained();
+            }
+            for to in copies.iter().copied().map(ShardId) {
+                outbound.make_room(to, retain);
+                outbound[to].push_publish(me, &message, 0, true, &[], false, None);
+            }
+        }
+        outbound.flush();
+        mailboxes.map(|(_, inbox)| {
+            let mut received = Vec::new();
+            inbox.wait(&mut received, None);
+            let sizes = received.iter().map(|message| match message {
+                ToShard::Batch(batch) => batch.items.len(),
+                _ => panic!("not a batch"),
+            });
+            sizes.collect()
+        })
+    }
+
+    #[test]
+    fn a_full_batch_takes_those_for_the_other_shards_with_it() {
+        let sizes = batch_sizes(600, &[0, 0, 1], false);
+        assert_eq!(sizes, [[512, 512, 176], [256, 256, 88]]);
+    }
+
+    #[test]
+    fn a_full_batch_waits_for_the_last_copy_of_a_retained_message() {
+        // the batch for shard 1 is full between two copies of message 171
+        let sizes = batch_sizes(400, &[0, 1, 1, 1], true);
+        assert_eq!(sizes, [[171, 171, 58], [513, 513, 174]]);
+    }
+}
