@@ -127,20 +127,17 @@ def main():
     def judge(name, asked):
         with broken(name, *MUTANTS[name]):
             program = build("corqtt-simulation") / "corqtt-simulation"
-        # most are found soon
-        for seeds in (50, asked.seeds):
-            mode = [flag for flag, names in MODES.items() if name in names]
-            ended = subprocess.run([program, *mode, "--seeds", str(seeds)], capture_output=True, text=True)
-            if ended.returncode:
-                break
+        mode = [flag for flag, names in MODES.items() if name in names]
+        ended = subprocess.run([program, *mode, "--fail-fast", "--seeds", str(asked.seeds)], capture_output=True, text=True)
         last = (ended.stdout.strip().splitlines() or [ended.stderr.strip()])[-1]
         if not re.fullmatch(r"\d+ seeds passed, \d+ failed", last):
             raise NotJudged("the run ended: " + last)
         found = sorted(set(re.findall(r"^  ([\w-]+): ", ended.stdout, re.M)))
-        survived = not ended.returncode
+        # the exit status is also 1 if the seeds only covered too little
+        survived = last.endswith(" 0 failed")
         return survived, f"{name}\t{'SURVIVED' if survived else 'found'}\t{last}\t{', '.join(found)}"
 
-    options = [("--seeds", {"type": int, "default": 1000, "help": "clusters of each (1000)"})]
+    options = [("--seeds", {"type": int, "default": 1000, "help": "most clusters for each (1000)"})]
     judge_all(__doc__.splitlines()[0], MUTANTS, judge, "broken rules were not found", options)
 
 
