@@ -92,8 +92,7 @@ class Move:
         remote = bed.broker()
         block = bridge(remote.bridge_port, rule("#", "in", 2))
         cluster = self.cluster = cluster_with(bed, 5, block, replicas=1, **{"holder-timeout": holder_timeout})
-        name = report(cluster.nodes[0])["node"]
-        self.old = place_of(name)
+        self.old = place_of(report(cluster.nodes[0])["node"])
         self.holder, witness, *_ = (place for place in cluster.places if place != self.old)
         self.session, self.publisher = sleeper(cluster.nodes[self.holder], "down"), bed.client(remote)
 
@@ -102,7 +101,8 @@ class Move:
         await_held(cluster.nodes[self.old], [f"node{self.holder + 1}"], len(self.OLDER))
         cluster.nodes[self.old].terminate()
         assert cluster.nodes[self.old].wait() == 0
-        moved = report(cluster.nodes[witness], lambda found: found["node"] not in (None, name), 60)
+        # a bridge that nobody runs yet is reported with the name of any node
+        moved = report(cluster.nodes[witness], lambda found: found["state"] != "standby", 60)
         self.new = cluster.nodes[place_of(moved["node"])]
         self.publish(self.NEWER)
 
