@@ -104,13 +104,13 @@ def write_backup(folder: Path, release: Path) -> None:
     (release / "backup.xz").write_bytes(lzma.compress(backup))
 
 
-def fill_log(cluster: Cluster) -> None:
-    """Changes routes until every node has made a raft snapshot."""
+def fill_log(cluster: Cluster, topic: str = "filler") -> None:
+    """Changes routes until every node has made a raft snapshot. With a long topic, that takes fewer entries."""
     client, _ = admitted(cluster.nodes[0], V5, "filler", clean=True, block=None)
     while not all(node.metric("corqtt_raft_snapshot_index") for node in cluster.nodes):
         for _ in range(200):
-            client.subscribe("filler")
-            client.send(unsubscribe(V5, 1, "filler"))
+            client.subscribe(topic)
+            client.send(unsubscribe(V5, 1, topic))
             client.expect(UNSUBACK)
 
 

@@ -36,7 +36,7 @@ def filled(tmp_path_factory):
             cluster = stack.enter_context(running(parent, store=store, mqtt=LIMITS, more=EVENTS, cluster={"replace-dead": True}))
             topics = [store_queues(node, SESSIONS, MESSAGES) for node in cluster.nodes]
             if has_snapshot:
-                fill_log(cluster)
+                fill_log(cluster, "x" * 6000)
             cluster.await_copies()
             assert scrub(cluster.nodes[PLACE], kinds.NAME) == []
             cluster.kill()
