@@ -81,6 +81,14 @@ install_helm_and_compose() {
   fi
 }
 
+install_cargo_deny() {
+  if ! command -v cargo-deny >/dev/null; then
+    micromamba create --yes --quiet --prefix "$TARGET/tools/deny" --channel conda-forge cargo-deny=0.19
+    mkdir -p "$TARGET/tools/bin"
+    ln -sf ../deny/bin/cargo-deny "$TARGET/tools/bin/"
+  fi
+}
+
 install_cargo_deb() {
   if ! command -v cargo-deb >/dev/null; then
     CARGO_TARGET_DIR=$TARGET/tools/build cargo install --debug --locked --root "$TARGET/tools" cargo-deb@3.8.0

@@ -79,8 +79,8 @@ def lint(full: bool) -> Iterator[Job]:
         small = [*as_shipped, "--no-default-features"]
         yield Job("clippy-small-form", ["cargo", "clippy", *small, *no_warnings], Load.COMPILER)
         yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
-    skip = None if tools.has_program("cargo-deny") else "cargo-deny is not installed, so licences and bans are not checked"
-    yield Job("cargo-deny", ["cargo", "deny", "--all-features", "check", "licenses", "bans", "sources"], Load.BACKGROUND, skip=skip)
+        deny = ["cargo", "deny", "--locked", "--all-features", "check", "licenses", "bans", "sources"]
+        yield Job("licences", deny, Load.BACKGROUND, [tools.CARGO_DENY])
 
 
 @stage

@@ -82,6 +82,7 @@ HELM_AND_COMPOSE = Job(
     Load.SETUP,
     optional="Helm and Docker Compose come from conda-forge and need micromamba",
 )
+CARGO_DENY = Job("cargo-deny", [INSTALL, "cargo_deny"], Load.SETUP, optional="the licence check needs micromamba or cargo-deny")
 CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
 SEMVER_CHECKS = Job("cargo-semver-checks", [INSTALL, "semver_checks"], Load.COMPILER)
 PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_DEB, DPKG_DEV])
