@@ -133,8 +133,8 @@ def main():
         with broken(name, file, old, new):
             environment = {**os.environ, "CORQTT_BIN": str(build() / "corqtt")}
         store = [] if "--store" in flags else ["--store=redb"]
-        # most are found at once
-        for rounds in (5, asked.rounds):
+        # Most are found at once. Some need certain clients on one shard, and each new store spreads them differently.
+        for rounds in (5, 10, 10, asked.rounds):
             command = [ROOT / "scripts/crash.sh", *store, f"--rounds={rounds}", "--seed=1", "--patience=5", *flags.split()]
             ended = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
             last = (ended.stdout.strip().splitlines() or [""])[-1]

@@ -3,7 +3,7 @@
 
 Publishers send numbered messages with QoS 1 and 2 in sessions of their own, and send again after each crash what was not
 acknowledged, as the specification says. Subscribers have persistent sessions: some are there most of the time, one is
-mostly away, and two share a subscription. At the end everything is delivered, and then counted:
+mostly away, and three share a subscription. At the end everything is delivered, and then counted:
 
 * lost: acknowledged (PUBACK, PUBREC), and never delivered to a subscriber, or to none of a shared group;
 * doubled: QoS 2, and delivered more than once to a subscriber, or within a shared group;
@@ -173,7 +173,8 @@ class Run:
         self.publishers = [Publisher("p1", V5 if rejects else V311), Publisher("p2", V5), Publisher("p3", V5)]
         self.there = [Subscriber("there-1", V5), Subscriber("there-2", V311)]
         self.away = [Subscriber("away", V5)]
-        self.group = Group("group", V5, V311)
+        # with two shards, two members share one: a needless replay of an intent record then picks the wrong member
+        self.group = Group("group", V5, V311, V5)
         self.retainers = [Retainer("r1", V311), Retainer("r2", V5)]
         self.testators = [Testator("t1", V311), Testator("t2", V5)]
         self.heir = Subscriber("heir", V5, "wills/+")
