@@ -707,14 +707,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "hops",
-        about: "what a request costs that only passes through shards (s), links (l) and disks (d) of nodes, as s0,l0,l1,d1,l1,l0,s0",
-        positional: "DIR PATH...",
+        about: "what a request costs that only passes through shards (s), links (l), store threads (t) and disks (d) of nodes, as s0,l0,l1,d1,l1,l0,s0",
+        positional: "DIR PATH... [then PATH...]...",
         flags: &[&[
             flag(
                 "needed",
                 "N",
                 "",
-                "paths that an answer waits for; the default is all",
+                "paths that each stage waits for; the default is all",
             ),
             flag("rate", "N", "1000", "requests per second"),
             flag("seconds", "SECONDS", "3", "how long"),

@@ -9,13 +9,18 @@
 //! | `s` | Shard | Passes requests on. That of node 0 reads them from a TCP client, and answers |
 //! | `l` | Link | Sends a datagram to the link of another node |
 //! | `d` | Disk | Appends what has arrived to a file, and syncs it |
+//! | `t` | Store thread | Passes requests on |
+//!
+//! The word `then` separates stages. A request takes all paths of a stage at once. It goes on when enough of them have reached the
+//! thread where the next stage begins. Nothing waits for a path that ends elsewhere.
 //!
 //! Each thread waits in `poll`, and handles all that has arrived at once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,9 +44,15 @@ type Place = (char, u8);
 const FIRST: Place = ('s', 0);
 
 pub(crate) struct Hops {
-    /// A request takes all paths at once.
     paths: Vec<Vec<Place>>,
-    /// It is answered when so many of them have ended.
+    stages: Vec<Stage>,
+}
+
+struct Stage {
+    paths: Range<usize>,
+    /// Where the next stage begins, or the client is answered.
+    end: Place,
+    /// How many paths must have reached `end`.
     needed: usize,
 }
 
@@ -62,39 +73,70 @@ struct Station {
     mailboxes: Arc<BTreeMap<Place, Mailbox>>,
     file: Option<File>,
     client: Option<TcpStream>,
-    /// How many paths of each request have ended.
-    ended: HashMap<u32, usize>,
+    /// How many paths of each request and stage have ended here.
+    ended: HashMap<(u32, usize), usize>,
 }
 
 fn token(request: u32, path: usize, step: usize) -> Token {
     (u64::from(request) << 32 | (path as u64) << 16 | step as u64).to_be_bytes()
 }
 
+fn parse_path(text: &str) -> Result<Vec<Place>> {
+    let place = |word: &str| {
+        let (kind, node) = word.split_at_checked(1)?;
+        Some((
+            kind.parse().ok().filter(|kind| "sldt".contains(*kind))?,
+            node.parse().ok()?,
+        ))
+    };
+    let places: Option<Vec<Place>> = text.split(',').map(place).collect();
+    places.with_context(|| format!("{text} is no path like s0,d0,s0"))
+}
+
+impl Stage {
+    fn start(&self, request: u32) -> impl Iterator<Item = Token> {
+        self.paths.clone().map(move |path| token(request, path, 0))
+    }
+}
+
 impl Hops {
-    pub(crate) fn parse(paths: &[String], needed: Option<usize>) -> Result<Self> {
-        let place = |word: &str| {
-            let (kind, node) = word.split_at_checked(1)?;
-            Some((
-                kind.parse().ok().filter(|kind| "sld".contains(*kind))?,
-                node.parse().ok()?,
-            ))
-        };
-        let path = |text: &String| {
-            let places: Option<Vec<Place>> = text.split(',').map(place).collect();
-            let is_round = |places: &Vec<Place>| {
-                places.len() > 2 && places[0] == FIRST && places.ends_with(&[FIRST])
-            };
-            places
-                .filter(is_round)
-                .with_context(|| format!("{text} is no path like s0,d0,s0"))
-        };
-        let needed = needed.unwrap_or(paths.len());
+    /// A stage with fewer paths than `needed` waits for all of them.
+    pub(crate) fn parse(words: &[String], needed: Option<usize>) -> Result<Self> {
+        let (mut paths, mut stages, mut end) = (Vec::new(), Vec::new(), FIRST);
+        for stage in words.rsplit(|word| word == "then") {
+            let first = paths.len();
+            for text in stage {
+                paths.push(parse_path(text)?);
+            }
+            let own = &paths[first..];
+            let arriving = own.iter().filter(|path| path.ends_with(&[end])).count();
+            ensure!(
+                arriving > 0,
+                "one of {stage:?} must end at {}{}",
+                end.0,
+                end.1
+            );
+            let start = own[0][0];
+            ensure!(
+                own.iter().all(|path| path[0] == start),
+                "{stage:?} must begin at the same thread"
+            );
+            stages.push(Stage {
+                paths: first..paths.len(),
+                end,
+                needed: arriving.min(needed.unwrap_or(arriving)),
+            });
+            end = start;
+        }
+        stages.reverse();
+        ensure!(end == FIRST, "the first path must begin at s0");
         ensure!(
-            (1..=paths.len()).contains(&needed),
-            "name at least one path, and as many as --needed"
+            needed.is_none_or(
+                |needed| needed > 0 && stages.iter().any(|stage| stage.needed == needed)
+            ),
+            "--needed must be between 1 and the number of paths in a stage"
         );
-        let paths = paths.iter().map(path).collect::<Result<_>>()?;
-        Ok(Self { paths, needed })
+        Ok(Self { paths, stages })
     }
 
     /// Sends requests at `rate` from a client on `client_cpus`. The threads run until the process ends.
@@ -234,10 +276,7 @@ impl Station {
                     return Ok(None);
                 }
                 for &request in buffer[..length].as_chunks().0 {
-                    tokens.extend(
-                        (0..self.hops.paths.len())
-                            .map(|path| token(u32::from_be_bytes(request), path, 0)),
-                    );
+                    tokens.extend(self.hops.stages[0].start(u32::from_be_bytes(request)));
                 }
             }
             None => loop {
@@ -252,7 +291,8 @@ impl Station {
 
     fn pass_on(&mut self, tokens: Vec<Token>) -> Result<()> {
         let (mut onward, mut answers) = (BTreeMap::<Place, Vec<Token>>::new(), Vec::new());
-        for bits in tokens.into_iter().map(u64::from_be_bytes) {
+        let mut tokens = VecDeque::from(tokens);
+        while let Some(bits) = tokens.pop_front().map(u64::from_be_bytes) {
             let (request, path, step) = (
                 (bits >> 32) as u32,
                 usize::from((bits >> 16) as u16),
@@ -265,10 +305,18 @@ impl Station {
                     .push(token(request, path, step));
                 continue;
             }
-            let ended = self.ended.entry(request).or_default();
+            let stages = &self.hops.stages;
+            let awaits = |stage: &Stage| stage.paths.contains(&path) && stage.end == self.place;
+            let Some(stage) = stages.iter().position(awaits) else {
+                continue;
+            };
+            let ended = self.ended.entry((request, stage)).or_default();
             *ended += 1;
-            if *ended == self.hops.needed {
-                answers.extend(request.to_be_bytes());
+            if *ended == stages[stage].needed {
+                match stages.get(stage + 1) {
+                    Some(next) => tokens.extend(next.start(request)),
+                    None => answers.extend(request.to_be_bytes()),
+                }
             }
         }
         for (next, tokens) in onward {
@@ -308,6 +356,19 @@ mod tests {
         let hops = parse(&["s0,d0,s0", "s0,l0,l1,s1,d1,s1,l1,l0,s0"], Some(1))?;
         let outcome = hops.run(&std::env::temp_dir(), 1000.0, SECOND_NS / 50, &[])?;
         assert_eq!(outcome.latency.len(), 20);
+        Ok(())
+    }
+
+    #[test]
+    fn a_stage_waits_only_for_paths_that_lead_to_the_next() -> Result<()> {
+        let words = "s0,l0 s0,d0 then l0 l0,l1,l0 l0,l2,l0 then l0,t0,s0";
+        let hops = parse(&Vec::from_iter(words.split(' ')), Some(2))?;
+        let needed = Vec::from_iter(hops.stages.iter().map(|stage| stage.needed));
+        assert_eq!(needed, [1, 2, 1]);
+        let outcome = hops.run(&std::env::temp_dir(), 1000.0, SECOND_NS / 50, &[])?;
+        assert_eq!(outcome.latency.len(), 20);
+        assert!(parse(&["s0,l0", "then", "l1,l0,s0"], None).is_err());
+        assert!(parse(&["s0,d0,s0", "then"], None).is_err());
         Ok(())
     }
 

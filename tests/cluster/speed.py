@@ -395,8 +395,12 @@ STORED = "s0,d0,s0"
 RETAINED = (STORED, *(f"s0,l0,l{peer},s{peer},d{peer},s{peer},l{peer},l0,s0" for peer in (1, 2)))
 # The holder's log, and then the log of one follower.
 STORED_ACROSS = ("s0,l0,l2,s2,d2,l2,l1,d1,l1,l2,s2,l2,l0,s0",)
-# An entry of the main Raft from a follower: the leader's log, and both followers' logs meanwhile.
-AGREED = ("s0,l0,l1,d1,l1,l0,s0", "s0,l0,l1,l0,d0,l0,l1,l0,s0", "s0,l0,l1,l2,d2,l2,l1,l0,s0")
+# An entry of the main Raft from a follower: all three logs at once, then the answer beside both followers' commit notices.
+AGREED = "s0,l0,l1 then l1,d1,l1 l1,l0,d0,l0,l1 l1,l2,d2,l2,l1 then l1,l0 l1,l0,l1 l1,l2,l1"
+# Both peers confirm that their shards have a route.
+SETTLED = "l0,l1,s1,l1,l0 l0,l2,s2,l2,l0 then l0,s0"
+# The store's own log, which counts as the path `l0`, and then those of its followers.
+REPLICATED = "l0,s0,t0,d0,l0 then l0 l0,l1,d1,l1,l0 l0,l2,d2,l2,l0 then l0,t0,s0"
 
 
 @dataclass(frozen=True)
@@ -502,9 +506,9 @@ def idle_cluster(what: str, read: Callable[[int], float], unit: str, at_most: fl
     return Row(f"Three idle nodes, {what}", per_idle_second(read), unit, (FREE_THREE,), at_most=at_most, is_steady=True)
 
 
-def lone_request(what: str, request: Callable[[SpawnedBroker], float], then: str = "") -> Row:
+def lone_request(what: str, request: Callable[[SpawnedBroker], float], then: str = "l0,s0") -> Row:
     """`then` is the way that the request takes after its entry."""
-    floor = hops("p50_us", *(path + then for path in AGREED), needed=2, is_lone=True)
+    floor = hops("p50_us", *f"{AGREED} then {then}".split(), needed=2, is_lone=True)
     return Row(f"One at a time in a cluster: {what}", lone(request), "µs", (FREE_THREE,), (floor,), share_of_first=1 / 2)
 
 
@@ -527,9 +531,9 @@ PACE_ROWS = {
     "retained-bytes": three_to_one("Retained flat out, written", retained_bytes, "bytes", at_most=4),
     "idle-wake-ups": idle_cluster("wake-ups", wake_ups, "per second", 200),
     "idle-cpu": idle_cluster("CPU", lambda pid: cpu_ns(pid) / 1e6, "ms per second", 30),
-    "lone-subscribe": lone_request("SUBSCRIBE", pace.time_subscribe, ",l0,l2,s2,l2,l0,s0"),
+    "lone-subscribe": lone_request("SUBSCRIBE", pace.time_subscribe, SETTLED),
     "lone-will": lone_request("CONNECT with a will", pace.time_connect_with_will),
-    "lone-session": lone_request("new persistent session", pace.time_new_session, ",d0,l0,l2,d2,l2,l0,s0"),
+    "lone-session": lone_request("new persistent session", pace.time_new_session, REPLICATED),
 }
 SCALING_ROWS = {
     "filters": filter_memory(f"N shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
