@@ -58,7 +58,7 @@ def full_only(full: bool) -> list[str]:
 
 @stage
 def lint(full: bool) -> Iterator[Job]:
-    """formatting, linters, licences, the specification table, the systemd unit"""
+    """formatting, linters, the specification table, the systemd unit; with --full, licences"""
     yield Job("statements", ["scripts/statements.py"], Load.BACKGROUND)
     for script in MUTANTS:
         yield Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.BACKGROUND)
