@@ -2175,6 +2175,7 @@ fn a_row_that_cannot_be_read_does_not_keep_the_others_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_root_does_to_a_store_leaves_it_to_its_owner() {
     const OWNER: u32 = 12_345;
     fn owners(directory: &Path) -> BTreeSet<u32> {
@@ -2192,9 +2193,7 @@ fn what_root_does_to_a_store_leaves_it_to_its_owner() {
         };
         paths.flat_map(below).collect()
     }
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     for way in WAYS {
         let directory = Directory::new();
         std::os::unix::fs::chown(&directory.0, Some(OWNER), Some(OWNER)).expect("root may");
