@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from cluster.figures import running
+from cluster.testbed import running
 from harness import V5, Deadline
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary
 from harness.cluster import Cluster, is_ready

@@ -10,8 +10,8 @@ import time
 
 from api.routes import CLUSTER
 from api.scale import turns_above_2_ms
-from cluster.figures import running
 from cluster.storm import fleet
+from cluster.testbed import running
 from harness import V5
 from harness import wire as packets
 from harness.broker import SpawnedBroker

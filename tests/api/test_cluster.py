@@ -6,8 +6,8 @@ import json
 import pytest
 
 from api.routes import CLUSTER, MQTT, events, eventually
-from cluster.figures import running
 from cluster.sessions import admitted, sleeper
+from cluster.testbed import running
 from harness import V5, unique
 from harness import wire as packets
 from harness.http import Api

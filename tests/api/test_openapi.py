@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from cluster.figures import running
+from cluster.testbed import running
 
 # A stream has no end. The others would make a node leave, or dial a generated address.
 LEFT_OUT = r"/subscribe$|^/api/v1/cluster/peers|^/api/v1/node/\{|^/dashboard"

@@ -8,8 +8,8 @@ import pytest
 
 from api.plant import SECRET, Devices, publish_numbered, refused_subscription, settings
 from api.routes import CLUSTER, MQTT, events, eventually, publish
-from cluster.figures import running
 from cluster.sessions import leave
+from cluster.testbed import running
 from harness import V5, V311, unique
 from harness import wire as packets
 from harness.login import bearer

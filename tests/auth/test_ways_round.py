@@ -9,8 +9,8 @@ import urllib.request
 import pytest
 import yaml
 
-from cluster.figures import running
 from cluster.sessions import HASTY, admitted, attempt, await_adoption, leave, resumed, unavailable
+from cluster.testbed import running
 from harness import V5, V311, Deadline, unique
 from harness.broker import SpawnedBroker
 from harness.cluster import Cluster

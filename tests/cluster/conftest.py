@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from cluster.figures import running
+from cluster.testbed import running
 from harness import V5
 from harness.client import World
 from harness.cluster import Cluster

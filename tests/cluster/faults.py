@@ -13,7 +13,7 @@ import signal
 import sys
 import time
 
-from cluster.figures import await_equal_tables, running
+from cluster.testbed import await_equal_tables, running
 from harness import V5, Deadline, unique
 from harness.cluster import get, place_of
 from harness.namespaces import Namespaces

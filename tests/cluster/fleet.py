@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """A small fleet of persistent clients that connects all at once, and what the raft log shows of it."""
 
+import contextlib
 import time
 
 from cluster.sessions import UNAVAILABLE
-from harness import V5, Deadline
+from cluster.testbed import client
+from harness import V5, Deadline, unique
+from harness.broker import SpawnedBroker
 from harness.cluster import Cluster
+from harness.figure import Figure, Figures
 from harness.wire import CONNACK, SUBACK, Wire, connect, disconnect, persistent, subscribe, will_of
 
+SMALL_FLEET = 600
 PATIENCE_SECONDS = 60
 # the log is at rest when it has not grown for so long
 QUIET_SECONDS = 1
@@ -65,3 +70,30 @@ def await_rest(cluster: Cluster) -> int:
             last, since = index, time.monotonic()
         deadline.pause()
     return last
+
+
+def crosses(cluster: Cluster, payload: bytes = b"hello") -> bool:
+    """Whether a message from the last node reaches a new subscription at the first."""
+    topic = unique("t/")
+    with cluster.inside(0):
+        subscriber = client(cluster.nodes[0])
+    with cluster.inside(2):
+        publisher = client(cluster.nodes[2])
+    subscriber.subscribe(topic, 1)
+    publisher.publish(topic, payload, qos=1)
+    return subscriber.expect_message().payload == payload
+
+
+def serves(cluster: Cluster, name: str, names: list[str], shift: int) -> Figures:
+    """The small fleet, whose sessions exist, connects at those nodes."""
+    began = time.monotonic()
+    present, refusals = wave(cluster, names, shift)
+    yield Figure(f"{name}: sessions present ({refusals} refusals, {time.monotonic() - began:.1f} s)", present, "=", len(names))
+    yield Figure(f"{name}: a message crosses", crosses(cluster), "=", 1)
+
+
+def logs(node: SpawnedBroker, text: str) -> bool:
+    with contextlib.suppress(AssertionError):
+        node.await_lines(lambda lines: any(text in line for line in lines), text, 30)
+        return True
+    return False

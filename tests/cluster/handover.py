@@ -11,9 +11,9 @@ import sys
 import time
 
 from cluster.crowd import Crowd, Receiver, Sender
-from cluster.figures import running
 from cluster.sessions import TAKEN_OVER, admitted, leave, payloads_so_far
 from cluster.tally import Tally
+from cluster.testbed import running
 from harness import V5, unique
 from harness.wire import PUBLISH, opened, properties, will_of
 

@@ -30,9 +30,9 @@ from pathlib import Path
 
 from cluster.crowd import Crowd, Mortal, Receiver, Sender
 from cluster.faults import PLACES, cut_off, follower, killed, leader, stopped
-from cluster.figures import running
 from cluster.losses import killed_for_good, replicas_on_and_off, restart_in_turn
 from cluster.tally import LEASE_SECONDS, Tally
+from cluster.testbed import running
 from cluster.upgrade import REPLICAS, level_of, upgraded_in_turn
 from crash.power import Power
 from harness import V5, V311, Deadline

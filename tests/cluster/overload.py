@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster.figures import running
 from cluster.speed import PINNED, bench, medians
+from cluster.testbed import running
 from harness.broker import TARGET, SpawnedBroker
 from harness.cluster import Cluster
 from harness.redis import store_flags

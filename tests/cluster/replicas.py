@@ -18,15 +18,16 @@ from backlog.generator import Generator
 from backlog.memory import Sampler
 from backlog.scenarios import require
 
-from cluster.figures import running
 from cluster.fleet import highest
 from cluster.losses import destroy, fill, replace, small_disks
 from cluster.sessions import resumed
 from cluster.speed import bench, medians
-from cluster.storm import Figure, Figures, fleet
+from cluster.storm import fleet
+from cluster.testbed import running
 from harness import V5
 from harness.broker import TARGET
 from harness.cluster import Cluster, get, place_of
+from harness.figure import Figure, Figures
 from harness.slow_disk import slow_disk
 
 MEMORY_MAX_MIB = 256

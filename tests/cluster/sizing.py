@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.figures import await_equal_tables, client, running
 from cluster.scaling import await_rest, device_filters, subscribe_devices
 from cluster.speed import DEVICES_AT_A_TIME, FILTERS_PER_DEVICE, print_line
+from cluster.testbed import await_equal_tables, client, running
 from harness import V311
 from harness.broker import SpawnedBroker, cpu_ns, resident_bytes
 from harness.cluster import Cluster

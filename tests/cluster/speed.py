@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from cluster import pace
-from cluster.figures import await_equal_tables, running
 from cluster.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
+from cluster.testbed import await_equal_tables, running
 from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.callgrind import counting, instructions_during

@@ -7,7 +7,6 @@
 import argparse
 import contextlib
 import json
-import operator
 import os
 import re
 import statistics
@@ -17,46 +16,25 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from cluster.faults import follower
-from cluster.figures import await_equal_tables, client, running
-from cluster.fleet import PATIENCE_SECONDS, await_rest, highest, wave
+from cluster.fleet import PATIENCE_SECONDS, SMALL_FLEET, await_rest, crosses, highest, logs, serves, wave
+from cluster.mixed import upgrade, upgrade_and_grow
 from cluster.sessions import admitted, leave
-from cluster.upgrade import LARGE_CLUSTERS, LEVEL, await_new_level, level_of
+from cluster.testbed import await_equal_tables, client, running
 from harness import V5, Deadline, unique
-from harness.broker import ExitedAtStart, SpawnedBroker, binary, cpu_ns, resident_bytes
+from harness.broker import cpu_ns, resident_bytes
 from harness.cluster import Cluster
+from harness.figure import Figure, Figures
 from harness.slow_disk import slow_disk
 from harness.slow_network import SlowNetwork
 from harness.wire import SUBACK, subscribe
 
-RELATIONS = {"=": operator.eq, "<": operator.lt, ">": operator.gt}
 MIB = 1 << 20
 FILTERS_PER_CLIENT = 1000
-# of the scenarios that do not use corqtt-bench
-SMALL_FLEET = 600
 # a node that has just started keeps joining all others through gossip
 STARTING_SECONDS = 32
 IDLE_SECONDS = 15
-
-
-class Figure(NamedTuple):
-    what: str
-    value: float
-    relation: str | None = None
-    limit: float = 0
-
-    @property
-    def holds(self) -> bool:
-        return self.relation is None or RELATIONS[self.relation](self.value, self.limit)
-
-    def __str__(self) -> str:
-        wanted = f"  ({self.relation} {self.limit:,.5g}{'' if self.holds else ': NO'})" if self.relation else ""
-        return f"{self.what}: {self.value:,.{0 if self.value == int(self.value) else 2}f}{wanted}"
-
-
-Figures = Iterator[Figure]
 
 
 @contextlib.contextmanager
@@ -169,33 +147,6 @@ def restarts(asked: argparse.Namespace) -> Figures:
         yield Figure("elections", highest(cluster, "corqtt_raft_term") - term)
 
 
-def crosses(cluster: Cluster, payload: bytes = b"hello") -> bool:
-    """Whether a message from the last node reaches a new subscription at the first."""
-    topic = unique("t/")
-    with cluster.inside(0):
-        subscriber = client(cluster.nodes[0])
-    with cluster.inside(2):
-        publisher = client(cluster.nodes[2])
-    subscriber.subscribe(topic, 1)
-    publisher.publish(topic, payload, qos=1)
-    return subscriber.expect_message().payload == payload
-
-
-def serves(cluster: Cluster, name: str, names: list[str], shift: int) -> Figures:
-    """The small fleet, whose sessions exist, connects at those nodes."""
-    began = time.monotonic()
-    present, refusals = wave(cluster, names, shift)
-    yield Figure(f"{name}: sessions present ({refusals} refusals, {time.monotonic() - began:.1f} s)", present, "=", len(names))
-    yield Figure(f"{name}: a message crosses", crosses(cluster), "=", 1)
-
-
-def logs(node: SpawnedBroker, text: str) -> bool:
-    with contextlib.suppress(AssertionError):
-        node.await_lines(lambda lines: any(text in line for line in lines), text, 30)
-        return True
-    return False
-
-
 def slow_link(asked: argparse.Namespace) -> Figures:
     """A cluster is founded and used over slow links, which then get too slow and drop large datagrams. Needs root."""
     with contextlib.closing(SlowNetwork(4, asked.round_trip_ms / 1000)) as network, running(network=network) as cluster:
@@ -235,75 +186,6 @@ def idle(asked: argparse.Namespace) -> Figures:
             yield Figure(f"{count} nodes: CPU of the busiest, ms per second", max(used))
             yield Figure(f"{count} nodes: CPU of the median node, ms per second", statistics.median(used))
             yield Figure(f"{count} nodes: anonymous memory of the median node, MiB", statistics.median(memory))
-
-
-def upgrade(asked: argparse.Namespace) -> Figures:
-    """A cluster of the previous release is upgraded a node at a time, and refuses that release if the level rises."""
-    with running(program=asked.previous) as cluster:
-        names = [unique("c") for _ in range(SMALL_FLEET)]
-        wave(cluster, names)
-        before, after = highest(cluster, LEVEL), level_of(binary())
-        cluster.settings["program"] = binary()
-        for place in range(3):
-            cluster.nodes[place].stop()
-            cluster.bring_back(place)
-            cluster.await_ready()
-            yield from serves(cluster, f"{place + 1} of 3 upgraded", names, shift=place + 1)
-            if place == 2:
-                await_new_level(cluster)
-            level = highest(cluster, LEVEL)
-            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", after if place == 2 else before)
-        if after == before:
-            cluster.nodes.append(cluster.spawn(3, program=asked.previous))
-            cluster.await_ready()
-            yield from serves(cluster, "a node of the previous release has joined", names, shift=1)
-            return
-        # so that it is up without its cluster
-        cluster.cluster["minority-start"] = True
-        cluster.nodes.append(cluster.spawn(3, program=asked.previous))
-        told = sum(logs(node, "upgrade that node") for node in (cluster.nodes[0], cluster.nodes[3]))
-        yield Figure("a node of the previous release is refused: ends that log the next step", told, "=", 2)
-
-
-def fan_in(cluster: Cluster, publishers: int) -> int:
-    """So many clients of the first node send one message each. Returns how many different ones arrive at the last node."""
-    topic, subscriber = unique("t/"), client(cluster.nodes[-1])
-    subscriber.subscribe(topic, 1)
-    arrived = set()
-    for number in range(publishers):
-        with contextlib.closing(client(cluster.nodes[0])) as publisher:
-            publisher.publish(topic, b"%d" % number, qos=1)
-        arrived.add(subscriber.expect_message().payload)
-    return len(arrived)
-
-
-def upgrade_and_grow(asked: argparse.Namespace) -> Figures:
-    """Twelve nodes of the previous release are upgraded, two of them to 64 shards. A 13th node joins afterwards."""
-    with running(count=12, program=asked.previous) as cluster:
-        names = [unique("c") for _ in range(SMALL_FLEET)]
-        wave(cluster, names)
-
-        def upgrade_node(place: int) -> None:
-            cluster.nodes[place].stop()
-            cluster.nodes[place] = cluster.spawn(place, program=binary(), shards=64 if place < 2 else None)
-            cluster.await_ready()
-
-        upgrade_node(0)
-        yield from serves(cluster, "a node of 64 shards among 11 of the previous release", names, shift=1)
-        yield Figure("messages of 300 of its clients that reach another node", fan_in(cluster, 300), "=", 300)
-        for place in range(1, 11):
-            upgrade_node(place)
-        if level_of(asked.previous) < LARGE_CLUSTERS:
-            try:
-                cluster.nodes.append(cluster.spawn(12, program=binary()))
-                is_told = False
-            except ExitedAtStart as exited:
-                is_told = "upgrade all members" in str(exited)
-            yield Figure("11 of 12 upgraded: a 13th node exits and logs the next step", is_told, "=", 1)
-        upgrade_node(11)
-        await_new_level(cluster)
-        cluster.nodes.append(cluster.spawn(12, program=binary()))
-        yield from serves(cluster, "13 nodes", names, shift=2)
 
 
 SCENARIOS: dict[str, Callable[[argparse.Namespace], Figures]] = {

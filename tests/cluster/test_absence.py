@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from cluster.figures import await_equal_tables
 from cluster.sessions import admitted, resumed
+from cluster.testbed import await_equal_tables
 from harness import V5, Deadline, unique
 from harness.redis import Redis
 from harness.wire import PUBREC, opened, publish

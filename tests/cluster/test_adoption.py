@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster.faults import cut_off, stopped
-from cluster.figures import running
 from cluster.keeping import READY_SECONDS, REDIS_PLACE, Plan, redis_for, run
+from cluster.testbed import running
 from cluster.sessions import (
     HASTY,
     admitted,

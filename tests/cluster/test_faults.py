@@ -9,9 +9,9 @@ import time
 import pytest
 
 from cluster.faults import follower
-from cluster.figures import running
 from cluster.sessions import HASTY, is_logged, namespaces, throughout
 from cluster.tally import LEASE_SECONDS
+from cluster.testbed import running
 from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, free_ports, get
 from harness.namespaces import run

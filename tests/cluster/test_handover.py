@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from cluster.figures import running
 from cluster.handover import hopping, storm
 from cluster.sessions import TAKEN_OVER, admitted, leave, payloads_so_far, resumed, sleeper
+from cluster.testbed import running
 from harness import V5, V311, unique
 from harness.wire import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, ack, opened, properties, publish, will_of
 

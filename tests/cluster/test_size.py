@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from cluster.figures import await_equal_tables
 from cluster.keeping import Plan, run
 from cluster.sessions import admitted, await_held, payloads_so_far, resumed, sleeper
 from cluster.test_placement import SEED, deliver, factors
+from cluster.testbed import await_equal_tables
 from harness import V5, unique
 from harness.client import World
 from harness.cluster import get

@@ -9,8 +9,8 @@ import time
 
 import pytest
 
-from cluster.figures import running
 from cluster.sessions import UNAVAILABLE, attempt, throughout
+from cluster.testbed import running
 from compatibility.write import fill_log
 from damage import kinds
 from damage.load import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from api.plant import Devices, publish_numbered, refused_subscription, settings
-from cluster.figures import running
 from cluster.sessions import leave
+from cluster.testbed import running
 from dashboard.steps import MARKUP, confirm, expect_no_markup, fill, first_login, press, row, visit
 
 CAUSES = {

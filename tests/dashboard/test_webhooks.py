@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from bridges.brokers import bridge, rule
 from bridges.unruly import REFUSE, Remote
-from cluster.figures import client, running
+from cluster.testbed import client, running
 from dashboard.steps import MARKUP, expect_no_markup, first_login, press, row, visit
 from harness.receiver import Receiver
 from harness.wire import CONNECT, PUBLISH

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import yaml
 
-from cluster.figures import running
-from cluster.storm import Figure, Figures, fleet
+from cluster.storm import fleet
+from cluster.testbed import running
 from events.presence import TopicConsumer, until
 from harness import V311
 from harness.broker import SpawnedBroker, binary, cpu_ns
 from harness.callgrind import counting, instructions_during
+from harness.figure import Figure, Figures
 from harness.receiver import SECRET, Receiver
 from harness.wire import opened, publish
 

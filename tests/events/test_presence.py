@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster.faults import leader
-from cluster.figures import running
+from cluster.testbed import running
 from events.presence import LOGIN, Devices, TopicConsumer, await_agreement, online, peername, until, with_users
 from harness import V5
 from harness.login import bearer, dashboard_command

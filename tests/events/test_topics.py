@@ -6,8 +6,8 @@ import subprocess
 import sys
 import time
 
-from cluster.figures import running
 from cluster.sessions import leave
+from cluster.testbed import running
 from docs.pages import Page
 from events.presence import FILTER, LOGIN, peername, until, with_users
 from harness import V5, V311

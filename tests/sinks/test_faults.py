@@ -11,7 +11,7 @@ import pytest
 from auth.databases import PgBouncer, Postgres
 from auth.relay import Relay
 from bridges.traffic import Publisher
-from cluster.figures import running
+from cluster.testbed import running
 from harness import V5
 from harness.backup import corqtt
 from harness.cluster import free_ports

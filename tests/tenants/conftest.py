@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from cluster.figures import running
+from cluster.testbed import running
 from tenants.site import TENANTS, Clients, listeners, put
 
 

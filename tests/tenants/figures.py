@@ -9,7 +9,7 @@ import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
-from cluster.figures import running
+from cluster.testbed import running
 from harness import V5
 from harness.broker import TARGET, SpawnedBroker, resident_bytes
 from harness.http import Api
