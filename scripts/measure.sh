@@ -1,34 +1,42 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Starts a benchmark or a long test that is written in Python: measure.sh NAME [FLAGS]. Without a name, lists the runs.
+# Starts a benchmark from bench/ or a long test from tests/: measure.sh NAME [FLAGS]. Without a name, lists the runs.
 # backlog.sh, cluster.sh, crash.sh and soak.sh are links to this file. A link's name is the first word of NAME.
+# The link bench.sh stands for the name one-core.
 
 set -euo pipefail
 
-# Name | Python module in tests/ or bench/ | needs, which `provide` explains | summary
+# Name | Python module, or shell script below bench/ | needs, which `provide` explains | summary
 readonly RUNS="\
-backlog          | backlog          | release files patience | backlogs far larger than memory-max, each figure beside its goal
-bridges          | bridges.figures  | release                | MQTT bridges: CPU time, a long distance, an outage, failover
-cluster faults   | cluster.faults   | release files          | tables, wills and clients through each fault (needs root)
-cluster figures  | cluster.figures  | release files          | delays across nodes, a new leader, nodes that join and restart
-cluster handover | cluster.handover | release files          | sessions with full queues that move from node to node
-cluster keeping  | cluster.keeping  | release files          | messages lost, doubled or reordered by each fault (needs root)
-cluster overload | cluster.overload | release files          | a paused node, a burst, a broadcast, a stalled disk
-cluster replicas | cluster.replicas | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
-cluster sizing   | cluster.sizing   | release files          | the cost of a client and a filter, and what ten million clients need
-cluster speed    | cluster.speed    | release files          | the cost of shards, a cluster and a store, for one binary or several
-cluster storm    | cluster.storm    | release files          | reconnect storms, restarts, slow links, upgrades (needs root)
-crash            | crash.crash      | ci-broker              | kills the broker under load and counts acknowledged losses
-events           | events.figures   | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
-hostile          | hostile.full     | release files          | hostile input and overload at full size, beside a probe
-kafka            | kafka.figures    | release kafka memory   | the Kafka bridge beside a bare producer
-login-storm      | auth.storm       | release files          | fleets that log in at once, and a right login beside wrong ones
-restart          | stores.large     | release-broker         | start time with a million queued and a million retained messages
-sinks            | sinks.figures    | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
-soak             | soak             | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
-library          | library.figures  |                        | the CPU time of a fresh build of the small form, against the whole broker
-tenants          | tenants.figures  | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"
+access           | features/access.sh   | release                | the cost of access rules for messages and idle clients; logins at Redis
+api-flood        | features.api_flood   | release files          | how soon a flooder tops the list of a cluster's clients
+api-scale        | features.api_scale   | release files          | the HTTP API's listings at a million subscriptions
+backlog          | backlog              | release files patience | backlogs far larger than memory-max, each figure beside its goal
+bridges          | features.bridges     | release                | MQTT bridges: CPU time, a long distance, an outage, failover
+builds           | builds               |                        | the CPU time of fresh builds: the small form against the whole broker
+cluster faults   | cluster.faults       | release files          | tables, wills and clients through each fault (needs root)
+cluster figures  | clusters.figures     | release files          | delays across nodes, a new leader, nodes that join and restart
+cluster handover | cluster.handover     | release files          | sessions with full queues that move from node to node
+cluster keeping  | cluster.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
+cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk
+cluster replicas | clusters.replicas    | release files          | the cost of copies, a slow or full follower, a new copy (needs root)
+cluster sizing   | clusters.sizing      | release files          | the cost of a client and a filter, and what ten million clients need
+cluster speed    | clusters.speed       | release files          | the cost of shards, a cluster and a store, for one binary or several
+cluster storm    | clusters.storm       | release files          | reconnect storms, restarts, slow links, upgrades (needs root)
+crash            | crash.crash          | ci-broker              | kills the broker under load and counts acknowledged losses
+durable          | single/durable.sh    | release                | throughput and latency with each store
+events           | features.events      | release files memory   | webhook rates, a storm with presence topics, the cost of a CONNECT
+hostile          | single.hostile       | release files          | hostile input and overload at full size, beside a probe
+instructions     | single.instructions  | release                | instructions per message of several builds or settings, by callgrind
+kafka            | features.kafka       | release kafka memory   | the Kafka bridge beside a bare producer
+login-storm      | features.login_storm | release files          | fleets that log in at once, and a right login beside wrong ones
+one-core         | single/one-core.sh   | release                | CPU time, latency and memory of one shard, beside mosquitto and a relay
+quic             | single/quic.sh       | release                | CPU time per message and memory per connection, over QUIC and TLS
+restart          | single.restart       | release-broker         | start time with a million queued and a million retained messages
+sinks            | features.sinks       | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
+soak             | soak                 | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
+tenants          | features.tenants     | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."
 
 provide() {
@@ -70,8 +78,18 @@ usage() {
   printf '\n%s\n%s\n' "--help after a name lists the flags of that run." "$BINARIES"
 }
 
+# Prints the help of the run $1, which is the opening comment of its script $2 below the licence line.
+script_help() {
+  printf 'usage: scripts/measure.sh %s [FLAGS]\n\n' "$1"
+  sed -n '/^$/q; 4,$s/^# \?//p' "$2"
+}
+
 called=$(basename "$0" .sh)
-[ "$called" = measure ] || set -- "$called" "$@"
+case $called in
+  measure) ;;
+  bench) set -- one-core "$@" ;;
+  *) set -- "$called" "$@" ;;
+esac
 
 name=${1:-} group=
 case $name in
@@ -83,7 +101,7 @@ if [ -z "$row" ]; then
   usage "$group" >&2
   exit 2
 fi
-read -r module needs <<<"$row"
+read -r program needs <<<"$row"
 shift
 
 wants_help=false
@@ -101,14 +119,21 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/release-binaries.sh
 . scripts/release-binaries.sh
 
-python_packages
-export PYTHONPATH=$PWD/tests:$PWD/bench PYTHONDONTWRITEBYTECODE=1
+if [[ $program == *.sh ]]; then
+  command=("bench/$program")
+  help=(script_help "$name" "bench/$program")
+else
+  python_packages
+  export PYTHONPATH=$PWD/tests:$PWD/bench PYTHONDONTWRITEBYTECODE=1
+  command=("$VENV/bin/python" -m "$program")
+  help=("${command[@]}" --help)
+fi
 if $wants_help; then
-  "$VENV/bin/python" -m "$module" --help
+  "${help[@]}"
   printf '\n%s\n' "$BINARIES"
   exit
 fi
 for need in $needs; do
   provide "$need"
 done
-exec "$VENV/bin/python" -m "$module" "$@"
+exec "${command[@]}" "$@"

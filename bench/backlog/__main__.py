@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backlogs far larger than memory-max; `scripts/backlog.sh` runs it, and docs/benchmarks.md has the method."""
+"""Backlogs far larger than memory-max; `scripts/measure.sh backlog` runs it, and docs/benchmarks.md has the method."""
 
 import argparse
 import os
@@ -27,7 +27,7 @@ def positive(text: str) -> float:
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/backlog.sh",
+        prog="scripts/measure.sh backlog",
         description=__doc__,
         epilog="The exit status is 1 if a message is lost, damaged or out of order, or if a scenario cannot finish.",
         allow_abbrev=False,

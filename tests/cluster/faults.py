@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What becomes of a cluster of three when a node is killed, stands still, is cut off or has another time; `scripts/cluster.sh
-faults` runs it.
+"""What becomes of a cluster of three when a node is killed, stands still, is cut off or has another time;
+`scripts/measure.sh cluster faults` runs it.
 
 Around each fault there are clients at every node: some that only stay, some with a will, and one that goes to another node
 meanwhile. Both sides retain messages. When the fault is over the tables of all nodes have to be equal within five seconds.
@@ -185,7 +185,7 @@ def judge(cluster, name):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh faults", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster faults", description=__doc__.splitlines()[0])
     parser.add_argument("--only", metavar="WORDS", default="", help="faults whose names have these words")
     asked = parser.parse_args()
     holds, network = True, Namespaces(4)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sessions with full queues go from node to node while publishers go on, and one client id comes to all nodes in turn.
 
-`scripts/cluster.sh handover` runs it; `tally.py` says what is counted.
+`scripts/measure.sh cluster handover` runs it; `tally.py` says what is counted.
 """
 
 import argparse
@@ -115,7 +115,7 @@ def storm(cluster, times, clean):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh handover", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster handover", description=__doc__.splitlines()[0])
     parser.add_argument("--sessions", type=int, default=1000, help="that move (1000)")
     parser.add_argument("--queued", type=int, default=100, help="messages of each at the beginning (100)")
     parser.add_argument("--hops", type=int, default=3, help="of each (3)")

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sends numbered messages through a cluster of three during a fault, and counts what was promised and not kept.
 
-`scripts/cluster.sh keeping` runs it. Each run has a cluster of its own, with publishers, subscribers, members of a shared group
-and wills at every node. Some clients stay at their node, some go to another when theirs fails them, some all the time. It is
-counted when everything is back; `tally.py` says what the columns mean. `moving` is the number of persistent clients that waited
-for CONNACK when the fault began, `pause` the longest wait in seconds of a client that stayed at a node which was not hit.
+`scripts/measure.sh cluster keeping` runs it. Each run has a cluster of its own, with publishers, subscribers, members of a shared
+group and wills at every node. Some clients stay at their node, some go to another when theirs fails them, some all the time. It
+is counted when everything is back; `tally.py` says what the columns mean. `moving` is the number of persistent clients that
+waited for CONNACK when the fault began, `pause` the longest wait in seconds of a client that stayed at a node which was not hit.
 
 With `--store redis` the nodes share one redis, which no fault hits. With `--for-good`, a killed node loses its disk and never
 returns: another adopts its sessions, and all its clients go elsewhere. `resumed` is the time in seconds until the last of them
@@ -411,7 +411,7 @@ def run_apart(plan):
 
 def arguments():
     parser = argparse.ArgumentParser(
-        prog="scripts/cluster.sh keeping", description=__doc__.splitlines()[0], epilog=f"faults: {', '.join(FAULTS)}"
+        prog="scripts/measure.sh cluster keeping", description=__doc__.splitlines()[0], epilog=f"faults: {', '.join(FAULTS)}"
     )
     flag = parser.add_argument
     flag("--only", metavar="WORD,...", default="", help="faults whose names have one of these words")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Short runs of the faults that the soak does not draw; `scripts/cluster.sh keeping` does them in full."""
+"""Short runs of the faults that the soak does not draw; `scripts/measure.sh cluster keeping` does them in full."""
 
 import pytest
 

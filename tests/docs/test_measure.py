@@ -21,6 +21,7 @@ def listed(usage):
 
 
 RUNS = listed(run("measure.sh").stdout)
+LINKS = {"backlog": "backlog.sh", "cluster": "cluster.sh", "crash": "crash.sh", "one-core": "bench.sh", "soak": "soak.sh"}
 
 
 @pytest.fixture
@@ -35,10 +36,18 @@ def unbuilt(tmp_path):
 def test_a_run_answers_help_without_a_build(name, unbuilt):
     first, *rest = name.split()
     # a run that has a link is called through it
-    command = [f"{first}.sh", *rest] if first in ("backlog", "cluster", "crash", "soak") else ["measure.sh", name]
+    command = [LINKS[first], *rest] if first in LINKS else ["measure.sh", name]
     result = run(*command, "--help", env=unbuilt)
     assert result.returncode == 0, result.stderr
-    assert result.stdout.startswith(f"usage: scripts/{' '.join(command)} ")
+    shown = LINKS[name] if name in ("crash", "soak") else f"measure.sh {name}"
+    assert result.stdout.startswith(f"usage: scripts/{shown} ")
+
+
+def test_no_test_imports_a_benchmark():
+    """pytest would not find one, but the long tests run with bench/ on their path."""
+    names = "|".join(path.stem for path in (ROOT / "bench").iterdir() if path.suffix == ".py" or (path / "__init__.py").exists())
+    imports = re.compile(rf"^\s*(from|import) ({names})\b", re.MULTILINE)
+    assert [path for path in (ROOT / "tests").rglob("*.py") if imports.search(path.read_text())] == []
 
 
 def test_an_unknown_name_gets_the_list(unbuilt):

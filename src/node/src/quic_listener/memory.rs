@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides whether `memory-max` has room for another QUIC connection, which takes its memory before any shard sees it.
 
-/// The memory of an idle connection, rounded up. `scripts/quic-bench.sh` measures it.
+/// The memory of an idle connection, rounded up. `scripts/measure.sh quic` measures it.
 const CONNECTION_BYTES: u64 = 48 << 10;
 /// A `memory-max` that has room for fewer connections does not cover the process itself either.
 const CONNECTIONS_MIN: usize = 256;

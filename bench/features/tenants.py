@@ -54,7 +54,7 @@ def noise(nodes, rounds):
         for number in range(20):
             clients.connect(node, "acme", f"sleeper{number}", **persistent(V5)).subscribe("#", 1)
     loud = door(node, "acme")
-    load = f"{sys.executable} -m tenants.loud {loud.host} {loud.port}"
+    load = f"{sys.executable} -m features.loud_tenant {loud.host} {loud.port}"
     quiet = f"--target=bolt={door(node, 'bolt').url_host},pid={node.process.pid}"
     # fails if the probe loses a message
     disturb = [bench, "disturb", quiet, f"--load={load}", "--from=loud", "--at-most=5", f"--rounds={rounds}"]

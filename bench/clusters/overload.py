@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What overload does to clients that have no part in it; `scripts/cluster.sh overload` runs it."""
+"""What overload does to clients that have no part in it; `scripts/measure.sh cluster overload` runs it."""
 
 import argparse
 import contextlib
@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster.speed import PINNED, bench, medians
 from cluster.testbed import running
+from clusters.speed import PINNED, bench, medians
 from harness.broker import TARGET, SpawnedBroker
 from harness.cluster import Cluster
 from harness.redis import store_flags
@@ -159,7 +159,7 @@ def stall(asked: argparse.Namespace) -> bool:
 
 def main() -> None:
     scenarios = {scenario.__name__: scenario for scenario in (hiccup, burst, broadcast, stall)}
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh overload", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster overload", description=__doc__)
     parser.add_argument("--only", choices=scenarios, help="one scenario instead of all")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the nodes' store (redb)")
     parser.add_argument("--protocol", choices=("4", "5"), default="4", help="hiccup, burst and stall: MQTT 3.1.1 or 5.0 (4)")

@@ -1,19 +1,15 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# What access control costs, beside the same broker without it: scripts/access-bench.sh [messages] [idle] [logins]
+# What access control costs, beside the same broker without it: scripts/measure.sh access [messages] [idle] [logins]
 #
 #   messages  CPU per message with ten rules per client
 #   idle      memory per idle connection; with `redis` every client is a user of its own, and has a cache entry
 #   logins    logins per second against Redis with SHA-256; every client is a user of its own, so none is cached
 #
-# Needs redis-server. CORQTT_BIN and CORQTT_BENCH name the binaries; otherwise they are built.
+# Needs redis-server.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck source=scripts/release-binaries.sh
-. scripts/release-binaries.sh
-release_binaries
 
 readonly USERS=10000 ROUNDS=${ROUNDS:-5}
 readonly RULES=('bench/+/+' 'idle/+/+' 'devices/%c/#' 'users/%u/#' 'plant/+/temperature' 'plant/+/setpoint' 'alerts/#'

@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """Instructions per delivered message of one or more brokers, counted by callgrind.
 
-    scripts/instructions.py --load 'p2p --qos=0' old=path/to/corqtt 'new=target/release/corqtt --some-flag'
+    scripts/measure.sh instructions --load 'p2p --qos=0' old=path/to/corqtt 'new=target/release/corqtt --some-flag'
 
 Each broker runs with one shard and a new store under each load of corqtt-bench (CORQTT_BENCH). The count begins
 when the broker is ready. Ratios refer to the first broker. Needs valgrind and strace.
@@ -20,8 +19,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
-from harness.callgrind import counting, instructions_during
+from callgrind import counting, instructions_during
 
 LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
 START_SECONDS = 60
@@ -82,14 +80,16 @@ def measure(command: str, load: str, bench: str, seconds: float, store: str, *, 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh instructions", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("brokers", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--load", action="append", help=f"a command of corqtt-bench, repeatable; default: {LOADS}")
     parser.add_argument("--in-tenant", metavar="NAME", help="the clients of this broker are in a tenant")
     parser.add_argument("--seconds", type=float, default=3, help="of each load")
     parser.add_argument("--storage-way", choices=("memory", "fjall", "redb"), default="memory")
     arguments = parser.parse_args()
-    bench = os.environ.get("CORQTT_BENCH") or f"{os.environ.get('CARGO_TARGET_DIR', 'target')}/release/corqtt-bench"
+    bench = os.environ["CORQTT_BENCH"]
     for load in arguments.load or LOADS:
         print(load)
         first = None

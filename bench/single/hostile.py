@@ -66,7 +66,7 @@ class Machine:
         return self.patience >= 0
 
     def look(self):
-        command = (sys.executable, "-m", "hostile.machine", str(LOOK_SECONDS), str(BROKER_CPU))
+        command = (sys.executable, "-m", "single.machine", str(LOOK_SECONDS), str(BROKER_CPU))
         while True:
             stolen = Stolen()
             long, seconds = subprocess.run(command, capture_output=True, check=True, text=True).stdout.split()

@@ -15,9 +15,9 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from callgrind import CALLGRIND
 from harness import V311, unique
 from harness.broker import SpawnedBroker, cpu_ns
-from harness.callgrind import CALLGRIND
 from harness.kafka import PARTITIONS, Kafka
 from harness.wire import Wire, publish
 from kafka.bridge import Bridge, await_sent, outcome

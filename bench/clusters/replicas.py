@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What three copies of each store cost, and what a slow, full or new copy does to its owner.
 
-`scripts/cluster.sh replicas` runs it. The rounds of a comparison take their turns, each on a new cluster.
+`scripts/measure.sh cluster replicas` runs it. The rounds of a comparison take their turns, each on a new cluster.
 """
 
 import argparse
@@ -17,13 +17,12 @@ from pathlib import Path
 from backlog.generator import Generator
 from backlog.memory import Sampler
 from backlog.scenarios import require
-
 from cluster.fleet import highest
 from cluster.losses import destroy, fill, replace, small_disks
 from cluster.sessions import resumed
-from cluster.speed import bench, medians
-from cluster.storm import fleet
 from cluster.testbed import running
+from clusters.speed import bench, medians
+from clusters.storm import fleet
 from harness import V5
 from harness.broker import TARGET
 from harness.cluster import Cluster, get, place_of
@@ -179,7 +178,7 @@ def voter(asked: argparse.Namespace) -> Figures:
 
 def main() -> None:
     scenarios = {each.__name__: each for each in (online, offline, storm, follower, scrubber, voter)}
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh replicas", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster replicas", description=__doc__.splitlines()[0])
     parser.add_argument("--only", nargs="+", choices=scenarios, default=scenarios, help="these scenarios instead of all")
     parser.add_argument("--store", choices=("redb", "fjall"), default="fjall", help="the nodes' store (fjall)")
     parser.add_argument("--rounds", type=int, default=3, help="of each comparison (3)")

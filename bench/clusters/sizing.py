@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a client and a filter cost in a cluster, and what a large fleet would need; `scripts/cluster.sh sizing` runs it.
+"""What a client and a filter cost in a cluster, and what a large fleet would need; `scripts/measure.sh cluster sizing` runs it.
 
 Devices with persistent sessions and wills connect to the first of three nodes. The second node shows what they cost on every
 other node.
@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.scaling import await_rest, device_filters, subscribe_devices
-from cluster.speed import DEVICES_AT_A_TIME, FILTERS_PER_DEVICE, print_line
 from cluster.testbed import await_equal_tables, client, running
+from clusters.scaling import await_rest, device_filters, subscribe_devices
+from clusters.speed import DEVICES_AT_A_TIME, FILTERS_PER_DEVICE, print_line
 from harness import V311
 from harness.broker import SpawnedBroker, cpu_ns, resident_bytes
 from harness.cluster import Cluster
@@ -140,7 +140,7 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh sizing", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster sizing", description=__doc__.splitlines()[0])
     parser.add_argument("--devices", type=int, default=10_000, help=f"clients with {FILTERS_PER_DEVICE} filters each (10000)")
     parser.add_argument("--shards", type=int, default=16, help="of each node (16)")
     parser.add_argument("--broker", type=lambda path: Path(path).resolve(), metavar="PATH", help="a binary (this tree's)")

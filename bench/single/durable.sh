@@ -5,14 +5,11 @@
 # The broker has both CPUs that it finds, as the load has: these are rates of a machine, not of a core.
 # Fails where redb or fjall carry less than half of what memory does, QoS 1 to subscribers who are there.
 #
-#   scripts/durable.sh                  all loads, memory, redb, fjall, and redis where redis-server is installed
-#   scripts/durable.sh --rounds=N       runs per store, interleaved (5); --duration=SECONDS of each (3); --shards=N (1)
-#   scripts/durable.sh --json=DIR       all figures, a file per load
-#
-# CORQTT_BIN and CORQTT_BENCH name binaries to take instead of building them.
+#   scripts/measure.sh durable                  all loads, memory, redb, fjall, and redis where redis-server is installed
+#   scripts/measure.sh durable --rounds=N       runs per store, interleaved (5); --duration=SECONDS of each (3); --shards=N (1)
+#   scripts/measure.sh durable --json=DIR       all figures, a file per load
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 rounds=5 duration=3 shards=1 json=
 for flag in "$@"; do
@@ -22,14 +19,11 @@ for flag in "$@"; do
     --shards=*) shards=${flag#*=} ;;
     --json=*) json=${flag#*=} ;;
     *)
-      sed -n '4,12s/^# \?//p' "$0" >&2
+      sed -n '4,10s/^# \?//p' "$0" >&2
       exit 2
       ;;
   esac
 done
-
-. scripts/release-binaries.sh
-release_binaries
 
 # on the disk that the tree is on: a directory for temporary files may be none
 mkdir -p "${CARGO_TARGET_DIR:-target}"

@@ -9,14 +9,13 @@ import tempfile
 import time
 from pathlib import Path
 
-from cluster.speed import bench, medians
+from bridges.brokers import STATE, bridge, report, rule
+from bridges.testbed import Bed, three_nodes
+from bridges.traffic import Traffic
+from clusters.speed import bench, medians
 from harness import V5, V311, VERSION_NAMES, wire
 from harness.broker import resident_bytes
 from harness.transport import LOOPBACK
-
-from .brokers import STATE, bridge, report, rule
-from .testbed import Bed, three_nodes
-from .traffic import Traffic
 
 MIB = 1 << 20
 

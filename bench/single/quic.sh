@@ -3,15 +3,8 @@
 #
 # CPU time per message and memory per idle connection, over QUIC and over TLS. About a minute.
 # The broker is pinned to CPU 0, the load generator and its QUIC tunnel to CPU 1.
-#
-# CORQTT_BIN and CORQTT_BENCH name binaries to take instead of building them.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-# shellcheck source=/dev/null
-. scripts/release-binaries.sh
-release_binaries
 
 dir=$(mktemp -d)
 started=()

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Times the HTTP API on a large node, and a client's round trips while five dashboards poll.
 
-Run from tests/ with an optimised broker: CORQTT_BIN=../target/release/corqtt python -m api.scale [CLIENTS]
 Each client has 100 subscriptions and 100 retained messages.
 """
 
+import argparse
 import multiprocessing
 import re
-import resource
 import sys
 import time
 
@@ -79,9 +78,10 @@ def round_trips_ms(broker: SpawnedBroker, until: float) -> list[float]:
     return sorted(times)
 
 
-def main(count: int) -> int:
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh api-scale", description=__doc__)
+    parser.add_argument("--clients", type=int, default=10_000, help="that stay connected (10000)")
+    count = parser.parse_args().clients
     broker = SpawnedBroker(shards=2, level="info", arguments=["--storage-way=memory"])
     try:
         api, clients = Api(broker), fill(broker, count)
@@ -108,4 +108,4 @@ def main(count: int) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]) if len(sys.argv) > 1 else 10_000))
+    sys.exit(main())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the machine does to a thread: `python -m hostile.machine SECONDS CPU` looks at the thread's CPU clock all the time.
+"""What the machine does to a thread: `python -m single.machine SECONDS CPU` looks at the thread's CPU clock all the time.
 
 Where a hypervisor takes a processor away the guest counts that as CPU time of whoever was running, so a loop that does
 nothing has turns of many milliseconds too. It writes how many were above the limit, and the CPU time that it had (seconds).

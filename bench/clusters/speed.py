@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What shards, a cluster and a store cost, against one node and the memory store; `scripts/cluster.sh speed` runs it.
+"""What shards, a cluster and a store cost, against one node and the memory store; `scripts/measure.sh cluster speed` runs it.
 
 Every run has new brokers. The rounds of a row take all binaries and the floor in turn, so that a slow minute hits them all.
 """
@@ -22,12 +22,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cluster import pace
-from cluster.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
+from callgrind import counting, instructions_during
 from cluster.testbed import await_equal_tables, running
+from clusters import pace
+from clusters.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
 from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
-from harness.callgrind import counting, instructions_during
 from harness.cluster import Cluster
 from harness.redis import store_flags
 from harness.transport import LOOPBACK
@@ -440,7 +440,7 @@ class Row:
 
 ACROSS = (Setup(is_cluster=True), Setup())
 DURABLE_ACROSS = (Setup(is_cluster=True, is_durable=True), Setup(is_durable=True))
-# Not pinned, as in scripts/durable.sh: the store has a thread of its own.
+# Not pinned, as in single/durable.sh: the store has a thread of its own.
 DURABLE = (Setup(is_durable=True, is_pinned=False), Setup(is_pinned=False))
 # The broker's defaults: its number of shards, a store on disk, and no pinning.
 DEFAULT = Setup(is_cluster=True, is_durable=True, is_pinned=False, shards=DEFAULT_SHARDS)
@@ -651,7 +651,7 @@ def named_binary(text: str) -> tuple[str, str]:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/cluster.sh speed", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh cluster speed", description=__doc__.splitlines()[0])
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"{', '.join(ROWS)} (all)")
     parser.add_argument(
         "--broker",

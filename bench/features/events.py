@@ -13,12 +13,12 @@ from pathlib import Path
 
 import yaml
 
-from cluster.storm import fleet
+from callgrind import counting, instructions_during
 from cluster.testbed import running
+from clusters.storm import fleet
 from events.presence import TopicConsumer, until
 from harness import V311
 from harness.broker import SpawnedBroker, binary, cpu_ns
-from harness.callgrind import counting, instructions_during
 from harness.figure import Figure, Figures
 from harness.receiver import SECRET, Receiver
 from harness.wire import opened, publish

@@ -1,17 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Times how soon a flooder tops the list of a cluster's clients, and what that listing costs the shards.
+"""Times how soon a flooder tops the list of a cluster's clients, and what that listing costs the shards."""
 
-Run from tests/ with optimised CORQTT_BIN and CORQTT_BENCH: python -m api.flood [CLIENTS]
-"""
-
+import argparse
 import multiprocessing
 import sys
 import time
 
 from api.routes import CLUSTER
-from api.scale import turns_above_2_ms
-from cluster.storm import fleet
 from cluster.testbed import running
+from clusters.storm import fleet
+from features.api_scale import turns_above_2_ms
 from harness import V5
 from harness import wire as packets
 from harness.broker import SpawnedBroker
@@ -27,7 +25,10 @@ def flood(node: SpawnedBroker) -> None:
         time.sleep(0.01)
 
 
-def main(count: int) -> int:
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/measure.sh api-flood", description=__doc__)
+    parser.add_argument("--clients", type=int, default=10_000, help="that stay connected (10000)")
+    count = parser.parse_args().clients
     with running(store="memory", shards=2) as cluster, fleet(cluster, count):
         apis = [Api(node) for node in cluster.nodes]
         long_turns = -sum(map(turns_above_2_ms, apis))
@@ -48,4 +49,4 @@ def main(count: int) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]) if len(sys.argv) > 1 else 10_000))
+    sys.exit(main())
