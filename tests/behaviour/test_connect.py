@@ -6,6 +6,7 @@ import re
 import pytest
 
 from harness import V5, V31, V311, transport, unique
+from harness.broker import ExitedAtStart
 from harness.wire import (
     CONNACK,
     DISCONNECT,
@@ -176,7 +177,12 @@ def answers_by_kind(client):
 @pytest.mark.parametrize("shards", [2, 4])
 def test_first_packets_in_one_segment_work_wherever_the_client_lives(spawn, version, runtime, shards):
     """Until clients have moved, with bytes already read, from each shard to each other one; others have stayed."""
-    own = spawn(shards=shards, runtime=runtime)
+    try:
+        own = spawn(shards=shards, runtime=runtime)
+    except ExitedAtStart as exited:
+        if "--runtime=glommio cannot run here" not in str(exited):
+            raise
+        pytest.skip("needs io_uring")
     # the first shard takes what comes over a unix socket
     takers = range(1 if transport.CHOSEN == "unix" else shards)
     missing = {(taker, owner) for taker in takers for owner in range(shards) if taker != owner}
