@@ -7,6 +7,7 @@ import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from bridges.brokers import STATE, bridge, report, rule
@@ -14,24 +15,27 @@ from bridges.testbed import Bed, three_nodes
 from bridges.traffic import Traffic
 from clusters.speed import bench, medians
 from harness import V5, V311, VERSION_NAMES, wire
-from harness.broker import resident_bytes
+from harness.broker import Broker, resident_bytes
 from harness.transport import LOOPBACK
 
 MIB = 1 << 20
 
+# Each figure as text, and whether it is within its bound.
+Lines = Iterator[tuple[str, bool]]
 
-def load(bed, site, source, sink, *flags):
+
+def load(bed: Bed, site: Broker, source: Broker, sink: Broker, *flags: str) -> dict[str, float]:
     """The generator's figures, with the CPU time of the broker that has the bridge."""
     target = f"--target=site={LOOPBACK}:{source.port},sub:{sink.port},pid={site.process.pid}"
     return medians(*bench(bed.directory, "p2p", target, *flags))["site"]
 
 
-def pin(broker, cpu):
+def pin(broker: Broker, cpu: int) -> None:
     for thread in Path(f"/proc/{broker.process.pid}/task").iterdir():
         os.sched_setaffinity(int(thread.name), {cpu})
 
 
-def cpu_ns(directory, kind, direction, flags):
+def cpu_ns(directory: Path, kind: str, direction: str, flags: list[str]) -> float:
     with Bed(directory) as bed:
         remote = bed.broker()
         if kind == "corqtt":
@@ -50,7 +54,7 @@ def cpu_ns(directory, kind, direction, flags):
         return load(bed, site, *((site, remote) if direction == "out" else (remote, site)), *flags)["cpu_ns_per_message"]
 
 
-def cpu(bed, rounds):
+def cpu(bed: Bed, rounds: int) -> Lines:
     for direction, *flags in (("out", "--qos=0"), ("out", "--qos=1"), ("in", "--qos=1"), ("out", "--qos=1", "--window=1")):
         runs = [[cpu_ns(bed.directory, kind, direction, flags) for kind in ("corqtt", "mosquitto")] for _ in range(rounds)]
         ours, theirs = map(statistics.median, zip(*runs, strict=True))
@@ -61,7 +65,7 @@ def cpu(bed, rounds):
         )
 
 
-def distance(bed, rounds):
+def distance(bed: Bed, rounds: int) -> Lines:
     for version in (V311, V5):
         remote = bed.broker()
         site = bed.site(bridge(bed.link(remote, round_trip=0.1).port, rule("#"), version=version))
@@ -69,7 +73,7 @@ def distance(bed, rounds):
         yield f"{VERSION_NAMES[version]}, 100 ms: {rate:.0f} messages/s", rate >= 8000
 
 
-def outage(bed, _rounds):
+def outage(bed: Bed, _rounds: int) -> Lines:
     for size, qos in ((2000, 1), (1_000_000, 2)):
         count, window = 2_000_000_000 // size, max(1, 1_000_000 // size)
         remote = bed.broker(limits={"queue-bytes": "4GiB"})
@@ -93,7 +97,7 @@ def outage(bed, _rounds):
         yield f"{count} messages of {size} bytes at QoS {qos} arrived in order; peak {peak:.0f} MiB", peak <= 256
 
 
-def failover(bed, rounds):
+def failover(bed: Bed, rounds: int) -> Lines:
     for number in range(rounds):
         (bed.directory / str(number)).mkdir()
         with Bed(bed.directory / str(number)) as own:
@@ -110,7 +114,7 @@ def failover(bed, rounds):
         yield f"another node is connected after {seconds:.1f} s", seconds <= 15
 
 
-def main():
+def main() -> int:
     figures = {each.__name__: each for each in (cpu, distance, outage, failover)}
     parser = argparse.ArgumentParser(
         prog="scripts/measure.sh bridges",

@@ -18,14 +18,14 @@ from harness.wire import connect, publish, subscribe
 BURST, BURST_SECONDS, OPEN_MAX = 50, 0.025, 1000
 
 
-def dial(address, name, *packets):
+def dial(address: tuple[str, int], name: str, *packets: bytes) -> socket.socket:
     opened = socket.create_connection(address)
     opened.sendall(connect(V5, name, keep_alive=0) + b"".join(packets))
     opened.setblocking(False)
     return opened
 
 
-def main(host, port):
+def main(host: str, port: str) -> None:
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     address, floods, readers = (host, int(port)), [], []
     for number, (qos, size) in enumerate([(0, 64)] * 50 + [(1, 1024)] * 20):

@@ -8,6 +8,7 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import paho.mqtt.client as paho
@@ -35,11 +36,11 @@ BAD = [
 class Usual(Postgres):
     """With fsync, and the default buffers."""
 
-    def command(self):
+    def command(self) -> list[str | Path]:
         return [*super().command(), "-c", "fsync=on", "-c", "shared_buffers=128MB"]
 
 
-def payloads(count, bad=()):
+def payloads(count: int, bad: Sequence[bytes] = ()) -> list[bytes]:
     good = [b'{"value": %.2f, "note": "ok"}' % (20 + number % 997 / 100) for number in range(count)]
     for at in range(50, count * bool(bad), 100):
         good[at] = bad[at // 100 % len(bad)]
@@ -47,7 +48,7 @@ def payloads(count, bad=()):
 
 
 @contextlib.contextmanager
-def broker(*sinks, **limits):
+def broker(*sinks: dict, **limits: str) -> Iterator[Site]:
     with tempfile.TemporaryDirectory(dir=TARGET) as directory:
         conf = settings(*sinks, mqtt={"limits": limits})
         spawned = SpawnedBroker(conf=conf, level="info", arguments=store_flags("fjall", directory))
@@ -57,7 +58,7 @@ def broker(*sinks, **limits):
             spawned.kill()
 
 
-def drain(site, sink):
+def drain(site: Site, sink: dict) -> float:
     """The seconds from a working URL to an empty queue."""
     began = time.monotonic()
     site.reload(sink)
@@ -66,13 +67,13 @@ def drain(site, sink):
     return time.monotonic() - began
 
 
-def rate_of_sink(make_sink, messages):
+def rate_of_sink(make_sink: Callable[..., dict], messages: list[bytes]) -> float:
     with broker(make_sink(port=free_ports(1)[0])) as site:
         flood(site.broker, messages, TOPIC)
         return len(messages) / drain(site, make_sink())
 
 
-def rate_of_copy(table):
+def rate_of_copy(table: Table) -> float:
     file = table.server.directory / "rows"
     table.server.sql(f"COPY {table.name} TO '{file}'")
     count = table.count()
@@ -81,7 +82,7 @@ def rate_of_copy(table):
     return count / float(timed.split()[1]) * 1000
 
 
-def rate_of_script(table, messages):
+def rate_of_script(table: Table, messages: list[bytes]) -> float:
     """A persistent subscriber that inserts 1,000 rows at a time, through psql."""
     rows, done = [], 0
     with broker() as site, subprocess.Popen(table.server.client(DATABASE), stdin=subprocess.PIPE, text=True) as session:
@@ -89,7 +90,7 @@ def rate_of_script(table, messages):
             first.subscribe("plant/#", 1)
         flood(site.broker, messages, TOPIC)
 
-        def on_message(client, _, message):
+        def on_message(client: paho.Client, _: object, message: paho.MQTTMessage) -> None:
             nonlocal done
             reading = json.loads(message.payload)
             rows.append(f"(now(), '{message.topic.split('/')[1]}', {reading['value']}, '{reading['note']}')")
@@ -108,18 +109,18 @@ def rate_of_script(table, messages):
         return len(messages) / (time.monotonic() - began)
 
 
-def show(rounds, reference):
+def show(rounds: list[dict[str, float]], reference: str) -> None:
     medians = {name: statistics.median(each[name] for each in rounds) for name in rounds[0]}
     for name, rate in medians.items():
         print(f"{name}: {rate:,.0f} a second; {rate / medians[reference]:.2f} of {reference}", flush=True)
 
 
-def postgresql(directory, count, rounds):
+def postgresql(directory: Path, count: int, rounds: int) -> None:
     results = []
     with contextlib.closing(Usual()) as server:
         table = Table(server, directory, COLUMNS)
 
-        def rate(messages, expected):
+        def rate(messages: list[bytes], expected: int) -> float:
             server.sql(f"TRUNCATE {table.name}; CHECKPOINT")
             found = rate_of_sink(lambda **keys: table.sink(SOURCES, **keys), messages)
             assert table.count() == expected
@@ -134,10 +135,10 @@ def postgresql(directory, count, rounds):
     show(results, "the sink")
 
 
-def influxdb(directory, count, rounds):
+def influxdb(directory: Path, count: int, rounds: int) -> None:
     with contextlib.closing(Influx(body_bytes_max=25_000_000)) as server:
 
-        def rate(messages, expected):
+        def rate(messages: list[bytes], expected: int) -> float:
             measurement = Measurement(server, directory)
             found = rate_of_sink(measurement.sink, messages)
             assert server.sql(f"SELECT count(value) FROM {measurement.name}")[0]["count"] == expected
@@ -149,7 +150,7 @@ def influxdb(directory, count, rounds):
         )
 
 
-def outage(directory, _count, _rounds):
+def outage(directory: Path, _count: int, _rounds: int) -> None:
     message, count = b'{"value": 1, "padding": "%s"}' % (b"x" * 2000), 1_000_000
     with contextlib.closing(Usual()) as server:
         table = Table(server, directory, COLUMNS)
@@ -165,7 +166,7 @@ def outage(directory, _count, _rounds):
             print(f"an outage with {waiting / 1e9:.1f} GB of QoS 0: {peak} MiB at most (goal: 256); drained in {seconds:.0f} s")
 
 
-def main():
+def main() -> None:
     runs = {run.__name__: run for run in (postgresql, influxdb, outage)}
     parser = argparse.ArgumentParser(prog="scripts/measure.sh sinks", description=__doc__)
     parser.add_argument("--only", choices=runs)

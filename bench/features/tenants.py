@@ -29,14 +29,14 @@ QUOTAS = {
 }
 
 
-def idle(nodes):
-    def create(number):
+def idle(nodes: list[SpawnedBroker]) -> None:
+    def create(number: int) -> None:
         api = Api(nodes[0])
         api.put(f"/api/v1/tenants/customer-{number}", {"quotas": QUOTAS})
         # makes the node keep the tenant's counters, as a client would
         api.get("/api/v1/mqtt/retained", tenant=f"customer-{number}")
 
-    def memory():
+    def memory() -> int:
         return resident_bytes(nodes[0].process.pid, "RssAnon")
 
     with ThreadPoolExecutor(4) as pool:
@@ -46,7 +46,7 @@ def idle(nodes):
     print(f"an idle tenant among {IDLE_TENANTS:,}: {(memory() - before) / IDLE_TENANTS:.0f} bytes (goal: 2,000)", flush=True)
 
 
-def noise(nodes, rounds):
+def noise(nodes: list[SpawnedBroker], rounds: int) -> None:
     bench, node = os.environ["CORQTT_BENCH"], nodes[0]
     put(node, "acme", **QUOTAS)
     put(node, "bolt")
@@ -65,7 +65,7 @@ def noise(nodes, rounds):
         raise SystemExit("the load has not reached acme's quotas")
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/measure.sh tenants", description=__doc__)
     parser.add_argument("--only", choices=("idle", "noise"))
     parser.add_argument("--nodes", type=int, default=1)
