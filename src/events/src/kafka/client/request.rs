@@ -4,11 +4,14 @@
 //! Sizes are estimated from above, before compression. A record that exceeds a limit gets a request to itself, and
 //! only Kafka's answer to that request can reject it.
 
-use bytes::BytesMut;
+use std::io::Write;
+
+use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::records::{
     self, Compression, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
+use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 
 use crate::kafka::record::Record;
 
@@ -107,10 +110,31 @@ impl Batch {
             compression,
         };
         let mut encoded = BytesMut::with_capacity(self.bytes);
-        RecordBatchEncoder::encode(&mut encoded, &self.records, &options)?;
+        RecordBatchEncoder::encode_with_custom_compression(
+            &mut encoded,
+            &self.records,
+            &options,
+            matches!(compression, Compression::Lz4 | Compression::Zstd).then_some(compress),
+        )?;
         let data = PartitionProduceData::default().with_index(self.partition);
         Ok(data.with_records(Some(encoded.freeze())))
     }
+}
+
+/// kafka-protocol's own codecs would add a second LZ4 library to the build, and the legacy formats of zstd.
+fn compress(records: &mut BytesMut, to: &mut BytesMut, codec: Compression) -> anyhow::Result<()> {
+    if codec == Compression::Zstd {
+        let level = zstd::DEFAULT_COMPRESSION_LEVEL;
+        return Ok(zstd::stream::copy_encode(&**records, to.writer(), level)?);
+    }
+    let frame = FrameInfo::new()
+        .block_size(BlockSize::Max64KB)
+        // Kafka reads no linked blocks
+        .block_mode(BlockMode::Independent);
+    let mut encoder = FrameEncoder::with_frame_info(frame, to.writer());
+    encoder.write_all(records)?;
+    encoder.finish()?;
+    Ok(())
 }
 
 fn in_batch(record: Record, position: usize) -> records::Record {
