@@ -8,6 +8,8 @@ use std::time::SystemTime;
 
 use corqtt_auth as auth;
 use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
+use corqtt_embedded::wiring::{Broker, Edges, Form, Process, Watcher};
+use corqtt_embedded::{Builder, Hooks};
 use corqtt_platform::notify::{Notifier, SERVING};
 pub use corqtt_platform::signals::Signals;
 use corqtt_platform::{ending, logging, memory, signals};
@@ -17,9 +19,6 @@ use corqtt_settings::{self as settings, Program, Settings};
 use corqtt_store as store;
 
 use nix::sys::signal::Signal;
-
-use crate::library::{Builder, Hooks};
-use crate::wiring::{Broker, Edges, Process, Watcher};
 
 /// Runs the broker until a signal stops it. The exit code is 0 after a drain or a signal during the start, 1 if the start or
 /// the drain failed, and 2 for an invalid command line.
@@ -141,7 +140,7 @@ fn main_of(builder: Builder, edges: Edges) -> ExitCode {
             log: &log,
         },
     );
-    let code = match builder.launch(&settings, edges, Some(process)) {
+    let code = match builder.launch(&settings, Form::Whole, edges, Some(process)) {
         Ok(broker) => {
             let context = Context {
                 program: &program,

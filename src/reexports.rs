@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The public items that internal crates define. Each is named, so that nothing else of those crates becomes public.
+//! The public items that other crates define. Each is named, so that nothing else of those crates becomes public.
 
 /// Parses the command line.
 pub mod args {
@@ -9,7 +9,6 @@ pub mod args {
 }
 
 /// `--check`: validates the settings, and prints what would run with them.
-#[cfg(feature = "full")]
 pub mod check {
     pub use corqtt_cli::check::{report, report_extended};
 }
@@ -57,7 +56,11 @@ pub mod simulation {
 }
 
 /// Reads certificates and keys.
-#[cfg(feature = "full")]
 pub mod tls {
     pub use corqtt_tls::{identity, terms};
+}
+
+/// Builds the broker's components from the settings, connects them, and shuts them down.
+pub mod wiring {
+    pub use corqtt_embedded::wiring::{Broker, Edges, missing_here};
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A program that uses every released item that `corqtt` re-exports from an internal crate. It only has to compile.
+//! A program that uses every released item that `corqtt` re-exports from another crate. It only has to compile.
 //!
 //! cargo-semver-checks cannot follow such a re-export, so scripts/test/rust-api.sh leaves these items to this file. Add what a
 //! release adds, and never change a line.
@@ -333,3 +333,120 @@ implement! { [Clone + Debug + Default + Eq + PartialEq + Plain]:
 }
 implement! { [Clone + Debug + Display + Eq + Error + PartialEq + Plain]: UsageError }
 implement! { [Debug + Plain]: Notifier }
+
+some_fields! { ExtendedSettings: has_mosquitto_sys_topics: bool }
+
+/// The library and the wiring, as released in 0.4.0.
+mod library {
+    use std::sync::Arc;
+
+    use corqtt::wiring::Edges;
+    use corqtt::{
+        Action, Authentication, Broker, Client, ClientInfo, Decision, ErrorKind, Event, EventKind,
+        Grant, Hooks, Login, Message, Origin, Pending, Permission, Publish, QoS, Refusal,
+        Subscription,
+    };
+
+    use super::*;
+
+    type Started = anyhow::Result<wiring::Broker>;
+
+    types! {
+        wiring::Broker::start: fn(&Settings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> Started;
+        wiring::Broker::start_extended: fn(&ExtendedSettings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> Started;
+        wiring::Broker::is_serving: fn(&wiring::Broker) -> bool;
+        wiring::Broker::reload: fn(&wiring::Broker) -> Vec<Outcome>;
+        wiring::Broker::drain: fn(wiring::Broker, Duration) -> Result<(), &'static str>;
+        Broker::address: fn(&Broker, &str) -> Option<SocketAddr>;
+        Broker::client: fn(&Broker) -> Client;
+        Broker::stopped: fn(&Broker) -> Pending<'static, ()>;
+        Broker::shutdown: fn(Broker) -> Result<(), corqtt::Error>;
+        Client::publish: fn(&Client, Message) -> Pending<'static, ()>;
+        Client::subscribe: fn(&Client, String) -> Pending<'static, Subscription>;
+        Subscription::recv: fn(&mut Subscription) -> Pending<'_, Message>;
+        Pending::wait: fn(Pending<'a, u8>) -> Result<u8, corqtt::Error>;
+        Pending::wait_timeout: fn(Pending<'a, u8>, Duration) -> Result<u8, corqtt::Error>;
+        Message::new: fn(String, Vec<u8>) -> Message;
+        Message::qos: fn(Message, QoS) -> Message;
+        Message::retained: fn(Message) -> Message;
+        corqtt::Error::kind: fn(&corqtt::Error) -> ErrorKind;
+        Grant::all_topics: fn() -> Grant;
+        Grant::no_topics: fn() -> Grant;
+        Grant::rule: fn(Grant, &str, Permission) -> Grant;
+        Grant::tenant: fn(Grant, String) -> Grant;
+        // The crate `corqtt-shards` is promised and defines these, so only their paths need a check.
+        ClientInfo::new: fn(&'a str) -> corqtt_shards::hooks::ClientInfo<'a>;
+        Origin::Client: corqtt_shards::hooks::Origin;
+    }
+
+    const fn _are_const(message: Message, error: &corqtt::Error) -> (Message, ErrorKind, Grant) {
+        let message = message.qos(QoS::AtMostOnce).retained();
+        (message, error.kind(), Grant::no_topics())
+    }
+
+    const _: fn(&Broker) -> Vec<(&str, SocketAddr)> = |broker| broker.addresses().collect();
+
+    const _: fn(EventKind) -> (u64, String) = |kind| match kind {
+        EventKind::Connected {
+            sequence, address, ..
+        } => (sequence, address),
+        EventKind::Disconnected {
+            sequence, reason, ..
+        } => (sequence, reason),
+        EventKind::Subscribed { filter, .. } | EventKind::Unsubscribed { filter, .. } => {
+            (0, filter)
+        }
+        _ => any(),
+    };
+
+    impl Hooks for Written {
+        async fn authenticate(&self, _: Login) -> Authentication {
+            any()
+        }
+
+        fn authorize(&mut self, _: &ClientInfo<'_>, _: Action, _: &str) -> Result<(), Refusal> {
+            any()
+        }
+
+        fn on_publish(&mut self, _: &Publish<'_>) -> Decision {
+            any()
+        }
+
+        async fn on_event(&mut self, _: Event) {}
+
+        fn on_start(&self, _: Client) {}
+    }
+
+    impl Hooks for Unwritten {}
+
+    #[derive(Clone)]
+    enum Written {}
+
+    #[derive(Clone)]
+    enum Unwritten {}
+
+    some_fields! { Message: topic: String, payload: Vec<u8>, qos: QoS, retain: bool }
+    some_fields! { Event: client_id: String, username: Option<String>, tenant: Option<String>, at_ms: u64, kind: EventKind }
+    some_fields! { Login:
+        client_id: String, username: Option<String>, password: Option<Vec<u8>>, address: Option<SocketAddr>,
+        certificate: Option<Vec<u8>>
+    }
+
+    #[cfg(not(feature = "doubles"))]
+    variants! { Edges: Real }
+    #[cfg(feature = "doubles")]
+    variants! { Edges: Real, Doubles { seed: u64 } }
+    variants! { ErrorKind: Settings, Start, Failed, Restart, Refused, Closed, TimedOut; _ }
+    variants! { Authentication: Allow { 0: Grant }, Deny, Unknown, Unavailable { 0: String }; _ }
+
+    implement! { [Hooks]: Written, Unwritten }
+    implement! { [Debug + Send + Unpin]: wiring::Broker }
+    implement! { [Debug + Send + Sync + Unpin]: Broker, Subscription }
+    implement! { [Clone + Debug + Send + Sync + Unpin]: Client }
+    implement! { [Debug + Future<Output = Result<u8, corqtt::Error>> + Send + Unpin]: Pending<'static, u8> }
+    implement! { [Clone + Debug + Eq + Plain]: Message, Event, EventKind }
+    implement! { [Clone + Debug + Display + Eq + Error + Plain]: corqtt::Error }
+    implement! { [Clone + Copy + Debug + Eq + Plain]: ErrorKind, Edges }
+    implement! { [Clone + Debug + Default + Plain]: Login }
+    implement! { [Clone + Debug + Plain]: Authentication, Grant }
+}

@@ -51,7 +51,7 @@ for baseline in "$released"/*.json; do
   if [ "$crate" = corqtt ]; then
     python3 scripts/test/reexports.py "$baseline" "$WORK/current/corqtt.json" >"$WORK/corqtt.json"
     baseline=$WORK/corqtt.json
-  elif grep -qs '^description = "Internal' {src,tests}/"${crate#corqtt_}"/Cargo.toml; then
+  elif grep -qs '^description = "Internal' {src,cluster,tests}/"${crate#corqtt_}"/Cargo.toml; then
     continue
   fi
   "$CARGO_TARGET_DIR/tools/bin/cargo-semver-checks" semver-checks --release-type minor \

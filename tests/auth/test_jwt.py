@@ -140,6 +140,15 @@ def test_a_public_key_limits_the_algorithm(jwt_site, algorithm):
     assert reason == BAD_LOGIN and "no key fits the token's algorithm" in line
 
 
+@pytest.mark.filterwarnings("ignore:.*RSA key")
+def test_an_rsa_key_of_1024_bits_works_as_in_earlier_releases(jwt_site):
+    spki = serialization.PublicFormat.SubjectPublicKeyInfo
+    short = rsa.generate_private_key(65537, 1024)
+    site = jwt_site(key="public-key", contents=short.public_key().public_bytes(serialization.Encoding.PEM, spki).decode())
+    for algorithm in ("RS256", "RS384", "PS256"):
+        assert site.login(("ann", token(short, algorithm))) == ACCEPTED
+
+
 def test_a_key_set_is_searched_by_key_id_and_read_again_at_sighup(jwt_site, tmp_path):
     old, new = KEYS["ES256"](), KEYS["ES256"]()
 

@@ -2,6 +2,12 @@
 //! The broker inside a program. The Python files here test the hooks with other clients, and the examples.
 
 mod host;
+#[expect(dead_code, reason = "test_outside.py runs them; here they are linted")]
+mod programs {
+    mod of_0_3_0;
+    mod of_0_4_0;
+}
+mod small_form;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

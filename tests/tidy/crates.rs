@@ -100,6 +100,19 @@ fn a_crate_uses_only_what_the_architecture_allows() {
 }
 
 #[test]
+fn the_libraries_whose_files_we_parse_are_pinned_to_a_minor_version() {
+    for name in ["fjall", "lsm-tree", "redb", "sfa"] {
+        let mut lines = include_str!("../../Cargo.toml").lines();
+        let line = lines.find(|line| line.starts_with(&format!("{name} = ")));
+        let version = line.and_then(|line| line.split('"').nth(1)).expect(name);
+        assert!(
+            version.starts_with('~') && version.contains('.'),
+            "{name} {version}"
+        );
+    }
+}
+
+#[test]
 fn no_crate_is_too_long_to_read() {
     let sources = super::sources();
     for of in documented() {

@@ -12,6 +12,8 @@ pub struct Program {
     /// The program has a client of its own, so the broker needs no listener.
     pub is_embedded: bool,
     pub has_login_hook: bool,
+    /// HTTP is off unless the settings name its address or turn the dashboard on.
+    pub is_http_opt_in: bool,
     /// In place of a settings file.
     pub yaml: Option<String>,
     /// Keys of the file or names of flags, each with its value. They override everything else.

@@ -344,6 +344,11 @@ impl Builder<'_> {
     pub(super) fn http(&mut self) -> Option<HttpSettings> {
         let address = self.values.address("mqtt.http")?;
         let is_named = self.values.named("mqtt.http").is_some();
+        let names_dashboard =
+            self.values.named("dashboard-enable").is_some() && self.values.bool("dashboard-enable");
+        if self.program.is_http_opt_in && !is_named && !names_dashboard {
+            return None;
+        }
         Some(HttpSettings {
             address: self.reachable("http", address, is_named, AuthWay::Anonymous),
             is_named,

@@ -90,7 +90,9 @@ impl Broker {
         deadline: Instant,
     ) -> Result<(), &'static str> {
         #[cfg(feature = "full")]
-        self.admin.drain();
+        if let Some(admin) = &self.admin {
+            admin.drain();
+        }
         if self.is_abrupt() {
             return self.end_now();
         }
@@ -115,7 +117,9 @@ impl Broker {
         events.settle();
         #[cfg(feature = "full")]
         let was_out = {
-            self.admin.stop();
+            if let Some(admin) = self.admin {
+                admin.stop();
+            }
             if let Some(store_thread) = &self.store_thread {
                 store_thread.flush_to_copies(STORE_ENDS_WITHIN);
             }

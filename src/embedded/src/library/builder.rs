@@ -4,15 +4,18 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+#[cfg(feature = "full")]
+use corqtt_settings::SettingsError;
 use corqtt_settings::args::Args;
-use corqtt_settings::{ExtendedSettings, Program, SettingsError};
+use corqtt_settings::{ExtendedSettings, Program};
 
 use super::adapter::hook_set;
 use super::broker::Broker;
 use super::client::Client;
 use super::error::{Error, ErrorKind};
 use super::hooks::Hooks;
-use crate::wiring::{self, Edges, HookSet, Process};
+use super::left_out;
+use crate::wiring::{self, Edges, Form, HookSet, Process};
 
 /// What [`Builder::new`] has in place of the binary's defaults.
 const PRESETS: [(&str, &str); 6] = [
@@ -40,7 +43,7 @@ impl Builder {
         Self::default()
     }
 
-    /// A broker as `corqtt --conf=PATH` starts it, with the binary's defaults.
+    /// A broker as `corqtt --conf=PATH` starts it, with the binary's defaults, but without HTTP.
     pub fn from_file(path: impl AsRef<Path>) -> Self {
         // an empty path would count as none
         let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty());
@@ -75,12 +78,18 @@ impl Builder {
         self
     }
 
-    /// Starts the broker on threads of its own. When this returns, clients can connect; in a cluster, once the node has joined.
+    /// Starts the broker on threads of its own. When this returns, clients can connect.
     ///
     /// # Errors
-    /// The settings are invalid, or a part cannot start. Nothing of the broker is left then.
-    pub fn start(mut self) -> Result<Broker, Error> {
+    /// The settings are invalid or need a part that this crate leaves out, or a part cannot start. Nothing of the broker is left
+    /// then.
+    pub fn start(self) -> Result<Broker, Error> {
+        self.start_as(Form::Small, false)
+    }
+
+    fn start_as(mut self, form: Form, has_default_http: bool) -> Result<Broker, Error> {
         self.program.is_embedded = true;
+        self.program.is_http_opt_in = !has_default_http;
         for (name, value) in PRESETS {
             // whoever names a place for the store wants one
             let is_named = self.program.names(name)
@@ -98,7 +107,7 @@ impl Builder {
         settings.log_notices();
         let on_start = self.on_start.take();
         let broker = Broker::start(settings, move |settings| {
-            self.launch(settings, Edges::Real, None)
+            self.launch(settings, form, Edges::Real, None)
         })?;
         if let Some(on_start) = on_start {
             on_start(broker.client());
@@ -107,13 +116,18 @@ impl Builder {
     }
 
     /// Starts the parts of the broker from the calling thread.
-    pub(crate) fn launch(
+    #[doc(hidden)]
+    pub fn launch(
         self,
         settings: &ExtendedSettings,
+        form: Form,
         edges: Edges,
         process: Option<Process<'_>>,
     ) -> anyhow::Result<wiring::Broker> {
-        let broker = wiring::Broker::launch(settings, edges, process, self.hooks)?;
+        if form == Form::Small {
+            left_out::check(settings)?;
+        }
+        let broker = wiring::Broker::launch(settings, form, edges, process, self.hooks)?;
         if let Some(on_start) = self.on_start {
             on_start(Client(broker.mqtt_bridges.local_client()?));
         }
@@ -121,17 +135,21 @@ impl Builder {
     }
 }
 
-/// For the binary.
-#[cfg_attr(
-    not(feature = "full"),
-    expect(dead_code, reason = "the binary needs that feature")
-)]
+/// For the crate `corqtt`.
+#[cfg(feature = "full")]
 impl Builder {
-    pub(crate) fn load(&self, args: &Args) -> Result<ExtendedSettings, SettingsError> {
+    #[doc(hidden)]
+    pub fn start_whole(self, has_default_http: bool) -> Result<Broker, Error> {
+        self.start_as(Form::Whole, has_default_http)
+    }
+
+    #[doc(hidden)]
+    pub fn load(&self, args: &Args) -> Result<ExtendedSettings, SettingsError> {
         ExtendedSettings::load_for(&self.program, args, std::env::vars_os())
     }
 
-    pub(crate) const fn program(&self) -> &Program {
+    #[doc(hidden)]
+    pub const fn program(&self) -> &Program {
         &self.program
     }
 }

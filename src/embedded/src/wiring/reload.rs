@@ -76,7 +76,7 @@ impl Broker {
         let certificates = self.certificates.iter().map(ListenerCertificates::reload);
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
         let of_auth = self.authority.iter().flat_map(Authority::reload);
-        let of_dashboard = self.admin.login().into_iter().flat_map(Login::reload);
+        let of_dashboard = self.login().into_iter().flat_map(Login::reload);
         certificates
             .chain(of_cluster)
             .chain(of_auth)
@@ -84,9 +84,15 @@ impl Broker {
             .collect()
     }
 
+    #[cfg(feature = "full")]
+    fn login(&self) -> Option<&Login> {
+        self.admin.as_ref()?.login()
+    }
+
     /// Takes over the settings that can change at SIGHUP.
     #[cfg(feature = "full")]
-    pub(crate) fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
+    #[doc(hidden)]
+    pub fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         let parts = [
             ("mqtt", self.mqtt_bridges.reload(settings)),
             ("events", self.apply_events(settings)),
@@ -117,7 +123,9 @@ impl Broker {
                 "the settings have an error",
             ));
         }
-        self.admin.show_reloaded(&applied);
+        if let Some(admin) = &self.admin {
+            admin.show_reloaded(&applied);
+        }
         outcomes
     }
 
@@ -147,7 +155,7 @@ impl Broker {
 }
 
 /// Watches a broker's reloadable files. The main thread owns it.
-pub(crate) struct Watcher<'a> {
+pub struct Watcher<'a> {
     broker: &'a Broker,
     parts: Vec<(Part<'a>, FileSet)>,
     warned_at: Instant,
@@ -155,14 +163,14 @@ pub(crate) struct Watcher<'a> {
 
 impl<'a> Watcher<'a> {
     /// `started` is a time before the broker read its first file.
-    pub(crate) fn new(broker: &'a Broker, started: SystemTime) -> Self {
+    pub fn new(broker: &'a Broker, started: SystemTime) -> Self {
         let parts = (broker.certificates.iter().map(Part::Listener))
             .chain(broker.authority.as_ref().map(Part::Auth));
         #[cfg(feature = "full")]
         let parts = parts
             .chain(broker.cluster.as_ref().map(Part::Links))
-            .chain(broker.admin.login().map(Part::DashboardUsers))
-            .chain(broker.admin.login().map(Part::DashboardSecrets));
+            .chain(broker.login().map(Part::DashboardUsers))
+            .chain(broker.login().map(Part::DashboardSecrets));
         let parts = parts.map(|part| {
             let mut files = FileSet::default();
             files.follow(part.files(), started);
@@ -176,7 +184,7 @@ impl<'a> Watcher<'a> {
     }
 
     /// Reloads what has changed, and repeats the warnings about certificates. Call it at each `POLL_INTERVAL`.
-    pub(crate) fn poll(&mut self) {
+    pub fn poll(&mut self) {
         self.reload_changed().iter().for_each(Outcome::log);
         if self.warned_at.elapsed() >= expiry::WARNING_INTERVAL {
             self.warned_at = Instant::now();
@@ -205,7 +213,7 @@ impl<'a> Watcher<'a> {
 
     /// Calls [`Broker::reload`], and forgets the pending changes so that the files are not read a second time.
     #[cfg(feature = "full")]
-    pub(crate) fn reload_all(&mut self) -> Vec<Outcome> {
+    pub fn reload_all(&mut self) -> Vec<Outcome> {
         let began = SystemTime::now();
         for (_, files) in &mut self.parts {
             files.forget_changes();

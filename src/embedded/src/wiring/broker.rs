@@ -30,8 +30,9 @@ pub struct Broker {
     pub(super) clients: Arc<Clients>,
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
+    /// `None` in the small form.
     #[cfg(feature = "full")]
-    pub(super) admin: AdminThread,
+    pub(super) admin: Option<AdminThread>,
     /// Each listener's id and IP address.
     pub(crate) addresses: Vec<(String, SocketAddr)>,
     pub(crate) mqtt_bridges: Arc<MqttBridges>,
@@ -61,7 +62,7 @@ impl Broker {
     #[must_use]
     #[cfg(feature = "full")]
     pub fn is_serving(&self) -> bool {
-        self.admin.is_serving()
+        self.admin.as_ref().is_none_or(AdminThread::is_serving)
     }
 
     pub(super) fn events(&self) -> MutexGuard<'_, Option<Events>> {
@@ -70,7 +71,8 @@ impl Broker {
 
     /// Why this node cannot stay in its cluster, if that is what stops the broker.
     #[cfg(feature = "full")]
-    pub(crate) fn exclusion(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn exclusion(&self) -> Option<&str> {
         self.cluster.as_ref()?.exclusion()
     }
 }

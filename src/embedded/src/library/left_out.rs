@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Refuses the settings that need the feature `full`.
+//! Refuses the settings that need a part which the small form leaves out.
 
 use corqtt_settings::{AuthSource, ExtendedSettings, StorageWay};
 
@@ -48,7 +48,7 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
     );
     anyhow::ensure!(
         missing.is_empty(),
-        "this build leaves out {}; turn on corqtt's feature full, or remove that from the settings",
+        "corqtt-embedded leaves out {}; start the broker with the crate corqtt, or remove that from the settings",
         missing.join(" and ")
     );
     Ok(())

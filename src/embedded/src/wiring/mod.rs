@@ -11,8 +11,6 @@ mod broker;
 mod departure;
 mod hook_set;
 mod inboxes;
-#[cfg(not(feature = "full"))]
-mod left_out;
 mod node;
 mod reload;
 #[cfg(feature = "full")]
@@ -24,7 +22,7 @@ pub use broker::Broker;
 #[cfg(feature = "full")]
 pub use corqtt_node::missing_here;
 pub(crate) use hook_set::HookSet;
-pub(crate) use reload::Watcher;
-pub(crate) use start::Process;
+pub use reload::Watcher;
+pub use start::{Form, Process};
 
 pub use crate::ports::Edges;

@@ -33,13 +33,22 @@ use super::node::{Node, ToCluster};
 use super::services;
 use crate::ports::Edges;
 
+/// Which parts a broker may have. The feature `full` does not decide that, since any crate of a build may turn it on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Form {
+    /// A single broker without the admin thread.
+    Small,
+    #[cfg(feature = "full")]
+    Whole,
+}
+
 /// What a broker has that is not embedded in another program.
 #[derive(Clone, Copy)]
-pub(crate) struct Process<'a> {
-    pub(crate) notifier: &'a Arc<Notifier>,
-    pub(crate) signals: &'a Signals,
-
-    pub(crate) log: &'a LogHandle,
+pub struct Process<'a> {
+    pub notifier: &'a Arc<Notifier>,
+    pub signals: &'a Signals,
+    pub log: &'a LogHandle,
 }
 
 impl Broker {
@@ -48,6 +57,7 @@ impl Broker {
     ///
     /// # Errors
     /// When a part cannot start, for example because an address is in use, or a CPU, a file or the store cannot be used.
+    #[cfg(feature = "full")]
     pub fn start(
         settings: &Settings,
         edges: Edges,
@@ -62,6 +72,7 @@ impl Broker {
     ///
     /// # Errors
     /// When a part cannot start, for example because an address is in use, or a CPU, a file or the store cannot be used.
+    #[cfg(feature = "full")]
     pub fn start_extended(
         settings: &ExtendedSettings,
         edges: Edges,
@@ -71,6 +82,7 @@ impl Broker {
     ) -> anyhow::Result<Self> {
         Self::launch(
             settings,
+            Form::Whole,
             edges,
             Some(Process {
                 notifier,
@@ -83,12 +95,11 @@ impl Broker {
 
     pub(crate) fn launch(
         settings: &ExtendedSettings,
+        form: Form,
         edges: Edges,
         process: Option<Process<'_>>,
         mut hooks: Option<HookSet>,
     ) -> anyhow::Result<Self> {
-        #[cfg(not(feature = "full"))]
-        super::left_out::check(settings)?;
         let notifier = process.map_or_else(
             || Arc::new(Notifier::silent()),
             |process| process.notifier.clone(),
@@ -209,7 +220,10 @@ impl Broker {
         #[cfg(not(feature = "full"))]
         announce();
         #[cfg(feature = "full")]
-        let admin = {
+        let admin = if form == Form::Small {
+            announce();
+            None
+        } else {
             let (of_process, monitor) = (
                 (&notifier, process.map(|process| process.log)),
                 hooks.map(|hooks| hooks.monitor),
@@ -223,7 +237,7 @@ impl Broker {
                 monitor,
             )?;
             node.open_when_joined(&admin, mqtt_bridges.clone(), joining, announce)?;
-            admin
+            Some(admin)
         };
         Ok(Self {
             shards,

@@ -10,6 +10,7 @@ mod client;
 mod error;
 mod event;
 mod hooks;
+mod left_out;
 mod pending;
 
 pub use broker::Broker;
