@@ -4,12 +4,16 @@
 
 readonly VENV=${CARGO_TARGET_DIR:-$PWD/target}/test-venv
 
+# PYTHON_LIST may name a shorter list in tests/.
 python_packages() {
-  # a copy of the list tells whether the environment is up to date
-  if ! cmp -s tests/requirements.txt "$VENV/requirements.txt"; then
+  local list=${PYTHON_LIST:-requirements.txt}
+  # a copy of the lists tells whether the environment is up to date
+  if ! cat tests/requirements*.txt | cmp -s - "$VENV/lists"; then
     rm -rf "$VENV"
-    python3 -m venv "$VENV" &&
-      "$VENV/bin/pip" install -q --disable-pip-version-check -r tests/requirements.txt &&
-      cp tests/requirements.txt "$VENV/requirements.txt"
+    python3 -m venv "$VENV" || return
+    cat tests/requirements*.txt >"$VENV/lists"
+  fi
+  if [ ! -e "$VENV/$list.installed" ]; then
+    "$VENV/bin/pip" install -q --disable-pip-version-check -r "tests/$list" && touch "$VENV/$list.installed"
   fi
 }

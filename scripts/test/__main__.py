@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the tests and installs what they need.
 
-Needs a Rust toolchain, Go, Node, Python 3 and git. Missing Debian packages are installed with apt-get, which needs root
-or sudo without a password. Everything else goes into the target folder (CARGO_TARGET_DIR), including one log per job in
+Without arguments it runs the quick tier, which needs Rust, a C compiler and Python, and no root.
+
+The other tiers also need Go, Node and git. They install missing Debian packages with apt-get, which needs root or sudo
+without a password. Everything else goes into the target folder (CARGO_TARGET_DIR), including one log per job in
 test-results/. The exit status is 0 if no test failed.
 """
 
@@ -19,6 +21,7 @@ from plan import plan
 from report import Report
 from scheduler import Scheduler
 from stages import FULL_ONLY, STAGES
+from tiers import Tier
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -30,8 +33,15 @@ def parse_arguments() -> argparse.Namespace:
         epilog="\n".join(["stages:", *stages, "", "parts of the full tier:", *parts]),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("stages", nargs="*", metavar="STAGE", help="run only these stages")
-    parser.add_argument("--full", action="store_true", help="the full tier: all combinations and all stages; takes hours")
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help="run only these stages, by default in CI's tier")
+    tiers = parser.add_mutually_exclusive_group()
+    for tier, text in (
+        (Tier.QUICK, "the quick tier, the default where no stage is named"),
+        (Tier.CI, "CI's tier: the linters, and every suite at least once"),
+        (Tier.REST, "CI's tier without the tests of the quick tier"),
+        (Tier.FULL, "the full tier: all combinations and all stages; takes hours"),
+    ):
+        tiers.add_argument(f"--{tier.name.lower()}", dest="tier", action="store_const", const=tier, help=text)
     parser.add_argument("--part", help="one part of the full tier; takes at most 30 minutes")
     parser.add_argument("--list", action="store_true", help="print the jobs instead of running them")
     parser.add_argument("--no-build", action="store_true", help="test the broker binaries that are in the target folder")
@@ -41,17 +51,21 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.part is not None:
         if arguments.part not in PARTS:
             parser.error(f"unknown part {arguments.part}; the parts are {', '.join(PARTS)}")
-        arguments.full = True
-    arguments.stages = arguments.stages or [name for name in STAGES if arguments.full or name not in FULL_ONLY]
+        if arguments.tier not in (None, Tier.FULL):
+            parser.error("only the full tier has parts")
+        arguments.tier = Tier.FULL
+    arguments.tier = arguments.tier or (Tier.CI if arguments.stages else Tier.QUICK)
+    arguments.stages = arguments.stages or [name for name in STAGES if arguments.tier is Tier.FULL or name not in FULL_ONLY]
     return arguments
 
 
-def prepare() -> None:
+def prepare(tier: Tier) -> None:
     """Empties the folders of the last run, and sets the environment that all jobs share."""
-    for folder in (RESULTS, TEMPORARY):
+    # The rest of CI's tier adds its logs to those of the quick tier.
+    for folder in (TEMPORARY,) if tier is Tier.REST else (RESULTS, TEMPORARY):
         shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir()
-    CERTIFICATES.mkdir()
+    RESULTS.mkdir(exist_ok=True)
+    CERTIFICATES.mkdir(parents=True)
     os.environ.update(
         CARGO_TARGET_DIR=str(TARGET),
         CARGO_TERM_COLOR="never",
@@ -64,8 +78,11 @@ def prepare() -> None:
 
 def main() -> int:
     arguments = parse_arguments()
-    done = [tools.BROKER.name, tools.RELEASE.name] if arguments.no_build else []
-    steps = plan(arguments.stages, arguments.full, arguments.part, done)
+    done = [tools.BROKER.name, tools.QUICK_BUILD.name, tools.RELEASE.name] if arguments.no_build else []
+    steps = plan(arguments.stages, arguments.tier, arguments.part, done)
+    if not steps:
+        print("These stages have no job in this tier or part; --help lists the tiers.", file=sys.stderr)
+        return 2
     if arguments.list:
         for step in steps:
             print(f"{step.stage:<14}{step.job.load.name.lower():<12}{step.job.name}")
@@ -77,7 +94,7 @@ def main() -> int:
         except BlockingIOError:
             print(f"Another test run is using {TARGET}. Wait for it, or set CARGO_TARGET_DIR.", file=sys.stderr)
             return 2
-        prepare()
+        prepare(arguments.tier)
         report = Report()
         if interrupted_by := Scheduler(steps, report).run():
             return 128 + interrupted_by

@@ -18,6 +18,8 @@ class Load(enum.IntEnum):
     SETUP = enum.auto()
     # Has short deadlines, or takes the whole machine. Only a BACKGROUND job runs beside it.
     EXCLUSIVE = enum.auto()
+    # As SUITE, but waits half of its time. Two such jobs count as one.
+    LIGHT = enum.auto()
     # Has generous deadlines. One such job runs per core.
     SUITE = enum.auto()
     # Runs the Rust compiler, which also keeps the disk busy. One at a time, at the lowest priority.
@@ -64,6 +66,9 @@ class Job:
     optional: str | None = None
     # The name of a job that goes first if it is in the run, whatever its result.
     follows: str | None = None
+    # The share of the job that the quick tier runs, and what is left of it then.
+    quick: Job | None = None
+    rest: Job | None = None
 
     @property
     def log(self) -> Path:

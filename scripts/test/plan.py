@@ -8,6 +8,7 @@ import tools
 from job import Job, Package
 from parts import is_in
 from stages import STAGES
+from tiers import Tier
 
 SETUP = "set-up"
 
@@ -21,7 +22,7 @@ class Step:
     after: list[str] = field(default_factory=list)
 
 
-def plan(stages: Sequence[str], full: bool, part: str | None, done: Collection[str]) -> list[Step]:
+def plan(stages: Sequence[str], tier: Tier, part: str | None, done: Collection[str]) -> list[Step]:
     """Each job once, in the order in which they may start. `done` names set-up jobs to leave out."""
     steps: dict[str, Step] = {}
     missing: dict[Package, list[Step]] = {}
@@ -41,8 +42,8 @@ def plan(stages: Sequence[str], full: bool, part: str | None, done: Collection[s
                 step.after.append(need.name)
 
     for stage in stages:
-        for job in STAGES[stage](full):
-            if part is None or is_in(part, stage, job.name):
+        for job in map(tier.share_of, STAGES[stage](tier is Tier.FULL)):
+            if job and (part is None or is_in(part, stage, job.name)):
                 add(job, stage)
     if tools.BROKER.name in steps and steps.pop(tools.UNIT_TESTS.name, None):
         steps[tools.BROKER.name].job = tools.BROKER_AND_UNIT_TESTS

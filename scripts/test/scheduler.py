@@ -26,8 +26,9 @@ def may_start(load: Load, running: Sequence[Load]) -> bool:
         return False
     if load is Load.EXCLUSIVE:
         return all(other is Load.BACKGROUND for other in running)
-    if load is Load.SUITE:
-        return running.count(Load.SUITE) < SUITES_MAX
+    if load in (Load.LIGHT, Load.SUITE):
+        loads = [*running, load]
+        return loads.count(Load.SUITE) + loads.count(Load.LIGHT) / 2 <= SUITES_MAX
     if load is Load.COMPILER:
         # It would take cargo's lock from the build that all suites wait for.
         return Load.COMPILER not in running and Load.SETUP not in running

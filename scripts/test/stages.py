@@ -1,23 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """The stages of scripts/test.sh.
 
-A stage is a function that yields its jobs; `--help` prints the first line of its docstring. The default tier runs every
-suite at least once, and spreads shard counts, drivers, stores and transports over the passes. The full tier adds the
-other combinations.
+A stage is a function that yields its jobs; `--help` prints the first line of its docstring. CI's tier runs every
+suite at least once, and spreads shard counts, drivers, stores and transports over the passes. The quick tier is a share of
+some of its jobs. The full tier adds the other combinations.
 """
 
 import dataclasses
 import itertools
 import os
 import re
-import subprocess
 from collections.abc import Callable, Iterator
 
+import machine
 import tools
-from job import Job, Load
+from job import Job, Load, Package
 from paths import DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
-from tools import CARGO_FLAGS
+from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
@@ -69,14 +69,18 @@ def lint(full: bool) -> Iterator[Job]:
     yield Job("systemd-unit", ["scripts/lint/lint.sh", "systemd"], Load.BACKGROUND, skip=skip)
 
     yield Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.BACKGROUND)
-    no_warnings = ["--", "-D", "warnings"]
-    # Clippy holds cargo's lock for minutes, and the two jobs of the stage unit need it for their first seconds.
-    yield Job("clippy", ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", *no_warnings], Load.COMPILER, follows="full-disk")
+    yield Job("one-build", ["python3", "scripts/test/one_build.py"], Load.BACKGROUND)
+    clippy = Job("clippy", tools.CLIPPY, Load.COMPILER)
+    if os.environ.get("CLIPPY_IN_BUILD"):
+        clippy = Job("clippy", ["python3", "scripts/test/clippy.py"], Load.COMPILER, [tools.UNIT_TESTS], tools.RUSTC_WRAPPER)
+    # Clippy holds cargo's lock for minutes, and the jobs of the stage unit need it for their first seconds.
+    yield dataclasses.replace(clippy, follows="full-disk")
     if full:
+        no_warnings = ["--", "-D", "warnings"]
         # Without the features that only tests have, so many dependencies are checked a second time.
         as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
         yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
-        small = [*as_shipped, "--no-default-features"]
+        small = ["--locked", "--profile", "ci", "--package", "corqtt-embedded"]
         yield Job("clippy-small-form", ["cargo", "clippy", *small, *no_warnings], Load.COMPILER)
         yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
         deny = ["cargo", "deny", "--locked", "--all-features", "check", "licenses", "bans", "sources"]
@@ -85,25 +89,32 @@ def lint(full: bool) -> Iterator[Job]:
 
 @stage
 def unit(_full: bool) -> Iterator[Job]:
-    """cargo test of the workspace, and a store on a disk that is full"""
-    test = ["cargo", "test", *CARGO_FLAGS]
+    """cargo test of the workspace, and its tests that need root, io_uring or a small disk"""
     # The long tests mostly wait for timers, so there are more threads than a small machine has cores.
     threads = {"RUST_TEST_THREADS": str(max(4, len(os.sched_getaffinity(0))))}
-    yield Job("unit", [*test, "--no-fail-fast"], needs=[tools.UNIT_TESTS, tools.REDIS], env=threads, count=count_cargo)
 
+    def run(name: str, flags: list[str], *needs: Job | Package) -> Job:
+        return Job(name, ["cargo", "test", *flags, "--no-fail-fast"], Load.LIGHT, needs, threads, count=count_cargo)
+
+    yield dataclasses.replace(
+        run("unit", CARGO_FLAGS, tools.UNIT_TESTS, tools.REDIS),
+        quick=run("unit-quick", [*QUICK_CARGO_FLAGS, "--lib", "--test=shards"], tools.QUICK_BUILD),
+        rest=run("unit", REST_CARGO_FLAGS, tools.UNIT_TESTS, tools.REDIS),
+    )
+
+    # Rust's test runner cannot skip a test at run time. These tests are ignored, and run here where they can.
+    def ignored(name: str, target: str, test_name: str, skip: str | None) -> Job:
+        command = ["cargo", "test", *CARGO_FLAGS, target, "--", "--ignored", test_name]
+        return Job(name, command, Load.LIGHT, [tools.UNIT_TESTS], count=count_cargo, skip=skip)
+
+    yield ignored("as-root", "--lib", "what_root_does_to_a_store", machine.without_root())
+    yield ignored("io-uring", "--test=shards", "shards_deliver_on_io_uring", machine.without_io_uring())
     # The small file system exists only in the test's mount namespace.
     mount = 'mkdir -p "$0" && mount -t tmpfs -o size=160m tmpfs "$0" && exec "$@"'
     disk = TEMPORARY / "small-disk"
-    unshare = ["unshare", "--map-root-user", "--mount"]
-    may_mount = tools.has_program("unshare") and not subprocess.call([*unshare, "true"], stderr=subprocess.DEVNULL)
-    yield Job(
-        "full-disk",
-        [*unshare, "sh", "-c", mount, disk, *test, "--lib", "--", "--ignored", "a_disk_that_is_really_full"],
-        needs=[tools.UNIT_TESTS],
-        env={"CORQTT_TEST_SMALL_DISK": disk},
-        count=count_cargo,
-        skip=None if may_mount else "mounting a file system needs root or user namespaces",
-    )
+    job = ignored("full-disk", "--lib", "a_disk_that_is_really_full", machine.without_mounts())
+    command = [*machine.UNSHARE_MOUNTS, "sh", "-c", mount, disk, *job.command]
+    yield dataclasses.replace(job, command=command, env={"CORQTT_TEST_SMALL_DISK": disk})
 
 
 # Suites start in this order, so the long ones come first.
@@ -112,7 +123,7 @@ def soak(full: bool) -> Iterator[Job]:
     """every feature at once, under overlapping faults; with --full for an hour in all"""
     needs = [tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES]
     short = pytest("soak", Variant(), needs=needs, without=full_only(full), workers=0)
-    skip = None if os.geteuid() == 0 else "network namespaces and small disks need root"
+    skip = machine.without_root()
     for seed, (name, (store, nodes)) in enumerate(SOAKS.items() if full else (), 1):
         command = ["scripts/soak.sh", "--minutes=15", f"--seed={seed}", f"--nodes={nodes}", f"--store={store}"]
         # Each takes more than a core, and a leaving node has only drain-timeout to move its queues.
@@ -124,16 +135,17 @@ def soak(full: bool) -> Iterator[Job]:
 def kafka(full: bool) -> Iterator[Job]:
     """the Kafka bridge against a real Kafka, read back with kcat"""
     for version, jars in list(tools.KAFKA_JARS.items())[: None if full else 1]:
+        needs = [jars, tools.KCAT, tools.REDIS]
         # One worker, so that the tests share one Kafka.
-        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT, tools.REDIS], without=full_only(full), workers=1)
+        job = pytest("kafka", Variant(2, "epoll"), needs=needs, load=Load.LIGHT, without=full_only(full), workers=1)
         yield dataclasses.replace(job, name=f"kafka-{version}", env={**job.env, "CORQTT_TEST_KAFKA": version})
 
 
 @stage
 def behaviour(full: bool) -> Iterator[Job]:
     """MQTT behaviour, with paho-mqtt"""
-    needs = [tools.IPROUTE]
-    yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs)
+    needs, quick = [tools.IPROUTE], "not test_defaults.py"
+    yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs, without=full_only(full), quick=quick)
     others = (Variant(store="redb"), Variant(store="fjall"), Variant(transport="unix", build="doubles"), Variant(transport="quic"))
     for variant in extra(full, *MATRIX, *others, *TRANSPORTS):
         yield pytest("behaviour", variant, needs=needs)
@@ -142,8 +154,8 @@ def behaviour(full: bool) -> Iterator[Job]:
 @stage
 def wire(full: bool) -> Iterator[Job]:
     """the rules of the protocol, with hand-written bytes"""
+    yield pytest("wire", Variant(1, "epoll", store="redb"), quick="")
     spread = (
-        Variant(1, "epoll", store="redb"),
         Variant(transport="mtls", build="doubles"),
         *extra(full, Variant(2, "glommio", transport="wss"), Variant(4, "epoll", store="fjall", transport="proxy2")),
     )
@@ -155,8 +167,10 @@ def wire(full: bool) -> Iterator[Job]:
 @stage
 def transports(full: bool) -> Iterator[Job]:
     """TLS, WebSocket, QUIC, PROXY headers, unix sockets, several listeners"""
+    # test_record_size.py runs openssl.
+    quick = "not nginx and not test_record_size.py"
     for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
-        yield pytest("transports", variant, needs=[tools.NGINX])
+        yield pytest("transports", variant, needs=[tools.NGINX], without=full_only(full), quick=quick)
 
 
 @stage
@@ -164,7 +178,8 @@ def auth(full: bool) -> Iterator[Job]:
     """logins and access rules, against real Redis, PostgreSQL and MariaDB, an HTTP service and files"""
     needs = [tools.REDIS, tools.POSTGRESQL, tools.PGBOUNCER, tools.MARIADB, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS]
     # Each worker starts servers of its own.
-    yield pytest("auth", Variant(2, "epoll"), needs=needs, without=[*full_only(full), "mysql8"], workers=3)
+    without, quick = [*full_only(full), "mysql8"], "test_jwt.py or test_passwd_"
+    yield pytest("auth", Variant(2, "epoll"), needs=needs, without=without, workers=3, quick=quick)
     if full:
         job = pytest("auth", Variant(1, "glommio"), needs=[*needs, tools.MYSQL_8], arguments=["-m", "mysql8"], workers=2)
         yield dataclasses.replace(job, env={**job.env, "CORQTT_TEST_MYSQLD": MYSQL / "bin/mysqld"})
@@ -173,8 +188,8 @@ def auth(full: bool) -> Iterator[Job]:
 @stage
 def api(full: bool) -> Iterator[Job]:
     """the HTTP API, on one node and on three"""
-    needs = [tools.REDIS, tools.PROMETHEUS]
-    yield pytest("api", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=2)
+    needs, quick = [tools.REDIS, tools.PROMETHEUS], "test_node.py"
+    yield pytest("api", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=2, quick=quick)
 
 
 @stage
@@ -195,13 +210,13 @@ def hostile(full: bool) -> Iterator[Job]:
 def stores(full: bool) -> Iterator[Job]:
     """what each store restores after a restart, a full store, a Redis outage"""
     for variant in (Variant(2, "glommio"), *extra(full, Variant(2, "epoll"))):
-        yield pytest("stores", variant, needs=[tools.REDIS], without=full_only(full))
+        yield pytest("stores", variant, needs=[tools.REDIS], without=full_only(full), quick="test_restart.py and fjall")
 
 
 @stage
 def crash(full: bool) -> Iterator[Job]:
     """the broker is killed under load, and at each step of storing a message"""
-    yield pytest("crash", Variant(1), needs=[tools.REDIS], without=full_only(full))
+    yield pytest("crash", Variant(1), needs=[tools.REDIS], without=full_only(full), quick="at_random_instants and not redis")
 
 
 @stage
@@ -214,7 +229,7 @@ def damage(full: bool) -> Iterator[Job]:
 def cluster(full: bool) -> Iterator[Job]:
     """clusters of real brokers, with kills and network faults"""
     common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE}
-    yield pytest("cluster", Variant(2, "glommio"), without=full_only(full), **common)
+    yield pytest("cluster", Variant(2, "glommio"), without=full_only(full), quick="test_routing.py or goes_round", **common)
     if full:
         long_tests = [f"--ignore=tests/cluster/test_{name}.py" for name in ("keeping", "adoption")]
         yield pytest("cluster", Variant(1, "epoll"), arguments=long_tests, **common)
@@ -242,7 +257,7 @@ def sinks(full: bool) -> Iterator[Job]:
 
 @stage
 def library(full: bool) -> Iterator[Job]:
-    """hooks and the examples; with --full, a crate outside the checkout that uses the small form"""
+    """hooks and the examples; with --full, programs of earlier releases and the small form, outside the checkout"""
     yield pytest("library", Variant(2, "epoll"), needs=[tools.MOSQUITTO_CLIENTS], without=full_only(full), workers=3)
 
 
@@ -254,8 +269,8 @@ def compatibility(full: bool) -> Iterator[Job]:
 
 @stage
 def simulation(full: bool) -> Iterator[Job]:
-    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 40 and half as many with copies, or 500 with --full)"""
-    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 40))
+    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 24 and half as many with copies, or 500 with --full)"""
+    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 24))
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-copies", seeds if full else seeds // 2, "--copies")
@@ -289,7 +304,7 @@ def browser(_full: bool) -> Iterator[Job]:
 @stage
 def dashboard(_full: bool) -> Iterator[Job]:
     """the dashboard in headless Chromium"""
-    yield pytest("dashboard", Variant(), needs=[tools.CHROMIUM], load=Load.EXCLUSIVE, workers=2)
+    yield pytest("dashboard", Variant(), needs=[tools.CHROMIUM], load=Load.EXCLUSIVE, workers=3)
 
 
 @stage

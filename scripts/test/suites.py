@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One pass of a suite as a job, for each test runner, and how to count the tests in its output."""
 
+import dataclasses
 import os
 import random
 import re
@@ -8,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import machine
 import tools
 from job import Counts, Job, Load, Package
 from paths import MQTTJS, ROOT, TARGET, VENV
@@ -59,13 +61,28 @@ def pytest(
     without: Sequence[str] = (),
     arguments: Sequence[str] = (),
     workers: int = 6,
+    quick: str | None = None,
 ) -> Job:
-    """The tests in tests/FOLDER, except those with one of the markers in `without` (see tests/pytest.ini)."""
+    """The tests in tests/FOLDER, except those with one of the markers in `without` (see tests/pytest.ini).
+
+    `quick` selects those of the quick tier, as pytest's -k does; "" is all. They must need nothing of `needs`.
+    """
     command = [VENV / "bin/pytest", "-c", "tests/pytest.ini", "--rootdir", "tests", f"tests/{folder}", *arguments]
     command += ["-q", "-n", str(workers), "--dist", "worksteal", "-r", "fEs", "--tb", "short", "--durations", "10"]
     if without:
         command += ["-m", " and ".join(f"not {marker}" for marker in without)]
-    return Job(f"{folder}-{variant}", command, load, [variant.binary, tools.PYTHON, *needs], variant.env, count=count_pytest)
+    skip = machine.without_io_uring() if variant.driver == "glommio" else None
+    needs = [variant.binary, tools.PYTHON, *needs]
+    job = Job(f"{folder}-{variant}", command, load, needs, variant.env, count=count_pytest, skip=skip)
+    if quick is None:
+        return job
+    env = dataclasses.replace(variant, driver="epoll").env if skip else variant.env
+    quick_needs = [tools.QUICK_BUILD, tools.QUICK_PYTHON]
+    return dataclasses.replace(
+        job,
+        quick=Job(f"{folder}-quick", [*command, "-k", quick], load, quick_needs, env, count=count_pytest),
+        rest=dataclasses.replace(job, command=[*command, "-k", f"not ({quick})"]) if quick else None,
+    )
 
 
 def mqtt_js(variant: Variant) -> Job:

@@ -13,6 +13,20 @@ from paths import CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
 CARGO_FLAGS = (ROOT / "scripts/cargo-flags").read_text().split()
+# The crates of the message path, whose unit tests are in the quick tier.
+QUICK_CRATES = [f"corqtt-{name}" for name in ("codec", "transport", "session", "topics", "port", "shards")]
+# Cargo unites the features of the packages that it is given. Both selections must get those of the whole workspace, so that
+# they share its build; one_build.py checks that.
+QUICK_CARGO_FLAGS = [
+    *(flag for flag in CARGO_FLAGS if flag != "--workspace"),
+    *(f"--package={name}" for name in (*QUICK_CRATES, "corqtt", "corqtt-bench")),
+]
+REST_CARGO_FLAGS = [
+    *CARGO_FLAGS,
+    *(f"--exclude={name}" for name in QUICK_CRATES),
+    "--features=corqtt-codec/fuzzing,corqtt-session/fuzzing,corqtt-transport/fuzzing",
+]
+CLIPPY = ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", "--", "-D", "warnings"]
 
 
 def has_program(name: str) -> bool:
@@ -57,11 +71,18 @@ TINYPROXY = debian("tinyproxy-bin", "tinyproxy")
 
 # With a test among the targets, the dependencies get the features that the unit tests need too.
 BROKER = Job("build", ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--test", "tidy"], Load.SETUP)
-UNOPTIMISED = {"RUSTC_WRAPPER": ROOT / "scripts/test/rustc.sh"}
-UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER], UNOPTIMISED)
+RUSTC_WRAPPER = {"RUSTC_WRAPPER": ROOT / "scripts/test/rustc.sh"}
+UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER], RUSTC_WRAPPER)
 # Both builds in one. The last crates of the broker leave cores idle, which the unit tests then use.
 BROKER_AND_UNIT_TESTS = Job(
-    BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--tests"], Load.SETUP, env=UNOPTIMISED
+    BROKER.name, ["cargo", "build", *CARGO_FLAGS, "--bins", "--examples", "--tests"], Load.SETUP, env=RUSTC_WRAPPER
+)
+# With a test of the package corqtt, cargo also builds the broker.
+QUICK_BUILD = Job(
+    "build-quick",
+    ["cargo", "test", *QUICK_CARGO_FLAGS, "--no-run", "--lib", "--test=shards", "--test=tidy"],
+    Load.SETUP,
+    env=RUSTC_WRAPPER,
 )
 RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
 PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
@@ -73,6 +94,7 @@ FUZZERS = Job(
 )
 
 PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
+QUICK_PYTHON = Job("python-packages-quick", PYTHON.command, Load.SETUP, PYTHON.needs, {"PYTHON_LIST": "requirements-quick.txt"})
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")

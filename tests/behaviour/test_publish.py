@@ -220,6 +220,7 @@ def test_overlapping_subscriptions_deliver_once_at_the_highest_qos(mqtt):
     assert [each.qos for each in client.fence(publisher)] == [2]
 
 
+@pytest.mark.parametrize("version", [*(pytest.param(old, marks=pytest.mark.full) for old in (V31, V311)), V5], ids=VERSION_NAMES.get)
 def test_ten_thousand_topics(mqtt):
     """Published by forty clients, heard by one that names each topic and by one with a wildcard."""
     count, publishers = 10_000, [mqtt.connect() for _ in range(40)]

@@ -62,7 +62,11 @@ def everywhere():
     broker.stop()
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize(
+    "transport",
+    # paho masks a WebSocket frame byte by byte, which takes many seconds here
+    [pytest.param(name, marks=[pytest.mark.full] * (name in ("ws", "wss"))) for name in TRANSPORTS],
+)
 def test_ten_mebibytes_from_one_transport_to_each(everywhere, transport):
     """No block of the payload is like another, so that a misplaced one shows."""
     payload = os.urandom(10 << 20)

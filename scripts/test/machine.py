@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a machine may lack. Each function returns the reason to skip a job that needs it, or None."""
+
+import ctypes
+import functools
+import os
+import subprocess
+
+from tools import has_program
+
+UNSHARE_MOUNTS = ("unshare", "--map-root-user", "--mount")
+# The same on every architecture.
+SYS_IO_URING_SETUP = 425
+IO_URING_PARAMS_BYTES = 120
+
+
+def without_root() -> str | None:
+    return None if os.geteuid() == 0 else "needs root"
+
+
+def without_mounts() -> str | None:
+    may_mount = has_program("unshare") and not subprocess.call([*UNSHARE_MOUNTS, "true"], stderr=subprocess.DEVNULL)
+    return None if may_mount else "mounting a file system needs root or user namespaces"
+
+
+@functools.cache
+def without_io_uring() -> str | None:
+    ring = ctypes.CDLL(None).syscall(SYS_IO_URING_SETUP, 1, ctypes.create_string_buffer(IO_URING_PARAMS_BYTES))
+    if ring < 0:
+        return "needs io_uring"
+    os.close(ring)
+    return None
