@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from cluster.keeping import READY_SECONDS
 from harness import DEADLINE
 from harness.cluster import Cluster
@@ -19,6 +21,8 @@ RELEASES = sorted(path.parent for path in HERE.glob("*/interface.txt"))
 FORMAT_3 = HERE / "4c87aa7"
 # Their fixtures lack what 0.3.0 has added.
 BEFORE_0_3 = (HERE / "8f472fa", FORMAT_3)
+RELEASE_0_3 = HERE / "acc009a"
+BEFORE_0_4 = (*BEFORE_0_3, RELEASE_0_3)
 
 # Prints the redis-cli commands that make every key again.
 EXPORT = r"""
@@ -42,6 +46,13 @@ return lines
 
 def releases_with(name: str) -> list[Path]:
     return [release for release in RELEASES if (release / name).exists()]
+
+
+def each_release(name: str, *duplicates: Path) -> pytest.MarkDecorator:
+    """Runs a test for each `release` with this fixture. Only the full tier has `duplicates`, whose format another one covers."""
+    cases = [pytest.param(each, id=each.name, marks=[pytest.mark.full] * (each in duplicates)) for each in releases_with(name)]
+    assert cases, f"no release has {name}"
+    return pytest.mark.parametrize("release", cases)
 
 
 def pack(folder: Path, archive: Path) -> None:

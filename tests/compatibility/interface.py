@@ -1,25 +1,34 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What programs rely on, as a set of lines: flags, exit codes, the shapes of HTTP answers, and metrics.
+"""What programs rely on, as a set of lines: commands, flags, exit codes, the shapes of HTTP answers, and metrics.
 
 A later release may add lines. A line that is gone is a removal or a change of type.
 """
 
+import contextlib
+import json
 import re
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from bridges.brokers import bridge, rule
-from cluster.figures import running
+from bridges.brokers import bridge, report, rule
+from bridges.operator import LETTERS
 from cluster.sessions import admitted, await_held, leave, sleeper
+from cluster.testbed import running
 from compatibility import services
+from damage.load import scrub
 from events.presence import until
 from harness import DEADLINE, V5, Deadline
+from harness.backup import url
 from harness.broker import Broker, SpawnedBroker, binary
 from harness.cluster import free_ports, get
+from harness.ctl import Ctl
 from harness.login import bearer
 from harness.receiver import Receiver
 from harness.redis import store_flags
+from harness.transport import LOOPBACK
+from sinks.site import operator, settings
+from tenants.site import door, listeners
 
 JSON_TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 # The values of these labels depend on the run.
@@ -27,6 +36,13 @@ VARYING_LABELS = ("shard", "peer", "version", "le")
 COMMAND_LINES = (
     *("--version", "--help", "--check", "--no-such-flag", "--check --shards=many", "--check --conf=missing.yml"),
     *("backup", "restore missing.backup --check", "store load missing.dump --storage-path=unused"),
+    *("init", "init missing --renew", "ctl", "ctl no-such-command", "ctl completion bash"),
+)
+COMMANDS = ("init", "ctl", "passwd", "health", "dashboard", "backup", "restore", "import", "store", "cluster recover")
+CTL_LINES = (
+    *("status", "clients --tenant acme", "why device --tenant acme", "why nobody", "retained --tenant acme", "ban --tenant acme"),
+    *("tenants list", "tenants show acme", "tenants show nobody", "tenants delete acme", "scrub --status", "bridges", "sinks"),
+    *("sinks try rows plant/a 1", "webhooks", "dead-letters", "dead-letters bridge/hub"),
 )
 NODE_ROUTES = (
     *("/healthz", "/readyz", "/mqtt/stats", "/api/v1/mqtt/stat/overall", "/api/v1/mqtt/stat/online"),
@@ -52,6 +68,19 @@ def command_line(folder: Path) -> Iterator[str]:
         yield f"corqtt {arguments}: exit code {ended.returncode}"
     usage = subprocess.check_output([binary(), "--help"], text=True, timeout=DEADLINE)
     yield from (f"flag {flag}" for flag in re.findall(r"^  (--[\w-]+)", usage, re.MULTILINE))
+    for command in COMMANDS:
+        yield from command_flags(command)
+
+
+def command_flags(command: str) -> Iterator[str]:
+    """The flags that a command's help names, and those of its subcommands."""
+    usage = subprocess.check_output([binary(), *command.split(), "--help"], text=True, timeout=DEADLINE)
+    yield f"corqtt {command} is a command"
+    declared = "\n".join(re.findall(r"^(?:usage:| +corqtt ).*|^ +(?:-\w, )?--[\w-]+", usage, re.MULTILINE))
+    yield from (f"corqtt {command} has {flag}" for flag in re.findall(r"--[\w-]+", declared) if flag != "--flag")
+    listed = usage.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for name in set(re.findall(r"^  ([\w-]+)", listed, re.MULTILINE)) - {"help"}:
+        yield from command_flags(f"{command} {name}")
 
 
 def single_node(folder: Path) -> Iterator[str]:
@@ -75,6 +104,10 @@ def cluster(folder: Path) -> Iterator[str]:
         for path in ("/api/v1/cluster/stores", "/api/v1/cluster/links"):
             yield from answer(first, "GET", path)
         yield from metrics(first)
+        yield from answer(first, "GET", "/readyz?rollout")
+        for method in ("POST", "GET", "DELETE"):
+            yield from answer(first, method, "/api/v1/cluster/rebalance")
+        yield from answer(first, "POST", "/api/v1/node/node2/adopt", 409)
         yield from answer(first, "POST", "/api/v1/node/node1/drain")
         yield from answer(first, "GET", "/readyz", 503)
         yield from answer(first, "POST", "/api/v1/node/node1/undrain")
@@ -133,12 +166,53 @@ def diagnostics(folder: Path) -> Iterator[str]:
         yield from metrics(broker)
 
 
+def operating(folder: Path) -> Iterator[str]:
+    """The answers and metrics of tenants, sinks, dead letters and the scrubber, and what `ctl --json` prints."""
+    nobody = f"{LOOPBACK}:{free_ports(1)[0]}"
+    rows = {"postgresql": {"url": f"postgresql://writer@{nobody}/plant", "table": "readings"}, "columns": {"value": "payload"}}
+    points = {"influxdb": {"url": f"http://{nobody}", "database": "plant"}}
+    sinks = [{"name": name, "topics": ["plant/#"], **keys} for name, keys in (("rows", rows), ("points", points))]
+    with contextlib.ExitStack() as stack:
+        stack.callback((remote := SpawnedBroker()).kill)
+        hub = bridge(remote.port, rule("out"), tenant="acme", max_packet_size=200)
+        conf = settings(*sinks, mqtt={"bridges": [hub]}, events={"webhooks": [Receiver().webhook()]})
+        flags = store_flags("fjall", folder / "operating")
+        stack.callback((broker := SpawnedBroker(conf=conf, listeners=listeners(), arguments=flags)).kill)
+        admin = bearer(broker, operator().token)
+
+        def asked(method: str, path: str, body: object = None) -> Iterator[str]:
+            return shape(f"{method} {path} 200 body", admin.request(method, path, body).expect(200))
+
+        yield from asked("PUT", "/api/v1/tenants/acme", {"quotas": {"connections": 5}})
+        yield from asked("POST", "/api/v1/bans", {"kind": "client_id", "value": "stolen", "tenant": "acme"})
+        report(broker)
+        client, _ = admitted(door(broker, "acme"), V5, "device")
+        client.publish("out", b"x" * 200, qos=1, retain=True)
+        until(lambda: admin.get(LETTERS), "the message is a dead letter")
+        scrub(broker)
+        for path in ("/api/v1/tenants", "/api/v1/tenants/acme", "/api/v1/scrub", LETTERS, f"{LETTERS}/messages?source=bridge/hub"):
+            yield from asked("GET", path)
+        for sink in sinks:
+            yield from asked("POST", f"/api/v1/sinks/{sink['name']}/try", {"topic": "plant/a", "payload": "1"})
+        until(lambda: all(of["last_error"] for of in admin.get("/api/v1/bridges") if of["kind"] == "sink"), "the sinks have failed")
+        yield from metrics(broker)
+        ctl = Ctl(folder, url(broker), "--token-file", operator().token_file, "--json")
+        for line in CTL_LINES:
+            done = ctl.run(*line.split(), status=None)
+            yield f"ctl {line}: exit code {done.returncode}"
+            yield from shape(f"ctl {line}: output", json.loads(done.stdout)) if done.stdout else ()
+        yield from asked("POST", f"{LETTERS}/resend?source=bridge/hub")
+        yield from asked("DELETE", f"{LETTERS}/messages?source=bridge/hub")
+        yield from asked("DELETE", "/api/v1/tenants/acme")
+
+
 PARTS: dict[str, Callable[[Path], Iterator[str]]] = {
     "command": command_line,
     "node": single_node,
     "cluster": cluster,
     "api": api,
     "diagnostics": diagnostics,
+    "operating": operating,
 }
 
 

@@ -15,7 +15,7 @@ import yaml
 from auth.nodes import USERS, Nodes
 from auth.test_files import passwd
 from cluster.sessions import admitted, attempt, leave, resumed
-from compatibility.archives import BEFORE_0_3, unpack
+from compatibility.archives import BEFORE_0_3, BEFORE_0_4, unpack
 from compatibility.content import FOREVER
 from harness import V5
 from harness.broker import SpawnedBroker
@@ -99,11 +99,13 @@ def verify(release: Path, folder: Path) -> None:
 
 
 def write_cluster(folder: Path, kind: type[Cluster]) -> None:
-    """Three users come through the API. One is then deleted in a file, and one gets a new password there."""
+    """Three users come through the API. One is then deleted in a file, and one gets a new password there. A fourth has a tenant."""
     folder.mkdir()
     with contextlib.closing(Nodes(folder, {"ann": "first", "dismissed": "first"}, kind=kind)) as nodes:
         for name in ("kept", "deleted", "rotated"):
             nodes.api().post(USERS, {"username": name, "password": "by-api", "allow": True})
+        nodes.api().put("/api/v1/tenants/acme")
+        nodes.api().post(USERS, {"username": "lodger", "password": "by-api", "allow": True, "tenant": "acme"})
         shutil.copy(nodes.file(0), folder / OLD_COPY)
         nodes.passwd(0, "deleted", "--delete")
         nodes.passwd(0, "rotated", password="by-hand")
@@ -131,3 +133,6 @@ def verify_cluster(release: Path, folder: Path) -> None:
         logins = [("ann", "first"), ("kept", "by-api"), ("rotated", "by-hand"), ("rotated", "by-api"), ("deleted", "by-api")]
         for place in range(4):
             assert [nodes.admits(place, *login) for login in logins] == [True, True, True, False, False]
+            if release not in BEFORE_0_4:
+                assert nodes.admits(place, "lodger", "by-api")
+                assert [user["username"] for user in nodes.api(place).get(USERS, tenant="acme")] == ["lodger"]

@@ -3,11 +3,9 @@
 
 import lzma
 
-import pytest
-
 from cluster.sessions import resumed
-from compatibility import bans
-from compatibility.archives import releases_with
+from compatibility import bans, tenancy
+from compatibility.archives import each_release
 from compatibility.content import Content
 from harness import V5
 from harness.backup import corqtt
@@ -15,13 +13,14 @@ from harness.login import log_in
 from harness.redis import store_flags
 
 
-@pytest.mark.parametrize("release", releases_with("backup.xz"), ids=lambda path: path.name)
+@each_release("backup.xz")
 def test_the_backup_of_a_cluster_is_restored(release, spawn, tmp_path):
     flags = store_flags("redb", tmp_path)
     corqtt("restore", "-", *flags, stdin=lzma.decompress((release / "backup.xz").read_bytes()))
-    broker = spawn(arguments=flags)
+    broker = spawn(arguments=flags, listeners=tenancy.listeners())
     Content("saved", [broker]).verify()
     bans.verify(release, "saved", [broker])
+    tenancy.verify(release, "saved", [broker])
     resumed(broker, V5, "moving")
     log_in(broker)
     broker.kill()

@@ -3,20 +3,19 @@
 
 import shutil
 
-import pytest
-
 from cluster.keeping import READY_SECONDS
-from compatibility import bans
-from compatibility.archives import releases_with, three_nodes, unpack
+from compatibility import bans, tenancy
+from compatibility.archives import RELEASE_0_3, each_release, three_nodes, unpack
 from compatibility.content import Content
 
 
-@pytest.mark.parametrize("release", releases_with("replicas.tar.xz"), ids=lambda path: path.name)
+@each_release("replicas.tar.xz", RELEASE_0_3)
 def test_a_deleted_store_comes_back_from_its_copies(release, tmp_path):
     folder = unpack(release / "replicas.tar.xz", tmp_path / "nodes")
     shutil.rmtree(folder / "2/store/fjall")
-    with three_nodes(folder, store="fjall", level="info") as cluster:
+    with three_nodes(folder, store="fjall", listeners=tenancy.listeners(), level="info") as cluster:
         cluster.await_copies(seconds=READY_SECONDS)
         Content("copied", cluster.nodes).verify()
         bans.verify(release, "copied", cluster.nodes)
+        tenancy.verify(release, "copied", cluster.nodes)
         assert not any("cannot be used" in line for node in cluster.nodes[:2] for line in list(node.lines))

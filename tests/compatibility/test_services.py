@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """HTTP logins and MQTT users that a release has stored. tests/kafka sends its bridge's buffers."""
 
-import pytest
-
 from compatibility import services
-from compatibility.archives import releases_with
+from compatibility.archives import RELEASE_0_3, each_release
 
-pytestmark = pytest.mark.parametrize("release", releases_with(services.ARCHIVE), ids=lambda path: path.name)
+pytestmark = each_release(services.ARCHIVE, RELEASE_0_3)
 
 
 def test_logins_users_and_their_sessions_open(release, tmp_path):

@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from cluster.sessions import await_held
-from compatibility import bans
-from compatibility.archives import BEFORE_0_3, import_keys, releases_with, three_nodes, unpack
+from compatibility import bans, tenancy
+from compatibility.archives import BEFORE_0_3, RELEASE_0_3, each_release, import_keys, three_nodes, unpack
 from compatibility.content import Content
 from harness import DEADLINE
 from harness.broker import binary
@@ -17,13 +17,13 @@ from harness.cluster import get
 from harness.login import log_in
 from harness.redis import Redis, store_flags
 
-pytestmark = pytest.mark.parametrize("release", releases_with("dump.xz"), ids=lambda path: path.name)
 ENGINES = ("redb", "fjall")
 
 
 def verify(release, prefix, nodes, *, has_outbox=False):
     Content(prefix, nodes).verify(has_outbox=has_outbox)
     bans.verify(release, prefix, nodes)
+    tenancy.verify(release, prefix, nodes, has_outbox=has_outbox)
 
 
 def store(*arguments, stdin=b""):
@@ -32,33 +32,38 @@ def store(*arguments, stdin=b""):
 
 
 @pytest.mark.parametrize("way", ENGINES)
+@each_release("redb.tar.xz")
 def test_an_embedded_store_opens(release, way, spawn, tmp_path):
     flags = store_flags(way, unpack(release / f"{way}.tar.xz", tmp_path / "store"))
-    verify(release, "single", [spawn(arguments=flags)])
+    verify(release, "single", [spawn(arguments=flags, listeners=tenancy.listeners())])
 
 
 @pytest.mark.parametrize("way", ENGINES)
+@each_release("redb.tar.xz")
 def test_an_embedded_store_passes_the_offline_check(release, way, tmp_path):
     store("check", *store_flags(way, unpack(release / f"{way}.tar.xz", tmp_path / "store")))
 
 
 @pytest.mark.parametrize("way", ENGINES)
+@each_release("dump.xz", RELEASE_0_3)
 def test_a_dump_loads(release, way, spawn, tmp_path):
     flags = store_flags(way, tmp_path / "store")
     store("load", "-", *flags, stdin=lzma.decompress((release / "dump.xz").read_bytes()))
-    verify(release, "single", [spawn(arguments=flags)])
+    verify(release, "single", [spawn(arguments=flags, listeners=tenancy.listeners())])
 
 
+@each_release("redis.xz", RELEASE_0_3)
 def test_the_keys_in_redis_open(release, spawn):
     with contextlib.closing(Redis()) as redis:
         import_keys(redis, release / "redis.xz")
-        broker = spawn(arguments=store_flags("redis", None, redis))
+        broker = spawn(arguments=store_flags("redis", None, redis), listeners=tenancy.listeners())
         verify(release, "single", [broker])
         broker.stop()
 
 
+@each_release("cluster.tar.xz")
 def test_the_folders_of_three_nodes_open(release, tmp_path):
-    with three_nodes(unpack(release / "cluster.tar.xz", tmp_path / "nodes")) as cluster:
+    with three_nodes(unpack(release / "cluster.tar.xz", tmp_path / "nodes"), listeners=tenancy.listeners()) as cluster:
         members = get(cluster.nodes[0], "/cluster/ms")[1]
         assert sorted(each["name"] for each in members) == ["node1", "node2", "node3"]
         assert all(node.metric("corqtt_raft_snapshot_index") for node in cluster.nodes)

@@ -17,9 +17,24 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from cluster.figures import running
 from cluster.sessions import HASTY, admitted, attempt, await_held
-from compatibility import archives, backlog, bans, events, interface, mqtt_bridge, outbox, services
+from cluster.testbed import running
+from compatibility import (
+    archives,
+    backlog,
+    bans,
+    events,
+    init_folders,
+    interface,
+    letters,
+    mqtt_bridge,
+    outbox,
+    repair,
+    services,
+    sink,
+    sources,
+    tenancy,
+)
 from compatibility.content import BANNED, FOREVER, Content
 from harness import V5, Deadline
 from harness.backup import Operator, has_moving_session
@@ -39,13 +54,13 @@ class ClusterApart(Cluster):
         return f"127.84.72.{place + 1}"
 
 
-def write_content(prefix: str, nodes: Sequence[SpawnedBroker]) -> Content:
-    """The result holds connections, which must stay open until the nodes are killed."""
+def write_content(prefix: str, nodes: Sequence[SpawnedBroker]) -> tuple[Content, Content]:
+    """Outside the tenants and inside one. Both hold connections, which must stay open until the nodes are killed."""
     content = Content(prefix, nodes)
     ban(nodes, content.banned)
     bans.write(prefix, nodes[0])
     content.write()
-    return content
+    return content, tenancy.write(prefix, nodes)
 
 
 def ban(nodes: Sequence[SpawnedBroker], client_id: str) -> None:
@@ -56,7 +71,7 @@ def ban(nodes: Sequence[SpawnedBroker], client_id: str) -> None:
 
 
 def write_store(flags: Sequence[str]) -> None:
-    broker = SpawnedBroker(arguments=flags, shards=2)
+    broker = SpawnedBroker(arguments=flags, listeners=tenancy.listeners(), shards=2)
     try:
         _content = write_content("single", [broker])
     finally:
@@ -65,23 +80,26 @@ def write_store(flags: Sequence[str]) -> None:
 
 def write_cluster(folder: Path) -> None:
     """The content "early" is in the raft snapshot, the content "late" in the log after it."""
-    cluster = ClusterApart(3, directory=folder, cluster={"link-stall": "1s"}, shards=2, level="info")
+    cluster = ClusterApart(3, directory=folder, cluster={"link-stall": "1s"}, listeners=tenancy.listeners(), shards=2, level="info")
     try:
         cluster.await_votes()
         first_login(cluster.nodes[0])
         _early = write_content("early", cluster.nodes)
         fill_log(cluster)
         late = write_content("late", cluster.nodes)
-        publisher, _ = admitted(cluster.nodes[0], V5, "publisher", clean=True, block=None)
+        doors = cluster.nodes[0], tenancy.doors(cluster.nodes, "late-active")[0]
+        publishers = [admitted(door, V5, "publisher", clean=True, block=None)[0] for door in doors]
         cluster.nodes[2].kill()
-        late.write_to_outbox(publisher)
-        await_held(cluster.nodes[0], ["node3"])
+        for content, publisher in zip(late, publishers, strict=True):
+            content.write_to_outbox(publisher)
+        await_held(cluster.nodes[0], ["node3"], len(late))
     finally:
         cluster.kill()
 
 
 def write_replicas(folder: Path) -> None:
-    cluster = ClusterApart(3, directory=folder, store="fjall", cluster=dict(HASTY), shards=2, level="info", at_once=True)
+    settings = {"listeners": tenancy.listeners(), "shards": 2, "level": "info"}
+    cluster = ClusterApart(3, directory=folder, store="fjall", cluster=dict(HASTY), at_once=True, **settings)
     try:
         cluster.await_votes()
         _content = write_content("copied", cluster.nodes)
@@ -92,7 +110,7 @@ def write_replicas(folder: Path) -> None:
 def write_backup(folder: Path, release: Path) -> None:
     """Taken in the middle of a hand-over of the session "moving"."""
     operator, stop = Operator(folder), threading.Event()
-    with running(folder, more=operator.settings, shards=2) as cluster:
+    with running(folder, more=operator.settings, listeners=tenancy.listeners(), shards=2) as cluster:
         first_login(cluster.nodes[0])
         _content = write_content("saved", cluster.nodes)
         admitted(cluster.nodes[0], V5, "moving", **persistent(V5, FOREVER))
@@ -132,7 +150,7 @@ ARCHIVES: dict[str, Callable[[Path], None]] = {
     "cluster.tar.xz": write_cluster,
     "replicas.tar.xz": write_replicas,
     events.ARCHIVE: write_events,
-    mqtt_bridge.ARCHIVE: mqtt_bridge.write,
+    **{kind.ARCHIVE: kind.write for kind in (init_folders, letters, mqtt_bridge, repair, sink, sources)},
     services.ARCHIVE: services.write,
     services.SEQUENCE_ARCHIVE: partial(services.write, sequence=True),
     services.CLUSTER_ARCHIVE: partial(services.write_cluster, kind=ClusterApart),

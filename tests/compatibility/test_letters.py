@@ -1,0 +1,10 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Dead letters and waiting events that a release has stored."""
+
+from compatibility import letters
+from compatibility.archives import each_release, unpack
+
+
+@each_release(letters.ARCHIVE)
+def test_waiting_events_arrive_and_dead_letters_can_be_sent_again(release, tmp_path):
+    letters.verify(unpack(release / letters.ARCHIVE, tmp_path / "site"))

@@ -1,0 +1,16 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A sink goes on with the queue, the dead letters and the progress that a release has stored."""
+
+import contextlib
+
+from auth.databases import Postgres
+from compatibility import sink
+from compatibility.archives import each_release, unpack
+
+
+@each_release(sink.ARCHIVE)
+def test_a_sink_writes_each_message_of_a_store_or_a_backup_once(release, tmp_path):
+    folder = unpack(release / sink.ARCHIVE, tmp_path / "sink")
+    with contextlib.closing(Postgres()) as server:
+        sink.verify_store(folder, server)
+        sink.verify_backup(folder, server)
