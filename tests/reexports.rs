@@ -349,11 +349,9 @@ mod library {
 
     use super::*;
 
-    type Started = anyhow::Result<wiring::Broker>;
-
     types! {
-        wiring::Broker::start: fn(&Settings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> Started;
-        wiring::Broker::start_extended: fn(&ExtendedSettings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> Started;
+        wiring::Broker::start: fn(&Settings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> anyhow::Result<wiring::Broker>;
+        wiring::Broker::start_extended: fn(&ExtendedSettings, Edges, &Arc<Notifier>, &Signals, &LogHandle) -> anyhow::Result<wiring::Broker>;
         wiring::Broker::is_serving: fn(&wiring::Broker) -> bool;
         wiring::Broker::reload: fn(&wiring::Broker) -> Vec<Outcome>;
         wiring::Broker::drain: fn(wiring::Broker, Duration) -> Result<(), &'static str>;
@@ -374,10 +372,10 @@ mod library {
         Grant::no_topics: fn() -> Grant;
         Grant::rule: fn(Grant, &str, Permission) -> Grant;
         Grant::tenant: fn(Grant, String) -> Grant;
-        // The crate `corqtt-shards` is promised and defines these, so only their paths need a check.
-        ClientInfo::new: fn(&'a str) -> corqtt_shards::hooks::ClientInfo<'a>;
-        Origin::Client: corqtt_shards::hooks::Origin;
     }
+
+    // Promised crates define these, so only their paths need a check.
+    implement! { [Sized]: Action, ClientInfo<'static>, Decision, Origin, Permission, Publish<'static>, QoS, Refusal }
 
     const fn _are_const(message: Message, error: &corqtt::Error) -> (Message, ErrorKind, Grant) {
         let message = message.qos(QoS::AtMostOnce).retained();
