@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.figures import TABLES
+from cluster.testbed import TABLES
 from harness.broker import cpu_ns, resident_bytes
 
 WINDOW_SECONDS = 4

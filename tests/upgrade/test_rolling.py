@@ -3,26 +3,41 @@
 
 import argparse
 import contextlib
+import itertools
 import os
 from pathlib import Path
 
 import pytest
 
 from auth.databases import Postgres
-from cluster import storm
-from cluster.figures import running
+from cluster import mixed
 from cluster.keeping import Plan, run
-from harness import Deadline
+from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed
+from cluster.testbed import running
+from cluster.upgrade import level_of
+from compatibility.content import BANNED
+from harness import V5, Deadline
 from harness.backup import url
 from harness.cluster import Cluster
 from harness.ctl import Ctl
 from sinks.servers import Table
 from sinks.site import Site, operator, until
+from tenants.site import door, listeners, put
+
+# The first protocol level with tenants, sinks and rebalancing.
+TENANTS = 7
 
 
 @pytest.fixture
 def previous():
     return Path(os.environ["CORQTT_PREVIOUS_BIN"]).resolve()
+
+
+@pytest.fixture
+def before_tenants(previous):
+    if level_of(previous) >= TENANTS:
+        pytest.skip("needs the binary of 0.3.0")
+    return previous
 
 
 @pytest.mark.parametrize("store", ("fjall", "redb", "redis"))
@@ -33,8 +48,54 @@ def test_nothing_acknowledged_is_lost(previous, store, tmp_path):
     assert figures["acked"] > 0
 
 
-def test_rebalancing_waits_for_the_last_node_of_the_release(previous, tmp_path):
-    cluster = Cluster(2, directory=tmp_path, store="fjall", at_once=True, program=previous)
+def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
+    if level_of(previous) < TENANTS:
+        pytest.skip("needs the binary of 0.4.0 or a later release")
+    with contextlib.ExitStack() as stack:
+        table = Table(stack.enter_context(contextlib.closing(Postgres())), tmp_path, "tenant text, value int")
+        more = {"sinks": [table.sink({"tenant": "tenant", "value": "payload"}, tenant="*")], **operator().settings}
+        cluster = stack.enter_context(running(tmp_path, store="fjall", program=previous, listeners=listeners(), more=more))
+        nodes, numbers = cluster.nodes, itertools.count()
+        put(nodes[0], "acme")
+        Site(nodes[0]).api.post("/api/v1/bans", {"kind": "client_id", "value": "stolen", "tenant": "acme"})
+        sleeper, _ = admitted(door(nodes[0], "acme"), V5, "sleeper")
+        sleeper.subscribe("plant/#", 2)
+        leave(sleeper)
+
+        def publish_at_each_node():
+            payloads = [b"%d" % next(numbers) for _ in nodes]
+            for node, payload in zip(nodes, payloads, strict=True):
+                Site(node).await_connected()
+                publisher, _ = admitted(door(node, "acme"), V5, "publisher", clean=True, block=None)
+                assert publisher.publish("plant/a", payload, qos=2).reason == 0
+                leave(publisher)
+            return payloads
+
+        for place in cluster.places:
+            queued = publish_at_each_node()
+            nodes[place].stop()
+            nodes[place] = cluster.spawn(place, program=None)
+            ctl = Ctl(tmp_path, url(nodes[place]))
+            ctl.run("nodes", "--wait")
+            queued += publish_at_each_node()
+            # The session goes from the upgraded node to the next one, which runs the release until the last step.
+            sleeper = resumed(door(nodes[(place + 1) % 3], "acme"), V5, "sleeper")
+            assert sorted(sleeper.expect_message().payload for _ in queued) == sorted(queued)
+            sleeper.subscribe("marker", 1)
+            assert payloads_so_far(sleeper, admitted(door(nodes[place], "acme"), V5, "marker")[0], "marker", 1) == []
+            leave(sleeper)
+
+            put(nodes[place], "acme", sessions=10 + place)
+            for node in nodes:
+                assert Site(node).api.get("/api/v1/tenants/acme")["quotas"]["sessions"] == 10 + place
+                assert attempt(door(node, "acme"), V5, "stolen")[1].reason == BANNED
+            ctl.run("rebalance", "--wait")
+        expected = [{"tenant": "acme", "value": number} for number in range(next(numbers))]
+        until(lambda: table.rows("*", "ORDER BY value"), expected.__eq__, "one row for each message")
+
+
+def test_rebalancing_waits_for_the_last_node_of_the_release(before_tenants, tmp_path):
+    cluster = Cluster(2, directory=tmp_path, store="fjall", at_once=True, program=before_tenants)
     try:
         cluster.await_votes()
         for place in cluster.places:
@@ -48,8 +109,8 @@ def test_rebalancing_waits_for_the_last_node_of_the_release(previous, tmp_path):
         cluster.kill()
 
 
-def test_tenants_wait_for_the_last_node_of_the_release(previous, tmp_path):
-    cluster = Cluster(3, directory=tmp_path, store="fjall", at_once=True, program=previous)
+def test_tenants_wait_for_the_last_node_of_the_release(before_tenants, tmp_path):
+    cluster = Cluster(3, directory=tmp_path, store="fjall", at_once=True, program=before_tenants)
     try:
         cluster.await_votes()
         for place in cluster.places:
@@ -60,15 +121,15 @@ def test_tenants_wait_for_the_last_node_of_the_release(previous, tmp_path):
             if place < 2:
                 assert "upgrade all nodes first" in ctl.run("tenants", "add", "acme", status=1).stderr
         deadline = Deadline("the protocol level rises")
-        while cluster.nodes[2].metric("corqtt_cluster_protocol_level") < 7:
+        while cluster.nodes[2].metric("corqtt_cluster_protocol_level") < TENANTS:
             deadline.pause()
         ctl.run("tenants", "add", "acme")
     finally:
         cluster.kill()
 
 
-def test_sinks_wait_for_the_last_node_of_the_release(previous, tmp_path):
-    with contextlib.closing(Postgres()) as server, running(tmp_path, store="fjall", program=previous) as cluster:
+def test_sinks_wait_for_the_last_node_of_the_release(before_tenants, tmp_path):
+    with contextlib.closing(Postgres()) as server, running(tmp_path, store="fjall", program=before_tenants) as cluster:
         table = Table(server, tmp_path, "value int")
         more = {"sinks": [table.sink({"value": "payload"})], **operator().settings}
         for place in cluster.places:
@@ -84,6 +145,6 @@ def test_sinks_wait_for_the_last_node_of_the_release(previous, tmp_path):
 
 
 def test_sessions_move_between_the_releases_and_the_level_decides_who_joins(previous):
-    figures = list(storm.upgrade(argparse.Namespace(previous=previous)))
+    figures = list(mixed.upgrade(argparse.Namespace(previous=previous)))
     print(*figures, sep="\n")
     assert [str(figure) for figure in figures if not figure.holds] == []

@@ -45,8 +45,8 @@ class Rebalance(Feature):
         self.soak.crowd.during(stop)
 
     def check(self):
-        # 403 and 404: a node of the previous release; None: a node that is down
-        if unexpected := self._statuses.keys() - {200, 403, 404, 409, 503, None}:
+        # None: a node that is down
+        if unexpected := self._statuses.keys() - {200, 409, 503, None}:
             self.soak.find(f"a rebalancing was answered with {unexpected}")
         if self._last and self._last["state"] == "running":
             self.soak.find(f"a rebalancing runs on after it was stopped: {self._last}")

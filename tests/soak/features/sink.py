@@ -3,11 +3,9 @@
 
 import collections
 import contextlib
-import signal
 from concurrent.futures import ThreadPoolExecutor
 
 from auth.databases import Postgres
-from harness.broker import binary
 from harness.transport import LOOPBACK
 from sinks.servers import Table
 from soak.clients import Source
@@ -39,30 +37,19 @@ class Sink(Feature):
         with testbed.inside(testbed.services_place):
             server = testbed.enter_context(contextlib.closing(Remote(testbed.services_host)))
         self._table = Table(server, testbed.directory, "payload bytea")
-        self._sources, self._is_upgraded = [], not soak.plan.previous
+        self._sources = []
 
     def settings(self):
         # a change makes the sink connect again at SIGHUP
         keys = {"host": self.soak.testbed.services_host, "topics": ["stored/#"], "timeout": self.soak.random.choice((5, 6))}
-        return {"sinks": [self._table.sink({"payload": "payload"}, **keys)]} if self._is_upgraded else {}
+        return {"sinks": [self._table.sink({"payload": "payload"}, **keys)]}
 
     def begin(self):
-        self._connected = self.soak.testbed.enter_context(ThreadPoolExecutor(1)).submit(self._add_to_all_nodes)
+        self._connected = self.soak.testbed.enter_context(ThreadPoolExecutor(1)).submit(self._await_connected)
 
-    def _add_to_all_nodes(self):
-        """The previous release does not know the key `sinks`."""
-        testbed = self.soak.testbed
-        while any(node.program != binary() for node in testbed.nodes[: testbed.services_place]) and not self._is_upgraded:
-            testbed.sleep(1)
-        self._is_upgraded = True
-        for node in testbed.nodes[: testbed.services_place]:
-            while node.is_member and not ((answer := node.ask("/api/v1/node/config"))[0] == 200 and answer[1].get("sinks")):
-                if answer[0] == 200 and "sinks" in answer[1]:
-                    node.write_settings()
-                    node.process.send_signal(signal.SIGHUP)
-                testbed.sleep(1)
+    def _await_connected(self):
         while not any(of["state"] == "connected" and of["kind"] == "sink" for of in self._reports()):
-            testbed.sleep(0.2)
+            self.soak.testbed.sleep(0.2)
 
     def _reports(self):
         status, reports = self.soak.testbed.members[0].ask("/api/v1/bridges")

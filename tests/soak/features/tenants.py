@@ -35,7 +35,6 @@ class TenantSink(InTenant, Sink):
 class Tenants(Feature):
     def begin(self):
         self._pairs, self._leaves_at = [], {}
-        # a cluster that begins with the previous release has tenants only after its upgrade
         self._created = self.soak.testbed.enter_context(ThreadPoolExecutor(1)).submit(self._create)
 
     def _create(self):

@@ -61,8 +61,7 @@ class Unruly(Feature):
         for node in self.soak.testbed.members:
             if self._starts.get(node.name, (None,))[0] is not node.process:
                 self._starts[node.name] = (node.process, now)
-        # the earlier release knows no deadlines
-        if not self._has_begun and all(node.program != self.soak.plan.previous for node in self.soak.testbed.members):
+        if not self._has_begun:
             self._has_begun = True
             for moods in self._moods:
                 moods.start()
