@@ -264,7 +264,8 @@ def library(full: bool) -> Iterator[Job]:
 @stage
 def compatibility(full: bool) -> Iterator[Job]:
     """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
-    yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, without=full_only(full), workers=3)
+    needs = [tools.REDIS, tools.POSTGRESQL]
+    yield pytest("compatibility", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
 @stage
@@ -361,8 +362,9 @@ def release(_full: bool) -> Iterator[Job]:
     variant = Variant(build="release")
     for folder in ("behaviour", "wire", "transports", "stores"):
         yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS], without=["doubles"])
+    needs = [tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
     for folder in ("cluster", "compatibility"):
-        yield pytest(folder, variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full", "doubles"])
+        yield pytest(folder, variant, needs=needs, load=Load.EXCLUSIVE, without=["full", "doubles"])
 
 
 @stage

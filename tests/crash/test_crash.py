@@ -20,7 +20,7 @@ def test_nothing_acknowledged_is_lost_at_random_instants(way):
 @pytest.mark.parametrize(
     "way, step",
     [
-        # the default tier takes the engines in turn
+        # CI's tier takes the engines in turn
         pytest.param(way, step, marks=[pytest.mark.full] * ((number + turn) % 2))
         for turn, way in enumerate(("redb", "fjall"))
         for number, step in enumerate(STEPS)

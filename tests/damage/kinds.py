@@ -57,7 +57,7 @@ def of_node(store):
 
 
 def cases(kinds_of, quick):
-    """(store, kind, how, state) for each combination; the default tier runs those whose ids are in `quick`."""
+    """(store, kind, how, state) for each combination; CI's tier runs those whose ids are in `quick`."""
     for store in ENGINES:
         for kind in kinds_of(store):
             # these have no data

@@ -36,7 +36,7 @@ return redis.call('HSET', 'comqtt:c01:chunks', keys[math.floor(#keys / 2)], stri
 
 
 def stores(*default):
-    """Runs a test on each store; the default tier takes only those that are named."""
+    """Runs a test on each store; CI's tier takes only those that are named."""
     ways = [pytest.param(way, marks=[pytest.mark.full] * (way not in default)) for way in ("fjall", "redb", "redis")]
     return pytest.mark.parametrize("store", ways, indirect=True)
 
