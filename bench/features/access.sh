@@ -10,6 +10,8 @@
 # Needs redis-server.
 
 set -euo pipefail
+# the broker warns of CORQTT_ variables that are not settings
+export -n CORQTT_BIN CORQTT_BENCH
 
 readonly USERS=10000 ROUNDS=${ROUNDS:-5}
 readonly RULES=('bench/+/+' 'idle/+/+' 'devices/%c/#' 'users/%u/#' 'plant/+/temperature' 'plant/+/setpoint' 'alerts/#'

@@ -10,6 +10,8 @@
 #   scripts/measure.sh durable --json=DIR       all figures, a file per load
 
 set -euo pipefail
+# the broker warns of CORQTT_ variables that are not settings
+export -n CORQTT_BIN CORQTT_BENCH
 
 rounds=5 duration=3 shards=1 json=
 for flag in "$@"; do

@@ -13,6 +13,8 @@
 #   scripts/measure.sh one-core --json=FILE      other flags of `corqtt-bench suite` pass through
 
 set -euo pipefail
+# the broker warns of CORQTT_ variables that are not settings
+export -n CORQTT_BIN CORQTT_BENCH
 
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
