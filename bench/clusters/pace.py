@@ -35,7 +35,7 @@ class Fleet:
         self._subscribed: set[str] = set()
         self._undelivered = 0
 
-    def _open(self, broker: SpawnedBroker, **settings) -> Wire:
+    def _open(self, broker: SpawnedBroker, **settings: object) -> Wire:
         return self._stack.enter_context(contextlib.closing(opened(broker, V311, keep_alive=0, **settings)[0]))
 
     def add_publisher(self, broker: SpawnedBroker) -> Wire:
@@ -146,7 +146,7 @@ def time_subscribe(broker: SpawnedBroker) -> float:
         return time.perf_counter() - start
 
 
-def time_connect(broker: SpawnedBroker, **settings) -> float:
+def time_connect(broker: SpawnedBroker, **settings: object) -> float:
     with contextlib.closing(Wire(broker, V311)) as wire:
         start = time.perf_counter()
         wire.connect(**settings)
