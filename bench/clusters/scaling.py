@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads that show whether a cost grows with the number of shards: many filters, and batches that cross shards."""
+"""Loads that show whether a cost grows with the number of shards: many filters, and batches that cross shards or nodes."""
 
 import contextlib
 import itertools
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from harness import V311, Deadline, unique
 from harness.broker import SpawnedBroker, cpu_ns
 from harness.cluster import get
-from harness.wire import SUBACK, Wire, opened, publish, subscribe
+from harness.wire import PUBACK, SUBACK, Wire, ack, opened, publish, subscribe
 
 # A broker may take minutes for the filters of all clients.
 SUBACK_SECONDS = 600
@@ -85,9 +85,35 @@ class CrossingPair:
         batch = b"".join(publish(V311, self.topic, b"%0*d" % (payload_bytes, number)) for number in range(size))
         for _ in range(batches):
             self.publisher.send(batch)
-            received = b""
-            while len(received) < len(batch):
-                more = self.subscriber.socket.recv(len(batch))
-                assert more, "the broker closed the subscriber's connection"
-                received += more
-            assert received == batch, "the subscriber got other messages than were published"
+            assert read(self.subscriber, len(batch)) == batch, "the subscriber got other messages than were published"
+
+
+class RemotePair:
+    """A publisher and a subscriber on different nodes, with one batch in flight as in `CrossingPair`. `qos` is 0 or 1."""
+
+    def __init__(self, source: SpawnedBroker, sink: SpawnedBroker, qos: int, stack: contextlib.ExitStack) -> None:
+        (self.publisher,), (self.subscriber,) = (stack.enter_context(connected(node, 1)) for node in (source, sink))
+        self.topic, self.qos = "bench/remote", qos
+        self.subscriber.subscribe(self.topic, qos)
+
+    def run(self, batches: int, size: int, payload_bytes: int) -> None:
+        payloads = [b"%0*d" % (payload_bytes, number) for number in range(size)]
+        numbered = enumerate(payloads, 1)
+        batch = b"".join(publish(V311, self.topic, each, qos=self.qos, pid=pid if self.qos else None) for pid, each in numbered)
+        pubacks = b"".join(ack(PUBACK, pid) for pid in range(1, size + 1))
+        for _ in range(batches):
+            self.publisher.send(batch)
+            messages = [self.subscriber.expect_message(acknowledge=False) for _ in payloads]
+            assert [message.payload for message in messages] == payloads, "the subscriber got other messages than were published"
+            if self.qos:
+                self.subscriber.send(b"".join(ack(PUBACK, message.pid) for message in messages))
+                assert read(self.publisher, len(pubacks)) == pubacks, "the publisher got other answers than its PUBACKs"
+
+
+def read(wire: Wire, count: int) -> bytes:
+    received = b""
+    while len(received) < count:
+        more = wire.socket.recv(count - len(received))
+        assert more, "the broker closed the connection"
+        received += more
+    return received

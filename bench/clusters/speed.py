@@ -22,10 +22,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from callgrind import counting, instructions_during
+from callgrind import add_dashboard_user, counting, instructions_of_all
 from cluster.testbed import await_equal_tables, running
 from clusters import pace
-from clusters.scaling import CrossingPair, await_rest, connected, retain_states, subscribe_devices
+from clusters.scaling import CrossingPair, RemotePair, await_rest, connected, retain_states, subscribe_devices
 from harness import V5, unique
 from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
 from harness.cluster import Cluster
@@ -44,7 +44,9 @@ FILTERS_PER_CLIENT = 500
 FILTERS_PER_DEVICE = 100
 DEVICES_AT_A_TIME = 20
 CROSSING_BATCHES = 1000
-PROFILE = "callgrind.out"
+REMOTE_BATCH = 64
+# valgrind puts the process id in the place of %p.
+PROFILE = "callgrind.%p.out"
 # For `Setup.shards`: as many as --shards says.
 MANY = "many"
 # The default interval of $SYS, so that one update is counted.
@@ -99,9 +101,12 @@ class Stage:
     # Whether the subscribers connect to the second node of a cluster.
     is_across: bool = True
 
-    def count(self, load: Callable[[], object]) -> int:
-        """The instructions of the first broker during `load`."""
-        return instructions_during(load, self.nodes[0].pid, self.directory / PROFILE)
+    def count(self, load: Callable[[], object], call: int = 1) -> int:
+        """The instructions of all brokers during `load`."""
+        return instructions_of_all(load, {node.pid: self.profile(node) for node in self.nodes}, call)
+
+    def profile(self, node: Node) -> Path:
+        return self.directory / PROFILE.replace("%p", str(node.pid))
 
     def run(self, *loads: tuple[str, ...]) -> list[dict[str, float]]:
         """Runs these commands of the generator at the same time."""
@@ -154,6 +159,26 @@ def crossing_instructions(batch: int) -> Load:
         with contextlib.ExitStack() as stack:
             pair = CrossingPair(stage.brokers[0], stack)
             return stage.count(lambda: pair.run(CROSSING_BATCHES, batch, stage.asked.payload)) / (CROSSING_BATCHES * batch)
+
+    return load
+
+
+def remote_instructions(qos: int) -> Load:
+    """Gossip and Raft cost by the second, so what the idle nodes take in the same time is subtracted."""
+
+    def load(stage: Stage) -> float:
+        with contextlib.ExitStack() as stack:
+            pair, spans = RemotePair(*stage.brokers[:2], qos, stack), []
+
+            def run() -> None:
+                began = time.monotonic()
+                pair.run(CROSSING_BATCHES, REMOTE_BATCH, stage.asked.payload)
+                spans.append(time.monotonic() - began)
+
+            time.sleep(START_UP_SECONDS)
+            loaded = stage.count(run)
+            idle = stage.count(lambda: time.sleep(spans[0]), call=2)
+        return (loaded - idle) / (CROSSING_BATCHES * REMOTE_BATCH)
 
     return load
 
@@ -316,15 +341,18 @@ class Setup:
         store = self.store or (asked.store if self.is_durable else "memory")
         prefix = counting(directory / PROFILE) if self.is_counted else PINNED if self.is_pinned else ()
         settings = {"program": program, "shards": asked.shards if self.shards == MANY else self.shards, "prefix": prefix}
+        settings["runtime"] = "epoll" if self.is_counted else None
         with contextlib.ExitStack() as stack:
             if self.is_cluster:
                 # the harness would update $SYS every second
                 settings["mqtt"] = {"options": {"sys-topic-resend-interval": IDLE_SECONDS}}
+                if self.is_counted:
+                    add_dashboard_user(program, directory / "users.json")
+                    settings["more"] = {"dashboard": {"users-file": str(directory / "users.json")}}
                 cluster = stack.enter_context(running(directory, asked.nodes, store=store, **settings))
                 brokers = cluster.nodes
             else:
                 cluster = None
-                settings["runtime"] = "epoll" if self.is_counted else None
                 brokers = [SpawnedBroker(arguments=store_flags(store, directory / "store"), level="info", **settings)]
                 stack.callback(brokers[0].kill)
             hold_subscriptions(brokers[min(1, len(brokers) - 1)], asked.subscriptions, stack)
@@ -493,6 +521,12 @@ def one_shard(title: str, *words: str) -> Row:
     return Row(f"One shard, {title}", load, "instructions", setups, must_not_rise=True, is_steady=True)
 
 
+def across_instructions(qos: int) -> Row:
+    """It has rounds and no bound, because the count depends on how the threads of the nodes interleave."""
+    setups = (Setup(is_cluster=True, is_counted=True),)
+    return Row(f"To another node, QoS {qos}, all nodes", remote_instructions(qos), "instructions", setups)
+
+
 def commands(where: str, setup: Setup) -> Row:
     title, offline = f"Commands one by one {where}, PUBACK: distant / offline devices", command_wait(is_online=False)
     return Row(title, command_wait(is_online=True), "µs", (setup, setup), at_most=1.5, second_load=offline)
@@ -559,6 +593,8 @@ ROWS = {
     "empty-wake-ups": empty("wake-ups", per_idle_second(wake_ups), "per second"),
     "empty-cpu": empty("CPU", per_idle_second(lambda pid: cpu_ns(pid) / 1000), "µs per second"),
     "across-qos2": across(2),
+    "instructions-across-qos0": across_instructions(0),
+    "instructions-across-qos1": across_instructions(1),
     "durable-across-qos1": durable_across(1, at_least=0.5),
     "durable-across-qos2": durable_across(2),
     "durable-qos1": durable(1, at_least=0.7),
@@ -605,8 +641,10 @@ def measure_row(row_name: str, asked: argparse.Namespace) -> tuple[dict[str, lis
     def measure(setup: Setup | Relay, load: Load, name: str, directory: Path) -> float:
         with setup.start(asked.brokers[name], directory, asked) as stage:
             figure = load(stage)
-        if asked.profiles and (profile := directory / f"{PROFILE}.1").exists():
-            shutil.copy(profile, asked.profiles / f"{row_name}.{name}.{setup.shards}")
+        for number, node in enumerate(stage.nodes, 1):
+            if asked.profiles and (profile := Path(f"{stage.profile(node)}.1")).exists():
+                part = f"node{number}" if stage.cluster else setup.shards
+                shutil.copy(profile, asked.profiles / f"{row_name}.{name}.{part}")
         return figure
 
     brokers = defaultdict(lambda: [Runs() for _ in row.setups])
@@ -660,7 +698,7 @@ def parse_arguments() -> argparse.Namespace:
         metavar="NAME=PATH",
         help="a binary, once for each column; the last one decides the exit status (this tree's)",
     )
-    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved; one for filters and counts (5)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved; one for steady rows (5)")
     parser.add_argument(
         "--only",
         choices=GROUPS,
@@ -676,7 +714,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--nodes", type=int, choices=range(2, 33), default=3, metavar="N", help="of a cluster (3)")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the store of the durable rows (redb)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures of all runs to this file")
-    parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep callgrind's profiles here, as ROW.NAME.SHARDS")
+    parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep callgrind's profiles here, as ROW.NAME.SHARDS|NODE")
     asked = parser.parse_intermixed_args()
     if unknown := [name for name in asked.rows if name not in ROWS]:
         parser.error(f"there is no row {unknown[0]}; choose from {', '.join(ROWS)}")

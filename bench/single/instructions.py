@@ -19,7 +19,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-from callgrind import counting, instructions_during
+from callgrind import add_dashboard_user, counting, instructions_during
 
 LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
 START_SECONDS = 60
@@ -55,10 +55,7 @@ def measure(command: str, load: str, bench: str, seconds: float, store: str, *, 
     with tempfile.TemporaryDirectory() as directory:
         conf = Path(directory, "corqtt.yml")
         conf.write_text(f"mqtt: {{listeners: [{{address: '127.0.0.1:{tcp}'{', tenant: acme' * is_in_tenant}}}]}}")
-        # with a user at hand, the broker hashes no first password while the count runs
-        users = Path(directory, "store/dashboard/users.json")
-        add_user = [shlex.split(command)[0], "dashboard", "passwd", users, "admin"]
-        subprocess.run(add_user, input=b"not-a-secret\n", check=True, capture_output=True)
+        add_dashboard_user(shlex.split(command)[0], Path(directory, "store/dashboard/users.json"))
         flags += [f"--conf={conf}", f"--http=127.0.0.1:{http}", f"--storage-path={directory}/store"]
         counts = Path(directory, "callgrind.out")
         with subprocess.Popen([*counting(counts), *shlex.split(command), *flags]) as broker:
