@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fleets that log in at once with the README's users file, and a right login beside a flood of wrong ones."""
+"""Fleets that log in at once with the README's users file or with tokens, and a right login beside a flood of wrong ones."""
 
 import argparse
 import base64
@@ -23,6 +23,10 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+import jwt
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
 from auth.deployment import ACCEPTED, BAD_LOGIN, BUSY, UNAVAILABLE
 from harness import V5
 from harness.broker import SpawnedBroker, binary, cpu_ns
@@ -39,6 +43,13 @@ PROBE_INTERVAL_SECS = 0.005
 WRONG_PER_SEC = 200
 # Longer than `timeout`, so that the flood's queue has its full length.
 FLOOD_LEAD_SECS = 6
+KEYS = {
+    "HS256": lambda: os.urandom(32).hex().encode(),
+    "RS256": lambda: rsa.generate_private_key(65537, 2048),
+    "ES256": lambda: ec.generate_private_key(ec.SECP256R1()),
+    "EdDSA": ed25519.Ed25519PrivateKey.generate,
+}
+PARTS = ("fleets", "tokens", "own-logins", "floods")
 
 
 def passwd(file: Path, name: str, *flags: str) -> str:
@@ -60,8 +71,8 @@ def generated_users(file: Path, count: int) -> list[Login]:
 
 
 @contextlib.contextmanager
-def started(users: Path | None) -> Iterator[SpawnedBroker]:
-    auth = ["--auth-way=1", "--auth-ds=file", f"--auth-path={users}"] if users else []
+def started(file: Path | None, source: str = "file") -> Iterator[SpawnedBroker]:
+    auth = ["--auth-way=1", f"--auth-ds={source}", f"--auth-path={file}"] if file else []
     broker = SpawnedBroker(level="info", arguments=["--storage-way=memory", *auth])
     try:
         yield broker
@@ -94,6 +105,17 @@ def storm(broker: SpawnedBroker, logins: list[Login]) -> float:
         return time.monotonic() - began
 
 
+def after_a_start(file: Path | None, logins: list[Login], source: str = "file") -> tuple[float, float]:
+    """The seconds of a storm on a new broker, and the broker's CPU seconds."""
+    with started(file, source) as broker:
+        before_ns = cpu_ns(broker.process.pid)
+        return storm(broker, logins), (cpu_ns(broker.process.pid) - before_ns) / 1e9
+
+
+def medians_of(runs: list[tuple[float, float]]) -> list[float]:
+    return [statistics.median(column) for column in zip(*runs, strict=True)]
+
+
 def compare_fleets(directory: Path, count: int, rounds: int) -> bool:
     shared, generated = directory / "shared.yml", directory / "generated.yml"
     passwd(shared, "fleet")
@@ -105,14 +127,33 @@ def compare_fleets(directory: Path, count: int, rounds: int) -> bool:
     runs = collections.defaultdict(list)
     for _ in range(rounds):
         for name, (users, logins) in fleets.items():
-            with started(users) as broker:
-                before_ns = cpu_ns(broker.process.pid)
-                runs[name].append((storm(broker, logins), (cpu_ns(broker.process.pid) - before_ns) / 1e9))
-    medians = {name: [statistics.median(column) for column in zip(*each, strict=True)] for name, each in runs.items()}
+            runs[name].append(after_a_start(users, logins))
+    medians = {name: medians_of(each) for name, each in runs.items()}
     limit = 2 * medians["anonymous"][0]
     for name, (secs, cpu_secs) in medians.items():
         print(f"{count} devices, {name}, after a start: {secs:.2f} s ({2 * secs / limit:.2f} x), broker CPU {cpu_secs:.2f} s")
     return all(secs <= limit for secs, _ in medians.values())
+
+
+def token_fleet(directory: Path, algorithm: str, count: int) -> tuple[Path, list[Login]]:
+    """The file of the source `jwt`, and devices that each have a token of their own."""
+    key, key_file, file = KEYS[algorithm](), directory / "key", directory / "jwt.yml"
+    if isinstance(key, bytes):
+        setting, contents = "secret-file", key
+    else:
+        setting = "public-key"
+        contents = key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+    key_file.write_bytes(contents)
+    file.write_text(f"{setting}: {key_file}\n")
+    names, expiry = (f"device{number}" for number in range(count)), int(time.time()) + 3600
+    return file, [(name, jwt.encode({"sub": name, "exp": expiry}, key, algorithm).encode()) for name in names]
+
+
+def compare_tokens(directory: Path, count: int, rounds: int) -> None:
+    for algorithm in KEYS:
+        file, logins = token_fleet(directory, algorithm, count)
+        secs, cpu_secs = medians_of([after_a_start(file, logins, "jwt") for _ in range(rounds)])
+        print(f"{count} devices, {algorithm} tokens: {count / secs:,.0f} a second, broker CPU {cpu_secs / count * 1e6:.0f} µs each")
 
 
 def probe(endpoint: Endpoint, parent: Connection) -> None:
@@ -201,13 +242,20 @@ def main() -> int:
     parser.add_argument("--logins", type=int, default=10_000, help="devices of a fleet")
     parser.add_argument("--own-logins", type=int, default=500, help="devices with passwords of their own")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", choices=PARTS, action="append", help="repeatable (all)")
     options = parser.parse_args()
+    parts, results = set(options.only or PARTS), []
     with tempfile.TemporaryDirectory() as name:
-        own, names = Path(name) / "own.yml", [f"user{number}" for number in range(options.own_logins)]
-        with ThreadPoolExecutor(os.cpu_count()) as pool:
-            list(pool.map(lambda user: passwd(own, user), names))
-        logins: list[Login] = [(user, PASSWORD) for user in names]
-        results = [compare_fleets(Path(name), options.logins, options.rounds), own_logins(own, logins), beside_floods(own, logins)]
+        if "fleets" in parts:
+            results.append(compare_fleets(Path(name), options.logins, options.rounds))
+        if "tokens" in parts:
+            compare_tokens(Path(name), options.logins, options.rounds)
+        if parts & {"own-logins", "floods"}:
+            own, names = Path(name) / "own.yml", [f"user{number}" for number in range(options.own_logins)]
+            with ThreadPoolExecutor(os.cpu_count()) as pool:
+                list(pool.map(lambda user: passwd(own, user), names))
+            logins: list[Login] = [(user, PASSWORD) for user in names]
+            results += [run(own, logins) for part, run in (("own-logins", own_logins), ("floods", beside_floods)) if part in parts]
     return 0 if all(results) else 1
 
 
