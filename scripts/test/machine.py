@@ -4,6 +4,7 @@
 import ctypes
 import functools
 import os
+import resource
 import subprocess
 
 from tools import has_program
@@ -12,6 +13,8 @@ UNSHARE_MOUNTS = ("unshare", "--map-root-user", "--mount")
 # The same on every architecture.
 SYS_IO_URING_SETUP = 425
 IO_URING_PARAMS_BYTES = 120
+# What the rings of the tests' four shards lock.
+LOCKED_BYTES_MIN = 1280 << 10
 
 
 def without_root() -> str | None:
@@ -29,4 +32,5 @@ def without_io_uring() -> str | None:
     if ring < 0:
         return "needs io_uring"
     os.close(ring)
-    return None
+    limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+    return "io_uring needs a higher ulimit -l" if 0 <= limit < LOCKED_BYTES_MIN and without_root() else None

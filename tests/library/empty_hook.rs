@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! corqtt with an `on_publish` that does nothing, for scripts/instructions.py.
+//! corqtt with an `on_publish` that does nothing, for scripts/measure.sh instructions.
 
 use corqtt::{Decision, Hooks, Publish};
 
