@@ -76,7 +76,9 @@ def pytest(
     job = Job(f"{folder}-{variant}", command, load, needs, variant.env, count=count_pytest, skip=skip)
     if quick is None:
         return job
-    env = dataclasses.replace(variant, driver="epoll").env if skip else variant.env
+    # Without root, the usual memlock limit is too low for 32 shards on glommio. With "auto" such a broker takes epoll.
+    may_fall_back = variant.driver == "glommio" and (skip or machine.without_root())
+    env = (dataclasses.replace(variant, driver="auto") if may_fall_back else variant).env
     quick_needs = [tools.QUICK_BUILD, tools.QUICK_PYTHON]
     return dataclasses.replace(
         job,
