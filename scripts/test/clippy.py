@@ -6,6 +6,7 @@ rustc.sh has clippy compile the test targets instead. Cargo repeats their warnin
 """
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -32,7 +33,7 @@ def main() -> int:
         print(f"clippy has compiled {len(tests)} test targets without a warning")
         return 0
     print("Some targets were built without clippy, so cargo clippy checks them all.", flush=True)
-    return subprocess.call(CLIPPY)
+    return subprocess.call(CLIPPY, env={**os.environ, "RUSTC_WRAPPER": ""})
 
 
 if __name__ == "__main__":

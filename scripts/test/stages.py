@@ -105,7 +105,8 @@ def unit(_full: bool) -> Iterator[Job]:
     # Rust's test runner cannot skip a test at run time. These tests are ignored, and run here where they can.
     def ignored(name: str, target: str, test_name: str, skip: str | None) -> Job:
         command = ["cargo", "test", *CARGO_FLAGS, target, "--", "--ignored", test_name]
-        return Job(name, command, Load.LIGHT, [tools.UNIT_TESTS], count=count_cargo, skip=skip)
+        # --lib also builds the libraries without tests.
+        return Job(name, command, Load.LIGHT, [tools.UNIT_TESTS], tools.RUSTC_WRAPPER, count=count_cargo, skip=skip)
 
     yield ignored("as-root", "--lib", "what_root_does_to_a_store", machine.without_root())
     yield ignored("io-uring", "--test=shards", "shards_deliver_on_io_uring", machine.without_io_uring())
@@ -114,7 +115,7 @@ def unit(_full: bool) -> Iterator[Job]:
     disk = TEMPORARY / "small-disk"
     job = ignored("full-disk", "--lib", "a_disk_that_is_really_full", machine.without_mounts())
     command = [*machine.UNSHARE_MOUNTS, "sh", "-c", mount, disk, *job.command]
-    yield dataclasses.replace(job, command=command, env={"CORQTT_TEST_SMALL_DISK": disk})
+    yield dataclasses.replace(job, command=command, env={**job.env, "CORQTT_TEST_SMALL_DISK": disk})
 
 
 # Suites start in this order, so the long ones come first.
