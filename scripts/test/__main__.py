@@ -42,7 +42,7 @@ def parse_arguments() -> argparse.Namespace:
         (Tier.FULL, "the full tier: all combinations and all stages; takes hours"),
     ):
         tiers.add_argument(f"--{tier.name.lower()}", dest="tier", action="store_const", const=tier, help=text)
-    parser.add_argument("--part", help="one part of the full tier; takes at most 30 minutes")
+    parser.add_argument("--part", help="one part of the full tier; takes at most 30 minutes after its builds")
     parser.add_argument("--list", action="store_true", help="print the jobs instead of running them")
     parser.add_argument("--no-build", action="store_true", help="test the broker binaries that are in the target folder")
     arguments = parser.parse_intermixed_args()
@@ -55,6 +55,10 @@ def parse_arguments() -> argparse.Namespace:
             parser.error("only the full tier has parts")
         arguments.tier = Tier.FULL
     arguments.tier = arguments.tier or (Tier.CI if arguments.stages else Tier.QUICK)
+    if arguments.part is None:
+        for name in arguments.stages:
+            if not plan([name], arguments.tier, None, []):
+                parser.error(f"the stage {name} has no job in this tier; leave the tier's option out")
     arguments.stages = arguments.stages or [name for name in STAGES if arguments.tier is Tier.FULL or name not in FULL_ONLY]
     return arguments
 
@@ -81,7 +85,7 @@ def main() -> int:
     done = [tools.BROKER.name, tools.QUICK_BUILD.name, tools.RELEASE.name] if arguments.no_build else []
     steps = plan(arguments.stages, arguments.tier, arguments.part, done)
     if not steps:
-        print("These stages have no job in this tier or part; --help lists the tiers.", file=sys.stderr)
+        print("These stages have no job in this part; --help lists the parts.", file=sys.stderr)
         return 2
     if arguments.list:
         for step in steps:

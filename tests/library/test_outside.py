@@ -31,7 +31,7 @@ def build(folder, program, dependencies):
     """Returns the program's binary. All crates share one target folder, and take turns in it."""
     outside.write(folder, program, dependencies, "[profile.dev]\ndebug = false\nincremental = false")
     target = TARGET / "test-outside"
-    target.mkdir(exist_ok=True)
+    target.mkdir(parents=True, exist_ok=True)
     with (target / "turn.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         subprocess.run(["cargo", "build", "--quiet", f"--target-dir={target}"], cwd=folder, check=True)
