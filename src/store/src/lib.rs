@@ -561,7 +561,7 @@ fn begin_at(
     #[cfg(not(feature = "full"))]
     ensure!(
         !replicated::has_logs(path),
-        "the store in {place} is a cluster node's; open it with corqtt's feature full, or name another storage-path"
+        "the store in {place} is a cluster node's; open it with the crate corqtt, or name another storage-path"
     );
     if let Some(record) = &record {
         let has_copies = may_replicate && replicated::has_logs(path);
