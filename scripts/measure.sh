@@ -99,6 +99,7 @@ case $name in
 esac
 row=$(awk -F ' *[|] *' -v name="$name" '$1 == name { print $2, $3 }' <<<"$RUNS")
 if [ -z "$row" ]; then
+  [ "$name" = "cluster " ] || echo "scripts/measure.sh: no run is named $name" >&2
   usage "$group" >&2
   exit 2
 fi

@@ -38,3 +38,13 @@ fn it_refuses_a_part_that_it_leaves_out() {
         assert!(error.to_string().starts_with(&text), "{error}");
     }
 }
+
+#[test]
+fn it_refuses_the_store_of_a_cluster_node() {
+    let folder = tempfile::tempdir().expect("a folder");
+    std::fs::create_dir(folder.path().join("replicas")).expect("the folder of the logs");
+    let builder = Builder::from_yaml(SETTINGS).set("storage-way", "fjall");
+    let started = builder.set("storage-path", folder.path().display()).start();
+    let error = started.expect_err("a refusal").to_string();
+    assert!(error.contains("is a cluster node's"), "{error}");
+}

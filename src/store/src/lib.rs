@@ -545,6 +545,12 @@ fn open_as(
     }))
 }
 
+/// Whether the embedded store has the logs of a cluster node. Those may hold commits that its engine lacks.
+pub fn is_replicated(storage: &StorageSettings) -> bool {
+    matches!(storage.way, StorageWay::Redb | StorageWay::Fjall)
+        && replicated::has_logs(&storage.path)
+}
+
 /// Opens the engine of a locked store, and counts a start. Damage that this finds is dealt with by the next call.
 fn begin_at(
     location: &Location<'_>,
@@ -557,11 +563,6 @@ fn begin_at(
         location.storage.way,
         &location.storage.path,
         location.place(),
-    );
-    #[cfg(not(feature = "full"))]
-    ensure!(
-        !replicated::has_logs(path),
-        "the store in {place} is a cluster node's; open it with the crate corqtt, or name another storage-path"
     );
     if let Some(record) = &record {
         let has_copies = may_replicate && replicated::has_logs(path);

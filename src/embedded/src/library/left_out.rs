@@ -3,6 +3,14 @@
 
 use corqtt_settings::{AuthSource, ExtendedSettings, StorageWay};
 
+/// The keys, or their common beginnings, that only adjust HTTP or the `$SYS` statistics.
+const HTTP_OPTIONS: [&str; 4] = [
+    "comqtt-api",
+    "dashboard.",
+    "mqtt.options.mosquitto-sys-topics",
+    "mqtt.options.sys-topic-resend-interval",
+];
+
 pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
     let has_source = |kinds: &[AuthSource]| {
         settings
@@ -51,5 +59,19 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
         "corqtt-embedded leaves out {}; start the broker with the crate corqtt, or remove that from the settings",
         missing.join(" and ")
     );
+    anyhow::ensure!(
+        !corqtt_store::is_replicated(&settings.storage),
+        "the store in {} is a cluster node's; open it with the crate corqtt, or name another storage-path",
+        settings.storage.path.display()
+    );
+    for named in &settings.named {
+        if HTTP_OPTIONS.iter().any(|key| named.name.starts_with(key)) {
+            log::warn!(
+                "{} ({}) has no effect: corqtt-embedded leaves out HTTP and the $SYS statistics",
+                named.name,
+                named.origin
+            );
+        }
+    }
     Ok(())
 }
