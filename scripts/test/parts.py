@@ -14,6 +14,7 @@ PARTS = {
     "services": ("auth", "kafka", "bridges", "events", "tenants", "sinks"),
     "stores": ("stores", "crash", "hostile", "compatibility"),
     "cluster": ("cluster", "upgrade", "deploy"),
+    "differential": ("differential",),
     "damage": ("damage",),
     "simulation": ("simulation",),
     "short-soaks": ("soak/soak-2",),

@@ -323,6 +323,13 @@ def mosquitto(full: bool) -> Iterator[Job]:
 
 
 @stage
+def differential(full: bool) -> Iterator[Job]:
+    """seeded clients against mosquitto and corqtt, both with their defaults (DIFFERENTIAL_SEEDS chooses the seeds)"""
+    needs, workers = [tools.MOSQUITTO], 3 if full else 0
+    yield pytest("differential", Variant(2, store="fjall"), needs=needs, without=full_only(full), workers=workers)
+
+
+@stage
 def bridges(full: bool) -> Iterator[Job]:
     """bridges to mosquitto and to corqtt"""
     needs = [tools.MOSQUITTO, tools.TINYPROXY]

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whatever a seed's clients get from mosquitto, they get from corqtt. DIFFERENTIAL_SEEDS=7,300-399 chooses the seeds."""
+
+import os
+import sys
+import warnings
+
+import pytest
+
+from differential.brokers import mosquitto
+from differential.comparison import Comparison
+from differential.exceptions import EXCUSES
+from differential.generator import draw
+from harness.broker import binary
+
+
+def seeds(full, in_ci):
+    if chosen := os.environ.get("DIFFERENTIAL_SEEDS"):
+        spans = (span.split("-") for span in chosen.split(","))
+        return [seed for span in spans for seed in range(int(span[0]), int(span[-1]) + 1)]
+    return [pytest.param(seed, marks=() if seed in in_ci else pytest.mark.full) for seed in full]
+
+
+def compare(seed, corqtt, request):
+    comparison = Comparison(draw(seed), EXCUSES)
+    with mosquitto() as control:
+        comparison.record(control)
+    if comparison.cut:
+        warnings.warn(f"seed {seed} is compared only in part: {comparison.cut}", stacklevel=1)
+    is_clean = False
+    try:
+        if difference := comparison.first_difference(corqtt.nodes):
+            print(*(node.log_tail(15) for node in corqtt.nodes), sep="\n")
+            replay = f"DIFFERENTIAL_SEEDS={seed} CORQTT_BIN={binary()} {sys.executable} -m pytest -c tests/pytest.ini"
+            replay += f" tests/differential -k {request.node.originalname}"
+            pytest.fail(f"seed {seed}, {comparison.describe(difference)}\nreplay: {replay}", pytrace=False)
+        is_clean = not comparison.cut and all(node.is_running and not node.panicked for node in corqtt.nodes)
+    finally:
+        # Only a scenario's last steps remove its sessions and retained messages.
+        if not is_clean:
+            corqtt.stop()
+
+
+@pytest.mark.parametrize("seed", seeds(range(1, 201), in_ci=(2, 13, 29)))
+def test_one_broker(seed, single, request):
+    compare(seed, single, request)
+
+
+@pytest.mark.parametrize("seed", seeds(range(201, 251), in_ci=(201,)))
+def test_three_nodes(seed, three, request):
+    compare(seed, three, request)
