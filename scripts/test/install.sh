@@ -74,6 +74,32 @@ install_kafka() {
   fi
 }
 
+# Argument: the folder of the applications' suite, as for the next two steps.
+install_java_clients() {
+  local source=tests/applications/clients
+  if ! cmp -s "$source/pom.xml" "$1/java/pom.xml"; then
+    rm -rf "$1/java"
+    mvn --batch-mode --quiet --file "$source/pom.xml" -Dmaven.repo.local="$1/maven" -DoutputDirectory="$1/java" \
+      org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+    cp "$source/pom.xml" "$1/java/"
+  fi
+  javac -cp "$1/java/*" -d "$1/java" "$source"/*.java
+}
+
+install_autopaho() {
+  go build -C tests/applications/clients/autopaho -buildvcs=false -o "$1/autopaho"
+}
+
+# pysparkplug needs paho-mqtt 1, so it cannot share the suites' environment.
+install_sparkplug() {
+  local list=tests/applications/clients/requirements.txt
+  if ! cmp -s "$list" "$1/venv/requirements.txt"; then
+    python3 -m venv --clear "$1/venv"
+    "$1/venv/bin/pip" install -q --disable-pip-version-check -r "$list"
+    cp "$list" "$1/venv/"
+  fi
+}
+
 # Argument: the folder that gets them.
 install_helm_and_compose() {
   if [ ! -x "$1/bin/helm" ] || [ ! -x "$1/bin/docker-compose" ]; then

@@ -15,6 +15,7 @@ PARTS = {
     "stores": ("stores", "crash", "hostile", "compatibility"),
     "cluster": ("cluster", "upgrade", "deploy"),
     "differential": ("differential",),
+    "applications": ("applications",),
     "damage": ("damage",),
     "simulation": ("simulation",),
     "short-soaks": ("soak/soak-2",),

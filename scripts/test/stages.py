@@ -22,7 +22,7 @@ from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("release", "package", "rust-api", "upgrade", "fuzz", "mutants")
+FULL_ONLY = ("applications", "release", "package", "rust-api", "upgrade", "fuzz", "mutants")
 # The scripts, and into how many jobs each is split.
 MUTANTS = {"mutants": 1, "crash-mutants": 1, "simulation-mutants": 2, "replication-mutants": 1}
 MUTANT_JOBS = {
@@ -349,6 +349,12 @@ def deploy(full: bool) -> Iterator[Job]:
     needs = [tools.HELM_AND_COMPOSE, tools.HAPROXY, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
     job = pytest("deploy", Variant(), needs=needs, without=full_only(full), workers=4)
     yield dataclasses.replace(job, env={**job.env, "PATH": f"{DEPLOY_TOOLS}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"})
+
+
+@stage
+def applications(_full: bool) -> Iterator[Job]:
+    """Node-RED, MQTT.js, Java and Go clients and Sparkplug, with their defaults, through a restart and a node's crash"""
+    yield pytest("applications", Variant(2, "epoll"), needs=tools.APPLICATION_CLIENTS, load=Load.EXCLUSIVE, workers=2)
 
 
 @stage

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from job import Job, Load, Package
-from paths import CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS, MYSQL, PREVIOUS_BINARY, ROOT, VENV
+from paths import APPLICATIONS, CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, LATEST_RELEASE, MQTTJS, MYSQL, PREVIOUS_BINARY, ROOT, VENV
 
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
@@ -113,6 +113,12 @@ KAFKA_JARS = {
     version: Job(f"kafka-jars-{version}", [INSTALL, "kafka", version], Load.SETUP, [JDK, MAVEN])
     for version in (ROOT / "tests/kafka/versions").read_text().split()
 }
+APPLICATION_CLIENTS = [
+    Job("applications-npm", [INSTALL, "npm", "tests/applications/clients", APPLICATIONS / "node"], Load.SETUP),
+    Job("applications-java", [INSTALL, "java_clients", APPLICATIONS], Load.SETUP, [JDK, MAVEN]),
+    Job("applications-autopaho", [INSTALL, "autopaho", APPLICATIONS], Load.SETUP),
+    Job("applications-sparkplug", [INSTALL, "sparkplug", APPLICATIONS], Load.SETUP, [PYTHON_VENV]),
+]
 # For suites that cannot make their own.
 TEST_CERTIFICATES = Job(
     "certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON]
