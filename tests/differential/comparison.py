@@ -121,7 +121,8 @@ class Comparison:
         matching = [pair for pair in (session.filters.values() if session else ()) if pair[0].matches(key[0])]
         groups = {each.text: identifier for each, identifier in matching if each.is_shared}
         members = (client,)
-        if groups and all(each.is_shared or each.no_local and origin.client == client for each, _ in matching):
+        own = [each for each, _ in matching if not each.is_shared and not (each.no_local and origin.client == client)]
+        if groups and not any(session.online or each.qos for each in own):
             members = tuple({name: None for text in groups for name in self.ever_members[text]})
             step = step if is_fetched else self._due_for(groups, published)
         claim = Claim(client, key, origin, copies, session, is_fetched, [each for each, _ in matching], groups, members)
@@ -215,6 +216,8 @@ class Comparison:
             return f"has only QoS {qos}"
         # One PUBLISH cannot follow overlapping subscriptions that disagree on Retain As Published.
         is_ambiguous = not claim.is_fetched and len({each.retain_as_published for each in claim.filters}) > 1
+        # A will can come before or after a SUBSCRIBE that follows the CONNECT of the take-over at once.
+        is_ambiguous |= claim.is_fetched and claim.origin.connect is not None and claim.origin.step == since
         if not is_ambiguous and {each.retain for each in ours}.isdisjoint(each.retain for each in theirs):
             return f"has RETAIN {ours[0].retain:d}"
         return None
