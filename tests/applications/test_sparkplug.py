@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A Sparkplug host and its edges, of pysparkplug. The number behind a birth or death is its bdSeq."""
 
+import itertools
 import json
 
 import pytest
@@ -81,12 +82,16 @@ def test_a_host_gets_the_old_death_before_the_new_birth(keep, run, tmp_path, end
 @ENDS
 def test_an_edge_sees_its_host_offline_and_then_online(keep, run, tmp_path, end, mqtt):
     site = keep(Three(tmp_path, victim_leads=False, mqtt=mqtt))
-    run(sparkplug("host", site.port, "scada")).expect("online 1")
+    host = run(sparkplug("host", site.port, "scada"))
+    host.expect("online 1")
     edge = run(sparkplug("edge", site.steady.port))
     edge.expect("host online 1")
     end(site)
     edge.expect("host online 2", seconds=RETURN_SECONDS)
-    assert edge.events("host")[:3] == ["online 1", "offline 1", "online 2"]
+    host.expect("online 2")
+    expect_answer(host, "after")
+    # The host may find its will retained, and then says "online" a second time.
+    assert [state for state, _ in itertools.groupby(edge.events("host"))] == ["online 1", "offline 1", "online 2"]
 
 
 def test_a_host_gets_the_death_of_an_edge_without_a_client_id_after_a_crash(keep, run, tmp_path):
