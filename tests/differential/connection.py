@@ -16,7 +16,7 @@ WRITE_AHEAD = 1 << 18
 READ_SIZE = 1 << 18
 
 # `content` is what must arrive as it was published: the payload's size and checksum, and the other properties.
-Delivery = collections.namedtuple("Delivery", "step version qos retain identifiers expiry content")
+Delivery = collections.namedtuple("Delivery", "step version size qos retain identifiers expiry content")
 
 
 def key_of(topic, payload):
@@ -222,12 +222,12 @@ class Connection:
             topic = self._aliases_in[alias] = topic or self._aliases_in.get(alias)
             if not topic or alias > limits.get("topic_alias_maximum", 0):
                 self.complain(f"sent the Topic Alias {alias}, which it does not know or allow")
-        limit = limits.get("maximum_packet_size")
-        if limit and (size := 1 + len(wire.varint(len(packet.body))) + len(packet.body)) > limit:
+        size = 1 + len(wire.varint(len(packet.body))) + len(packet.body)
+        if size > limits.get("maximum_packet_size", size):
             self.complain(f"sent {size} bytes, beyond its Maximum Packet Size")
         identifiers, expiry = properties.pop("subscription_id", ()), properties.pop("message_expiry", None)
         content = (len(payload), zlib.crc32(payload), properties)
-        delivery = Delivery(self.step, self.version, packet.qos, packet.retain, identifiers, expiry, content)
+        delivery = Delivery(self.step, self.version, size, packet.qos, packet.retain, identifiers, expiry, content)
         self.inbox.setdefault(key_of(topic, payload), []).append(delivery)
         if packet.qos:
             self._outgoing += wire.ack(wire.PUBACK if packet.qos == 1 else wire.PUBREC, packet.pid)

@@ -34,7 +34,9 @@ def compare(seed, corqtt, request):
             replay = f"DIFFERENTIAL_SEEDS={seed} CORQTT_BIN={binary()} {sys.executable} -m pytest -c tests/pytest.ini"
             replay += f" tests/differential -k {request.node.originalname}"
             pytest.fail(f"seed {seed}, {comparison.describe(difference)}\nreplay: {replay}", pytrace=False)
-        is_clean = not comparison.cut and all(node.is_running and not node.panicked for node in corqtt.nodes)
+        for node in corqtt.nodes:
+            assert node.is_running, f"a broker has ended:\n{node.log_tail()}"
+        is_clean = not comparison.cut
     finally:
         # Only a scenario's last steps remove its sessions and retained messages.
         if not is_clean:
