@@ -51,18 +51,12 @@ def has_an_expiry_of_0(claim, _comparison):
     return claim.origin.messages.expiry == 0
 
 
-def outgrows_the_maximum_packet_size(claim, _comparison):
-    limit = len(claim.filters) > 1 and claim.session.connect.properties.get("maximum_packet_size")
-    # An identifier takes up to 5 bytes.
-    return limit and not claim.is_fetched and min(each.size for each in claim.copies) + 5 * len(claim.filters) > limit
-
-
 def connect(client_id="a", **settings):
     return Connect("a", client_id, **settings)
 
 
-def subscribe(text="t", identifier=None, **options):
-    return Subscribe("a", (Filter(text, **options),), identifier)
+def subscribe(text="t", **options):
+    return Subscribe("a", (Filter(text, **options),))
 
 
 def publish(**settings):
@@ -113,20 +107,6 @@ EXCEPTIONS = (
         has_an_expiry_of_0,
     ),
     Intended(
-        "A message is dropped if it exceeds the client's Maximum Packet Size with all its Subscription Identifiers",
-        "Overlapping subscriptions share one PUBLISH",
-        (
-            example(
-                MISSING,
-                connect(properties={"maximum_packet_size": 108}),
-                subscribe("t", 1),
-                subscribe("+", 2),
-                publish(size=100),
-            ),
-        ),
-        outgrows_the_maximum_packet_size,
-    ),
-    Intended(
         "A will below `$SYS/` gets CONNACK 0x87",
         "Clients cannot publish there",
         (example("CONNACK 0x87", connect(will=Messages(1, ("$SYS/t",)))),),
@@ -142,7 +122,7 @@ EXCEPTIONS = (
     ),
     Intended(
         "A client that reads less than 64 KiB in 10 s loses QoS 0 messages beyond `out-buffer`",
-        "Memory stays bounded; mosquitto keeps 1,000 messages of any size",
+        "[Slow readers](limits.md#slow-readers) are bounded; mosquitto keeps 1,000 messages of any size",
         (),
     ),
 )
