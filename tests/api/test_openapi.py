@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests that schemathesis generates from /openapi.json get no 500, and no answer outside the schema."""
+"""/openapi.json is valid. Requests that schemathesis generates from it get no 500, and no answer outside the schema."""
 
 import subprocess
 import sys
 
+import openapi_spec_validator
 import pytest
 
 from cluster.testbed import running
+from harness.http import Api
 
 # A stream has no end. The others would make a node leave, or dial a generated address.
 LEFT_OUT = r"/subscribe$|^/api/v1/cluster/peers|^/api/v1/node/\{|^/dashboard"
@@ -24,6 +26,10 @@ def check(broker, folder, examples):
     ]
     ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout[-6000:] + ended.stderr
+
+
+def test_the_document_is_valid(spawn):
+    openapi_spec_validator.validate(Api(spawn()).get("/openapi.json"))
 
 
 def test_a_single_node(spawn, tmp_path):

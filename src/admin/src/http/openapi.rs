@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use utoipa::openapi::path::Operation;
-use utoipa::openapi::{Content, Info, OpenApi, Ref, ResponseBuilder};
+use utoipa::openapi::{Content, Info, OpenApi, Ref, RefOr, ResponseBuilder};
 use utoipa::{PartialSchema, ToSchema};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
@@ -49,6 +50,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
         for (method, operation) in operations {
             if let Some(operation) = operation {
                 operation.operation_id = Some(operation_id(method, &path));
+                describe_responses(operation);
                 add_errors(operation);
             }
         }
@@ -62,6 +64,21 @@ fn operation_id(method: &str, path: &str) -> String {
     let words = path.split(|c: char| !c.is_ascii_alphanumeric());
     let words = std::iter::once(method).chain(words.filter(|word| !word.is_empty()));
     words.collect::<Vec<_>>().join("_")
+}
+
+/// OpenAPI requires a description of each response.
+fn describe_responses(operation: &mut Operation) {
+    for (status, response) in &mut operation.responses.responses {
+        if let RefOr::T(response) = response
+            && response.description.is_empty()
+        {
+            let code = status.parse::<StatusCode>().ok();
+            let reason = code.and_then(|code| code.canonical_reason());
+            reason
+                .unwrap_or(status)
+                .clone_into(&mut response.description);
+        }
+    }
 }
 
 fn add_errors(operation: &mut Operation) {
