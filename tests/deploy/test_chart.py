@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from deploy.chart import NAMESPACE, Release, helm
+from harness.broker import ROOT
 
 KUBERNETES = "1.33"
 # kubernetes-validate has no schemas for the resources of other projects.
@@ -34,6 +35,13 @@ EVERYTHING = {
     "secret": {"create": True, "data": {"users.yml": "users: {}\n"}},
     "serviceMonitor": {"enabled": True, "namespace": "monitoring"},
 }
+
+
+def test_the_service_monitor_gives_the_job_name_that_the_alerts_need():
+    monitor = Release({"allowAnonymous": True, "serviceMonitor": {"enabled": True}}).find("ServiceMonitor")
+    ((relabeling,),) = (endpoint["relabelings"] for endpoint in monitor["spec"]["endpoints"])
+    assert relabeling["targetLabel"] == "job"
+    assert f'up{{job="{relabeling["replacement"]}"}}' in (ROOT / "configs/prometheus-alerts.yml").read_text()
 
 
 def settings(release, file="config.yml"):

@@ -39,6 +39,8 @@ spec:
       scheme: {{ include "corqtt.httpScheme" . }}
       interval: {{ $monitor.interval }}
       scrapeTimeout: {{ $monitor.scrapeTimeout }}
+      {{- /* The job would be named after the Service. The shipped alerts need the name corqtt. */}}
+      relabelings: [{action: replace, targetLabel: job, replacement: corqtt}]
       {{- with $credentials }}
       authorization: {credentials: {{ toJson . }}}
       {{- end }}
