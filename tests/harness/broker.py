@@ -188,7 +188,7 @@ class SpawnedBroker(Broker):
                 if len(self.lines) == LINES_KEPT:
                     self._lines_gone += 1
                 self.lines.append(line)
-                if "panicked at" in line:
+                if "panicked at" in line or "a thread panicked" in line:
                     self.panicked = True
                 if match := ATTACHED.search(line):
                     self._attach(match.groups())

@@ -78,7 +78,7 @@ class Soak:
             finally:
                 self.testbed.is_over.set()
         for log in sorted(self.testbed.directory.glob("node*.log")):
-            for line in filter(lambda line: "panicked at" in line, log.read_text(errors="replace").splitlines()):
+            for line in filter(lambda line: "panicked" in line, log.read_text(errors="replace").splitlines()):
                 self.find(f"{log.name}: {line}")
         report = self._report()
         (self.testbed.directory / "report.txt").write_text(report)
