@@ -305,7 +305,8 @@ mqtt:
     # what happens to a message for a full queue
     # takes drop-oldest, drop-new, reject, disconnect
     #queue-full: drop-oldest
-    # bytes waiting for a slow reader, beyond which QoS 0 is shed; 0 = no limit
+    # bytes waiting for a slow reader, beyond which QoS 0 is shed; unless this key is set, a reader that makes
+    # progress gets more; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #out-buffer: 1MiB
     # publishes per client and second, with a burst of the same size; a faster client is slowed down; 0 = no
@@ -356,6 +357,13 @@ mqtt:
     # whether $SYS has mosquitto's topics too, and its forms where both have a topic
     # takes true or false
     #mosquitto-sys-topics: false
+    # what a client gets if several of its subscriptions with identifiers match; auto = copy-per-identifier
+    # for the client ids that Node-RED generates, and one-copy for all others
+    # takes auto, one-copy, copy-per-identifier
+    #overlapping-subscriptions: auto
+    # whether each Sparkplug NBIRTH and DBIRTH is retained below $sparkplug/certificates/
+    # takes true or false
+    #sparkplug-aware: false
     # accepted and unused (a server has no inline client): an embedder's client in the process
     # takes true or false
     #inline-client: false
@@ -366,7 +374,8 @@ mqtt:
       # longest time that a session outlives its connection; 4294967295 = for ever
       # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 0 to 4294967295 seconds
       #maximum-session-expiry-interval: 4294967295
-      # messages waiting to be written per connection, beyond which QoS 0 is shed; 0 = no limit
+      # messages waiting to be written per connection, beyond which QoS 0 is shed; unless this key is set, a
+      # reader that makes progress gets more; 0 = no limit
       # takes a whole number from 0 to 4294967295
       #maximum-client-writes-pending: 8192
       # largest packet accepted; unless this key is set, the limit before login is 1MiB; 0 = the protocol
@@ -376,7 +385,8 @@ mqtt:
       # QoS 1 and 2 publishes that a client may have unacknowledged
       # takes a whole number from 1 to 65535
       #receive-maximum: 1024
-      # highest topic alias; 0 = no aliases
+      # highest topic alias of a client, as far as alias-bytes has 320 bytes for each; 0 = no aliases in
+      # either direction
       # takes a whole number from 0 to 65535
       #topic-alias-maximum: 65535
       # highest QoS that clients may publish with

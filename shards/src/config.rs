@@ -253,6 +253,31 @@ impl Limits {
     }
 }
 
+/// How a client gets a message that matches several of its subscriptions with Subscription Identifiers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Overlapping {
+    /// `CopyPerIdentifier` for the client ids that Node-RED generates, and `OneCopy` for all others.
+    #[default]
+    Auto,
+    OneCopy,
+    CopyPerIdentifier,
+}
+
+/// The options that [`Config`], a released type, has no field for.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// QoS 0 messages for a reader that makes progress may wait beyond `out-buffer`.
+    pub grows_out_buffer: bool,
+    /// The same for `maximum-client-writes-pending`.
+    pub grows_writes_pending: bool,
+    pub overlapping: Overlapping,
+    pub is_sparkplug_aware: bool,
+}
+
 /// The limits per client that a running shard can take over.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -270,6 +295,9 @@ pub struct ClientLimits {
     pub stored_bytes_max: usize,
     /// The largest packet of a connection that has not logged in.
     pub packet_bytes_max_before_login: u32,
+    /// A running shard takes over only the options for slow readers.
+    #[doc(hidden)]
+    pub options: Options,
 }
 
 impl ClientLimits {

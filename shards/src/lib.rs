@@ -31,6 +31,7 @@ mod shard;
 #[doc(hidden)]
 pub mod sinks;
 mod slot;
+mod sparkplug;
 #[doc(hidden)]
 pub mod tenants;
 
@@ -39,6 +40,8 @@ pub use config::{
     Capabilities, Certificates, ClientLimits, Compatibilities, Config, Limits, Listener, Network,
     Runtime,
 };
+#[doc(hidden)]
+pub use config::{Options, Overlapping};
 pub use limits::admission::Admission;
 pub use limits::limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
@@ -53,6 +56,8 @@ pub use net::listener::{
 };
 
 pub use observe::metrics::Clients;
+#[doc(hidden)]
+pub use observe::probe::Overlap;
 pub use observe::probe::{
     ClientReport, Measure, Probe, Purged, QueuePage, Ranking, Rebalancing, ReplyTo, Subscriber,
     Tapped,

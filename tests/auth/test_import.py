@@ -37,10 +37,25 @@ def test_limits_and_the_log(migration):
                 {"kind": "ws", "address": "0.0.0.0:8080"},
             ],
             "limits": {"queue-messages": 50, "queue-bytes": 9000, "queue-full": "drop-new", "memory-max": 99000000},
-            "options": {"mosquitto-sys-topics": True, "sys-topic-resend-interval": 5, "capabilities": capabilities},
+            "options": {
+                "mosquitto-sys-topics": True,
+                "overlapping-subscriptions": "copy-per-identifier",
+                "sys-topic-resend-interval": 5,
+                "capabilities": capabilities,
+            },
         },
     }
     assert all(note in printed for note in (":7: message_size_limit", ":13: log_dest", ":16: max_qos"))
+
+
+def test_a_websocket_listener_on_the_loopback_interface(migration):
+    migration.run("allow_anonymous true\nlistener 9001 lo\nprotocol websockets\n")
+    assert addresses(migration) == ["127.0.0.1:9001"]
+
+
+def test_a_websocket_listener_on_another_interface_is_a_problem(migration):
+    printed = migration.run("allow_anonymous true\nlistener 1883\nlistener 9001 eth0\nprotocol websockets\n", status=1)
+    assert "name the address of the interface" in printed
 
 
 def test_the_options_of_a_bridge(migration):

@@ -58,7 +58,7 @@ def test_connack_states_the_limits(broker, wire):
     """What is not the protocol's own default is advertised."""
     connack = wire(V5).connect()
     assert connack.properties["receive_maximum"] == 1024
-    assert connack.properties["topic_alias_maximum"] == 65535
+    assert connack.properties["topic_alias_maximum"] == 204
     assert connack.properties["maximum_packet_size"] == 16 << 20
     for available in ("retain_available", "wildcard_available", "subscription_id_available", "shared_available"):
         assert connack.properties.get(available, 1) == 1

@@ -9,7 +9,7 @@ import pytest
 
 from harness import V5, transport, unique
 from harness.client import NO_CONNECTION, Will, World
-from harness.wire import DISCONNECT, PUBACK, Wire, publish
+from harness.wire import DISCONNECT, PUBACK, Wire, publish, will_of
 
 
 @pytest.fixture
@@ -42,6 +42,20 @@ def test_wills_are_sent_before_the_end(own):
         watcher.await_closed()
         assert {each.topic for each in watcher.inbox} == names
     own.broker.stop()
+
+
+def test_a_will_is_the_last_message_of_its_client_which_does_not_get_it(spawn):
+    broker = spawn(shards=1, arguments=["--storage-way=memory"])
+    host = behind(broker, will=will_of(V5, "state", b"offline"), also="state")
+    watcher = Wire(broker, V5)
+    watcher.connect()
+    watcher.subscribe("state")
+    broker.terminate()
+    assert watcher.expect_message().payload == b"offline"
+    host.publish("state", b"online")
+    assert all(host.expect_message().topic != "state" for _ in range(100))
+    for client in (host, watcher):
+        client.expect_refused(0x8B)
 
 
 def test_delayed_wills_are_sent_before_the_end(spawn):
@@ -113,13 +127,14 @@ def test_queues_are_flushed_to_who_reads_late_and_slowly(spawn, mqtt5, version):
     broker.stop()
 
 
-def behind(broker):
+def behind(broker, also=None, **settings):
     """A subscriber that has 20 MB to read."""
     subscriber, publisher = Wire(broker, V5), Wire(broker, V5)
-    subscriber.connect()
+    subscriber.connect(**settings)
     publisher.connect()
     topic = unique("t/")
-    subscriber.subscribe(topic, 1)
+    for each in filter(None, (topic, also)):
+        subscriber.subscribe(each, 1)
     for pid in range(1, 101):
         publisher.send(publish(V5, topic, b"x" * 200_000, qos=1, pid=pid))
         assert publisher.expect(PUBACK).pid == pid

@@ -3,9 +3,11 @@
 
 import os
 import re
+import signal
 import time
 
 import pytest
+import yaml
 
 from harness import V5, V311, Deadline, unique
 from harness.client import World
@@ -352,6 +354,34 @@ def test_subscriptions_are_limited(spawn, wire):
     older.send(subscribe(V311, 1, ("a", 0), ("b", 0), ("c", 0)))
     assert older.expect(SUBACK).codes == [0, 0, 0x80]
     own.await_line("limit=subscriptions ")
+
+
+@pytest.mark.parametrize(("conf", "wanted"), [(None, 204), (limits(alias_bytes="1MiB"), 3276)])
+def test_every_announced_alias_takes_a_topic_of_256_bytes_also_after_a_reload(spawn, wire, conf, wanted):
+    own = spawn(conf=conf)
+    client = wire(V5, own)
+    assert client.connect().properties["topic_alias_maximum"] == wanted
+    settings = yaml.safe_load(own.conf.read_text())
+    settings["mqtt"]["limits"] = {"alias-bytes": 320}
+    own.conf.write_text(yaml.safe_dump(settings))
+    own.process.send_signal(signal.SIGHUP)
+    deadline = Deadline("the new limit")
+    while wire(V5, own).connect().properties["topic_alias_maximum"] != 1:
+        deadline.pause()
+    client.send(*(publish(V5, f"{alias:0256}", block=properties(topic_alias=alias)) for alias in range(1, wanted + 1)))
+    client.expect_alive()
+    client.send(publish(V5, "t", block=properties(topic_alias=wanted + 1)))
+    client.expect_refused(0x94)
+
+
+def test_topic_alias_maximum_0_also_stops_the_aliases_of_the_broker(spawn, wire):
+    client = wire(V5, spawn(conf=capabilities(topic_alias_maximum=0)))
+    client.connect(block=properties(topic_alias_maximum=10))
+    client.subscribe("long/topic")
+    for _ in range(2):
+        client.publish("long/topic")
+        message = client.expect_message()
+        assert (message.topic, message.properties) == ("long/topic", {})
 
 
 def test_alias_bytes_are_limited(spawn, wire):

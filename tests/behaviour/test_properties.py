@@ -146,8 +146,8 @@ def test_topic_alias_from_the_client(broker, wire):
     client.send(
         publish(V5, names[0], b"1", block=properties(topic_alias=1)),
         publish(V5, "", b"2", block=properties(topic_alias=1)),
-        publish(V5, names[1], b"3", block=properties(topic_alias=65535)),
-        publish(V5, "", b"4", block=properties(topic_alias=65535)),
+        publish(V5, names[1], b"3", block=properties(topic_alias=204)),
+        publish(V5, "", b"4", block=properties(topic_alias=204)),
         publish(V5, "", b"5", block=properties(topic_alias=1)),
         publish(V5, names[1], b"6", block=properties(topic_alias=1)),
         publish(V5, "", b"7", block=properties(topic_alias=1)),

@@ -23,6 +23,21 @@ def test_new_subscription_gets_the_retained_message(mqtt, qos):
     assert (message.payload, message.qos, message.retain) == (b"kept", qos, True)
 
 
+@pytest.mark.parametrize("wildcard", ["", "/#"])
+def test_a_client_gets_its_last_state_although_it_replaces_it_before_suback(broker, wire, wildcard):
+    """[MQTT-3.3.1-6] [MQTT5-3.3.1-9]"""
+    client = wire(V5)
+    client.connect()
+    # the topics belong to different shards
+    for topic in (unique("t/") for _ in range(8)):
+        client.publish(topic, b"old", qos=1, retain=True)
+        client.send(subscribe(V5, 1, (topic + wildcard, 0)), publish(V5, topic, b"new", retain=True))
+        client.expect(SUBACK)
+        assert [client.expect_message().payload for _ in range(2)] == [b"old", b"new"]
+        client.publish(topic, b"", retain=True)
+        client.expect_message()
+
+
 def test_retained_qos_is_lowered_to_the_granted(mqtt):
     publisher, subscriber = mqtt.connect(), mqtt.connect()
     publisher.publish(mqtt.topic(), b"kept", 2, retain=True)

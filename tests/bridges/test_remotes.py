@@ -220,6 +220,11 @@ def test_a_refused_login_is_a_problem_that_names_the_bridge(bed):
     found = await_problem(site, "the bridge hub", "refused with 0x87", "ends with a space")
     assert (found["severity"], found["page"]) == ("error", "bridges")
     Api(site).get("/readyz")
+    Api(site).post("/api/v1/mqtt/message", {"topic_name": "a", "qos": 1})
+    for name in ("$bridge:hub", "hub"):
+        first, *others = Api(site).get("/api/v1/client", id=name)["findings"]
+        assert first["cause"] == "bridge" and "refused with 0x87" in first["text"]
+        assert "backlog" not in [each["cause"] for each in others]
 
 
 @pytest.mark.parametrize("login", ["", "ann:s%2Dfe@"])

@@ -106,9 +106,14 @@ impl Shared {
         let leader = self.raft.leader()?;
         let has_lease = lock(&self.lease).until_ns() > Some(boottime_ns());
         // a node that is still joining has no lease
+        (has_lease || self.reaches_majority()).then_some(leader)
+    }
+
+    /// Whether this node and its linked peers are most of the voters.
+    pub(super) fn reaches_majority(&self) -> bool {
         let (voters, _) = self.raft.members();
         let is_reached = |node: &&NodeId| **node == self.me || self.peers.link(**node).is_some();
-        (has_lease || 2 * voters.iter().filter(is_reached).count() > voters.len()).then_some(leader)
+        2 * voters.iter().filter(is_reached).count() > voters.len()
     }
 
     pub(super) fn status(&self) -> CoreStatus {

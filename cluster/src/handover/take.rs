@@ -25,8 +25,8 @@ const ADOPTION_POLL: Duration = Duration::from_millis(200);
 
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
-    /// hand-over ends. Returns whether the claim should be made again. A hand-over that exceeds `limit` continues, for the
-    /// client's next attempt. If the holder is away and can be adopted, this waits for its adoption or its return.
+    /// hand-over ends. If the holder is away and can be adopted, this waits for its adoption or its return. Returns whether
+    /// the claim should be made again, as it should after `limit`: the hand-over or adoption continues meanwhile.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         self.pages.note_waiting(client_id);
         let bringing = async {
@@ -41,14 +41,16 @@ impl HandOvers {
             // the client may have given up and connected elsewhere, so only a repeated claim moves the session
             Ok(())
         };
-        let has_ended = matches!(
-            timeout(limit, bringing).await,
-            Ok(Ok(()) | Err(HandOverError::Ended))
-        );
-        if has_ended {
-            self.pages.forget_waiting(client_id);
+        let term = self.proposer.term();
+        match timeout(limit, bringing).await {
+            Ok(Ok(()) | Err(HandOverError::Ended)) => {
+                self.pages.forget_waiting(client_id);
+                true
+            }
+            // an election may be the reason for any failure
+            Ok(Err(_)) => !self.holder.lease.is_current() || self.proposer.term() != term,
+            Err(_) => true,
         }
-        has_ended
     }
 
     /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.

@@ -53,6 +53,7 @@ pub use snapshot::InvalidSnapshot;
 use table::Table;
 pub use table::TableMetrics;
 use will_rows::WillRow;
+pub(crate) use wills::PendingWill;
 
 /// The cluster's tables as of one log index.
 ///

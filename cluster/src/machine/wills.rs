@@ -20,6 +20,9 @@ pub(crate) struct PendingWill {
     /// The node that publishes the will. `None` if no node is assigned, or if the will is deferred: its client was
     /// redirected, and cancels the will by connecting again.
     pub(crate) publisher: Option<NodeId>,
+    pub(crate) is_delayed: bool,
+    /// The will is no longer a row of its own node.
+    pub(crate) is_due: bool,
 }
 
 impl Machine {
@@ -37,6 +40,8 @@ impl Machine {
             id: will.id,
             name: will_name(&will.message),
             publisher: publisher.filter(|_| !is_deferred(&will.message)),
+            is_delayed: will.delay_secs > 0,
+            is_due: will.sender.is_some(),
         };
         live.chain(due.map(|will| (will, will.sender)))
             .map(pending)

@@ -110,20 +110,24 @@ impl Member {
                 self.send_earlier_wills(proposer, &asked, number);
                 self.answer(&asked, granted);
             }
-            ConnectDecision::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
-            // without a lease the leader is probably unreachable, so refuse at once
-            ConnectDecision::Claim(claim) if !self.lease.is_current() => {
-                lock(&self.clients).answered(proposer.me(), &claim, None);
+            ConnectDecision::Nowhere if self.lease.is_current() => {
                 self.answer(&asked, claims::Verdict::Unknown);
             }
-            ConnectDecision::Claim(claim) => {
+            ConnectDecision::Claim(claim) if self.lease.is_current() => {
                 let (member, asking) = (self.clone(), proposer.clone());
                 proposer.spawn(async move { member.agree(&asking, &asked, claim, has_will).await });
+            }
+            without_lease => {
+                if let ConnectDecision::Claim(claim) = without_lease {
+                    lock(&self.clients).answered(proposer.me(), &claim, None);
+                }
+                let (member, asking) = (self.clone(), proposer.clone());
+                proposer.spawn(async move { member.await_election(&asking, &asked).await });
             }
         }
     }
 
-    /// Proposes a claim and answers the shard, with a refusal if the proposal fails or times out.
+    /// Proposes a claim and answers the shard.
     async fn agree(
         &self,
         proposer: &Proposer,
@@ -136,35 +140,49 @@ impl Member {
         // A claim that is sent gets all of `claim_max`, however long it was queued. With one deadline for both waits, every
         // claim of a long queue would be sent just before that deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
-        match proposing.await {
-            Ok(agreed) => {
-                // the claim stays open during the wait for earlier wills, so its verdict still shows whether the client has
-                // connected elsewhere
-                if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
-                    && proposer.applied_here(agreed.index).await
-                {
-                    self.await_earlier_wills(proposer, &asked.client_id, agreed.index, has_will)
-                        .await;
-                    self.send_earlier_wills(proposer, asked, claim.connection);
-                }
-                if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
-                    self.answer(asked, self.after_hand_over(asked, began, verdict).await);
-                }
-            }
+        let agreed = match proposing.await {
+            Ok(agreed) => agreed,
             Err(unsent @ (BatchError::Overloaded | BatchError::NoLeader)) => {
                 lock(&self.clients).answered(proposer.me(), &claim, None);
-                let verdict = match unsent {
-                    BatchError::Overloaded => claims::Verdict::Behind,
-                    _ => claims::Verdict::Unknown,
+                return match unsent {
+                    BatchError::Overloaded => self.answer(asked, claims::Verdict::Behind),
+                    _ => self.await_election(proposer, asked).await,
                 };
-                self.answer(asked, verdict);
             }
             Err(error) => {
                 log::debug!(client = &*asked.client_id, error:% = error; "the claim of a client id was not committed in time");
-                self.answer(asked, claims::Verdict::Unknown);
-                self.withdraw(proposer, asked, &claim).await;
+                match self.withdraw(proposer, asked, &claim).await {
+                    Some(agreed) => agreed,
+                    None => return,
+                }
             }
+        };
+        // the claim stays open during the wait for earlier wills, so its verdict still shows whether the client has connected
+        // elsewhere
+        if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
+            && proposer.applied_here(agreed.index).await
+        {
+            self.await_earlier_wills(proposer, &claim, agreed.index, has_will)
+                .await;
+            self.send_earlier_wills(proposer, asked, claim.connection);
         }
+        if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
+            self.answer(asked, self.after_hand_over(asked, began, verdict).await);
+        }
+    }
+
+    /// Answers a claim that cannot be made now. While an election can succeed, the claim waits for a lease and is repeated.
+    /// A node that is cut off refuses it, so that the client can try another node.
+    async fn await_election(&self, proposer: &Proposer, asked: &claims::Claim) {
+        if !proposer.reaches_majority() {
+            return self.answer(asked, claims::Verdict::Unknown);
+        }
+        let until = Instant::now() + self.queued_max();
+        sleep(RETRY).await;
+        while !self.lease.is_current() && Instant::now() < until {
+            sleep(RETRY).await;
+        }
+        self.answer(asked, claims::Verdict::Again);
     }
 
     /// How long an entry may wait for its turn in a batch. This plus `claim_max` stays below `connect-timeout`.
@@ -172,14 +190,14 @@ impl Member {
         self.claim_max * 4 / 5
     }
 
-    /// If another node holds the session, tries to move the session here. On success the shard is to repeat its claim.
+    /// If another node holds the session, tries to move the session here. The shard repeats its claim unless that fails for good.
     async fn after_hand_over(
         &self,
         asked: &claims::Claim,
         began: Instant,
         verdict: claims::Verdict,
     ) -> claims::Verdict {
-        // three quarters of `connect-timeout`, which leaves time for the repeated claim
+        // after three quarters of `connect-timeout`, the shard checks whether the client still waits
         let limit = (self.claim_max * 3 / 2).saturating_sub(began.elapsed());
         if verdict == claims::Verdict::HeldElsewhere
             && let Some(hand_overs) = self.hand_overs.get()
@@ -190,25 +208,34 @@ impl Member {
         verdict
     }
 
-    /// Withdraws a claim that was sent and got no verdict, so that it is not granted later when its client is elsewhere. If
-    /// the claim was already granted, the shard is told and gives the client id back.
-    async fn withdraw(&self, proposer: &Proposer, asked: &claims::Claim, claim: &Claim) {
+    /// Withdraws a claim that was sent and got no verdict, so that it is not granted later when its client is elsewhere.
+    /// Returns the claim's verdict, or `None` if the incarnation ends first. The client is refused meanwhile if this node is
+    /// cut off; the shard then gives a granted client id back.
+    async fn withdraw(
+        &self,
+        proposer: &Proposer,
+        asked: &claims::Claim,
+        claim: &Claim,
+    ) -> Option<Agreed> {
         let entry = ClientEntry::Unclaimed {
             node: claim.node,
             boot: claim.boot,
             number: claim.number,
         };
+        let mut is_refused = false;
         while lock(&self.clients).incarnation() == Some(claim.boot) {
+            if !is_refused && !proposer.reaches_majority() {
+                is_refused = true;
+                self.answer(asked, claims::Verdict::Unknown);
+            }
             let proposing = proposer.propose_batched(entry.clone(), self.claim_max, self.claim_max);
             if let Ok(agreed) = proposing.await {
-                let verdict = self.verdict(proposer, claim, &agreed).await;
-                if let Some(granted @ claims::Verdict::Granted { .. }) = verdict {
-                    self.answer(asked, granted);
-                }
-                return;
+                return Some(agreed);
             }
             sleep(RETRY).await;
         }
+        self.answer(asked, claims::Verdict::Again);
+        None
     }
 
     /// Waits until this node has applied a claim, and returns the verdict for the shard. `None` if Raft has stopped.
@@ -240,7 +267,8 @@ impl Member {
             },
             Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
             Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
-            // the claim was withdrawn or refused, the client has connected elsewhere, or this incarnation has ended
+            Answer::Claim(Verdict::Void) => claims::Verdict::Again,
+            // the claim was refused, the client has connected elsewhere, or this incarnation has ended
             _ => claims::Verdict::Unknown,
         }
     }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Before a client gets its CONNACK, the wills of its earlier connections are published or given up.
 //!
-//! A granted claim waits, for a limited time, until the nodes that have such a will confirm that it has arrived. The shard
-//! then tells every peer, ahead of the client's first message, to drop the copies that still come.
+//! A granted claim waits, for a limited time, until the nodes that have such a will confirm that it has arrived. This
+//! node publishes the will of a node that stays silent. The shard then tells every peer, ahead of the client's first message, to drop the copies that still come.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::Member;
 use crate::core::Proposer;
-use crate::entry::{Claim, ClientEntry, Delta, NodeId};
-use crate::machine::Machine;
+use crate::entry::{Claim, ClientEntry, Delta, NodeId, WillId};
+use crate::machine::{Machine, PendingWill};
 
 /// How long a CONNECT waits for a node that probably has no will of its client on the way.
 const UNLIKELY_WAIT: Duration = Duration::from_millis(250);
@@ -45,10 +45,11 @@ impl Member {
     pub(super) async fn await_earlier_wills(
         &self,
         proposer: &Proposer,
-        client_id: &str,
+        claim: &Claim,
         index: u64,
         has_will: bool,
     ) {
+        let client_id = claim.client_id.as_str();
         let Some(hand_overs) = self
             .hand_overs
             .get()
@@ -76,9 +77,52 @@ impl Member {
         limits.extend(publishers.chain(closing).map(|node| (node, limit)));
         // this node is not asked: the client's shard itself holds CONNACK back for local wills
         limits.remove(&proposer.me());
-        let arrived =
-            |(node, limit)| timeout(limit, hand_overs.await_wills_of(node, client_id, index));
-        join_all(limits.into_iter().map(arrived)).await;
+        let is_silent = |(node, limit)| async move {
+            let arrived = timeout(limit, hand_overs.await_wills_of(node, client_id, index));
+            arrived.await.is_err().then_some(node)
+        };
+        let silent = join_all(limits.into_iter().map(is_silent)).await;
+        let silent: Vec<NodeId> = silent.into_iter().flatten().collect();
+        let _ = timeout(limit, Self::publish_in_place_of(proposer, claim, &silent)).await;
+    }
+
+    /// Publishes the will of the client's connection to a `silent` node, which has probably crashed. Also waits for the wills
+    /// that a node's death has made due meanwhile. Returns when they are published; the shard holds CONNACK back until those
+    /// that it has published have arrived.
+    async fn publish_in_place_of(proposer: &Proposer, claim: &Claim, silent: &[NodeId]) {
+        let client_id = claim.client_id.as_str();
+        let (wills, closing) = proposer.look(|tables| {
+            (
+                tables.pending_wills(client_id),
+                tables.closing_nodes(client_id),
+            )
+        });
+        let is_wanted = |will: &&PendingWill| {
+            // a third node that has not confirmed its end of the client's connection may have sent a CONNACK since the will
+            let is_last = closing
+                .iter()
+                .all(|of| [will.id.node, claim.node].contains(of));
+            // [MQTT5-3.1.3-9] a delayed will waits if its session goes on
+            let is_due = claim.clean_start || !will.is_delayed;
+            will.publisher == Some(will.id.node)
+                && silent.contains(&will.id.node)
+                && is_last
+                && is_due
+        };
+        let ids: Vec<WillId> = wills.iter().filter(is_wanted).map(|will| will.id).collect();
+        if !ids.is_empty() {
+            let reissued = |&id| Delta::WillReissued {
+                id,
+                client_id: client_id.into(),
+            };
+            proposer.push(ids.iter().map(reissued).collect());
+        }
+        let is_awaited = |will: &PendingWill| {
+            ids.contains(&will.id) || will.is_due && will.publisher.is_some() && !will.is_delayed
+        };
+        proposer
+            .await_tables(|tables| !tables.pending_wills(client_id).iter().any(is_awaited))
+            .await;
     }
 
     /// Builds the log entry for a claim. If the protocol level allows, the entry carries the id of the connection's will, so

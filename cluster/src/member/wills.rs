@@ -107,7 +107,10 @@ impl Member {
             }
         };
         let (row, _) = proposer.client(client_id);
-        if row.is_some_and(|row| row.connected.is_some()) {
+        let connected = row.and_then(|row| row.connected);
+        // a connection whose claim is still open here has no CONNACK yet
+        let is_waiting = |node| node == proposer.me() && lock(&self.clients).is_claimed(client_id);
+        if connected.is_some_and(|(node, _)| !is_waiting(node)) {
             // the client has reconnected, and may have retained a newer message on this topic
             Arc::make_mut(&mut will.message).retain = false;
         }

@@ -190,7 +190,7 @@ pub enum Verdict {
     /// Another node holds the client's session, and cannot hand it over now.
     HeldElsewhere,
     /// The claim has to be repeated, because the client's session has just moved here, or because the claim had to wait, for
-    /// example for a lease. The shard repeats the claim if the client still waits and `connect-timeout` leaves enough time.
+    /// example for a lease. The shard repeats the claim if the client still waits and its deadline leaves enough time.
     Again,
     /// The client id belongs to another user.
     OtherUser,

@@ -424,6 +424,13 @@ impl Session {
         Delivered::Sent
     }
 
+    /// An upper bound on the messages that have a packet id and are still to be sent on this connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn resend_len(&self) -> usize {
+        self.resend as usize
+    }
+
     /// Whether [`Session::pump`] may have work now, such as a due PUBREL, or a waiting message for which the in-flight
     /// limits have room. Does not look at the connection's output.
     #[inline]
@@ -603,6 +610,13 @@ fn too_slow(out: &Output, limits: &Limits) -> Option<DropReason> {
 }
 
 impl Output {
+    /// Whether a QoS 0 message would be dropped now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_full(&self, limits: &Limits) -> bool {
+        too_slow(self, limits).is_some()
+    }
+
     /// Whether the bytes and messages that wait for the socket are within a quarter of their limits.
     #[must_use]
     pub fn has_room(&self, limits: &Limits) -> bool {
@@ -615,11 +629,14 @@ impl Output {
     }
 }
 
-/// Whole seconds until `expires_at_ms`, rounded up; `None` if it has passed `[MQTT5-3.3.2-5] [MQTT5-3.3.2-6]`.
+/// The seconds until `expires_at_ms`, and at least 1; `None` if it has passed `[MQTT5-3.3.2-5] [MQTT5-3.3.2-6]`.
+///
+/// They are rounded to the nearest second. Another shard or node may have set the time by a clock that is a little ahead, and
+/// rounding up would then give more than the publisher's interval.
 #[inline]
 fn remaining_secs(expires_at_ms: u64, now: Now) -> Option<u32> {
     let left_ms = expires_at_ms
         .checked_sub(now.wall_ms)
         .filter(|left| *left > 0)?;
-    Some(u32::try_from(left_ms.div_ceil(1000)).unwrap_or(u32::MAX))
+    Some(u32::try_from((left_ms.saturating_add(500) / 1000).max(1)).unwrap_or(u32::MAX))
 }

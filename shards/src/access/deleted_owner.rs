@@ -33,7 +33,7 @@ impl Shard {
             ..self.identity(slot, client_id, owner.username)
         };
         let claiming = Claiming {
-            packet: packet.into(),
+            packet: self.limits.memory().keep(packet, None),
             admitted,
         };
         let key = self.connections.key(slot);

@@ -5,12 +5,14 @@ use std::fmt;
 
 use corqtt_codec::{QoS, ReasonCode, TopicFilter};
 use corqtt_session::{DropReason, Session};
-use corqtt_topics::acl::{Action, Decision, Names};
+use corqtt_topics::acl::{Acl, Action, Decision, Names};
 
 use crate::access::table::{Judged, Reading, Rules};
+use crate::config::Options;
 use crate::observe::problems::ProblemKind;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
+use crate::sparkplug;
 
 /// Checking this many ACL rules costs one unit of the turn's work budget.
 const RULES_PER_WORK: usize = 4;
@@ -89,6 +91,14 @@ impl fmt::Display for Ruling<'_> {
     }
 }
 
+/// Whether the rules let a client read a topic. The copy of a Sparkplug birth also needs the right to read the birth.
+pub(crate) fn may_read(acl: &Acl, topic: &str, names: Names<'_>, options: Options) -> bool {
+    let allows = |topic: &str| acl.judge(Action::Read, topic, names).allowed;
+    allows(topic)
+        && (!options.is_sparkplug_aware
+            || sparkplug::original_of(topic).is_none_or(|original| allows(&original)))
+}
+
 /// What `%c` and `%u` stand for in the rules of a session.
 #[inline]
 pub(crate) fn names_of(session: &Session) -> Names<'_> {
@@ -120,10 +130,16 @@ impl Shard {
         self.budget
             .spend((acl.rule_count() / RULES_PER_WORK) as i64);
         let is_allowed = acl.judge_subscription(filter.filter(), names).allowed;
-        if is_allowed && !acl.reads_all_of(filter.filter(), names) {
+        if is_allowed && !self.reads_all_of(acl, filter, names) {
             self.access.set_judges_deliveries(session, true);
         }
         self.access.count(Judged::Subscribe, is_allowed)
+    }
+
+    /// Whether the deliveries of a subscription need no judgement.
+    fn reads_all_of(&self, acl: &Acl, filter: TopicFilter<'_>, names: Names<'_>) -> bool {
+        let filter = filter.filter();
+        acl.reads_all_of(filter, names) && self.original_of_birth(filter).is_none()
     }
 
     /// Judges a delivery; one that is denied is counted as dropped.
@@ -139,7 +155,7 @@ impl Shard {
             Rules::Unknown | Rules::Unrestricted => return Reading::Allowed,
             Rules::Lapsed(_) if qos > QoS::AtMostOnce => return Reading::Postponed,
             Rules::Lapsed(_) => false,
-            Rules::Acl(acl) => acl.judge(Action::Read, topic, names).allowed,
+            Rules::Acl(acl) => may_read(acl, topic, names, self.limits.options()),
         };
         if self.access.count(Judged::Deliver, is_allowed) {
             return Reading::Allowed;
@@ -163,7 +179,7 @@ impl Shard {
             subscriptions.map(|(filter, _)| TopicFilter::trusted(filter))
         };
         let reads_all = comparisons <= COMPARISONS_MAX
-            && filters().all(|filter| acl.reads_all_of(filter.filter(), names));
+            && filters().all(|filter| self.reads_all_of(acl, filter, names));
         let forbidden: Vec<Box<str>> = filters()
             .filter(|filter| !reads_all && filter.is_shared())
             .filter(|filter| !acl.judge_subscription(filter.filter(), names).allowed)

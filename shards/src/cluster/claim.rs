@@ -19,6 +19,12 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
+/// A CONNECT waits for an election, an adoption or a hand-over for this many times `connect-timeout`. By default that outlasts
+/// MQTT.js's own timeout of 30 s, after which it tries again. It takes a refusal as final.
+const CLAIM_TIMEOUTS: u64 = 4;
+pub(crate) const WAITED_TOO_LONG: &str =
+    "an election, or the move of its session from another node, did not end in time";
+
 impl Shard {
     /// Asks the cluster for the client id of a CONNECT.
     pub(crate) fn claim(
@@ -50,7 +56,7 @@ impl Shard {
         }));
         let connection = &mut self.connections[slot];
         connection.pending = Some(Box::new(Pending::Claim(Claiming {
-            packet: packet.into(),
+            packet: self.limits.memory().keep(packet, None),
             admitted,
         })));
         connection.asking = true;
@@ -212,7 +218,8 @@ impl Shard {
                 }
                 return;
             }
-            Verdict::HeldElsewhere | Verdict::Again => (
+            Verdict::Again => (ReasonCode::SERVER_UNAVAILABLE, WAITED_TOO_LONG),
+            Verdict::HeldElsewhere => (
                 ReasonCode::SERVER_UNAVAILABLE,
                 "another node holds its session, and cannot hand it over now",
             ),
@@ -243,11 +250,22 @@ impl Shard {
         }
     }
 
-    /// Whether a claim is worth repeating: there is time before `connect-timeout`, and the client is still there or has sent
-    /// more than CONNECT. A claim for a client that has given up would end that client's next connection.
+    /// Until when a CONNECT may wait for the cluster (monotonic ms). Full memory leaves it only `connect-timeout`.
+    pub(crate) fn claim_deadline_ms(&self, slot: ConnectionSlot) -> u64 {
+        let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+        let more = if self.limits.is_memory_full() {
+            0
+        } else {
+            CLAIM_TIMEOUTS - 1
+        };
+        self.connections[slot].clock_ms + more * timeout_ms
+    }
+
+    /// Whether a claim is worth repeating: there is time before its deadline, and the client is still there or has sent more
+    /// than CONNECT. A claim for a client that has given up would end that client's next connection.
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
-        let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;
+        let has_time = self.now.mono_ms + claim_ms < self.claim_deadline_ms(slot);
         has_time
             && (self.connections[slot].has_more_than_connect()
                 || !self.connections.has_hung_up(slot))
@@ -259,6 +277,11 @@ impl Shard {
             return false;
         };
         let admitted = Admitted { number, ..admitted };
+        // the wait may have used up `connect-timeout`, and the session has yet to be stored
+        let store_ms = self.config.limits.connect_timeout.as_millis() as u64 / 2;
+        let deadline_ms = &mut self.connections[slot].clock_ms;
+        *deadline_ms = (self.now.mono_ms + store_ms).max(*deadline_ms);
+        self.connection_deadline(slot, self.connections[slot].clock_ms);
         let lives = self.admit_client(slot, &connect, admitted);
         if self.connections[slot].stage != Stage::Lingering {
             // decodes the packets that came after CONNECT

@@ -81,17 +81,17 @@ impl Shard {
         session: SessionSlot,
         filter: TopicFilter<'_>,
     ) -> Result<(), ReasonCode> {
+        let original = self.original_of_birth(filter.filter());
         let Some(calls) = self.access.hooks() else {
             return Ok(());
         };
         let state = &self.sessions[session].session;
         let (own, _) = namespace::split_id(state.client_id());
         let client = ClientInfo::of_names(state.client_id(), state.username(), own);
-        let allowed = calls.authorize(
-            &client,
-            Action::Subscribe,
-            &namespace::written(own, filter.filter()),
-        );
+        let mut filters = [filter.filter()].into_iter().chain(original.as_deref());
+        let allowed = filters.try_for_each(|filter| {
+            calls.authorize(&client, Action::Subscribe, &namespace::written(own, filter))
+        });
         self.yield_after_slow_hook();
         allowed.map_err(|refusal| match refusal.reason {
             ReasonCode::PAYLOAD_FORMAT_INVALID => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,

@@ -17,7 +17,7 @@ use hashbrown::hash_map::Entry;
 use corqtt_transport::websocket::ReverseProxies;
 
 use crate::access::ban_table::BanTable;
-use crate::config::{Config, Network};
+use crate::config::{Config, Network, Options};
 use crate::limits::limited::Limited;
 use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
@@ -44,6 +44,8 @@ pub struct Admission {
     connect_number: AtomicU32,
     /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
     pub(crate) packet_bytes_max_before_login: u32,
+    /// The options at the start.
+    pub(crate) options: Options,
     /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) bans: BanTable,
@@ -166,6 +168,13 @@ impl Admission {
         self
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_options(mut self, options: Options) -> Self {
+        self.options = options;
+        self
+    }
+
     /// A WebSocket client of `listener` that comes through one of `proxies` has the address in its `X-Forwarded-For`.
     #[must_use]
     pub fn with_reverse_proxies(mut self, listener: u16, proxies: Vec<Network>) -> Self {
@@ -239,6 +248,7 @@ impl Admission {
             connect_due_ns: AtomicU64::new(0),
             connect_number: AtomicU32::new(1),
             packet_bytes_max_before_login: u32::MAX,
+            options: Options::default(),
             reverse_proxies: Vec::new(),
             bans: BanTable::default(),
             tenants: Tenants::new(config.nodes > 0),

@@ -5,6 +5,17 @@ use corqtt_session::Limits;
 
 use crate::config::{Capabilities, Config};
 
+/// The memory of a topic alias whose topic has 256 bytes.
+const ALIAS_BYTES: usize = 64 + 256;
+/// mosquitto's default. A small `alias-bytes` does not make these aliases invalid.
+const FEW_ALIASES: u16 = 10;
+
+/// The Topic Alias Maximum for CONNACK: no more aliases than `alias-bytes` holds.
+pub(crate) fn aliases_max(limits: &Limits) -> u16 {
+    let held = u16::try_from(limits.alias_bytes_max / ALIAS_BYTES).unwrap_or(u16::MAX);
+    limits.topic_alias_maximum.min(held)
+}
+
 /// Names the values that a connection was told. The default stands for the current ones, and applies until CONNACK.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Announcement(u16);
@@ -18,9 +29,14 @@ pub(crate) struct Announced {
 
 impl Announced {
     fn of(config: &Config) -> Self {
+        let limits = &config.session;
         Self {
             capabilities: config.capabilities.clone(),
-            session: config.session.clone(),
+            session: Limits {
+                topic_alias_maximum: aliases_max(limits)
+                    .max(limits.topic_alias_maximum.min(FEW_ALIASES)),
+                ..*limits
+            },
         }
     }
 
@@ -30,7 +46,8 @@ impl Announced {
                           session,
                       }: &Self| {
             let filters = (of.wildcards, of.subscription_ids, of.shared);
-            let maxima = (session.receive_maximum, session.topic_alias_maximum);
+            let aliases = (session.topic_alias_maximum, session.alias_bytes_max);
+            let maxima = (session.receive_maximum, aliases);
             (of.packet_bytes_max, of.maximum_qos, filters, maxima)
         };
         fields(self) == fields(other)
@@ -80,7 +97,9 @@ impl Announcements {
         let index = usize::from(self.latest.0);
         self.all.resize(self.all.len().max(index + 1), new.clone());
         for announced in &mut self.all {
-            announced.session.alias_bytes_max = new.session.alias_bytes_max;
+            // a connection keeps room for the aliases that it was promised
+            let bytes_max = &mut announced.session.alias_bytes_max;
+            *bytes_max = new.session.alias_bytes_max.max(*bytes_max);
         }
         (self.all[index], self.all[0]) = (new.clone(), new);
     }

@@ -273,7 +273,7 @@ impl Shard {
         connection.asking = false;
         // restarts the keep-alive, because the client's packets were not read
         connection.note_activity(self.now.mono_ms);
-        if self.takes_publishes() {
+        if self.takes_publishes_of(slot) {
             self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);
         } else {
             let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use corqtt_port::paging::PagingLimits;
 use corqtt_session::Session;
 
-use crate::config::{ClientLimits, Config};
+use crate::config::{ClientLimits, Config, Options};
 use crate::limits::admission::Admission;
 use crate::limits::announced::Announcements;
 use crate::limits::memory::Memory;
+use crate::limits::overflows::Overflows;
 use crate::limits::paced_windows::PacedWindows;
 use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
@@ -34,6 +35,8 @@ pub(crate) struct Limiters {
     rates: PublishRates,
     paths: Paths,
     windows: PacedWindows,
+    options: Options,
+    overflows: Overflows,
 }
 
 impl Limiters {
@@ -41,6 +44,7 @@ impl Limiters {
         Self {
             announcements: Announcements::new(config),
             packet_bytes_max_before_login: admission.packet_bytes_max_before_login,
+            options: admission.options,
             admission,
             memory: Memory::new(config.limits.memory_bytes_max),
             session: config.session.clone(),
@@ -54,6 +58,7 @@ impl Limiters {
             rates: PublishRates::new(config.limits.publishes_per_sec),
             paths: Paths::default(),
             windows: PacedWindows::default(),
+            overflows: Overflows::default(),
         }
     }
 
@@ -73,6 +78,22 @@ impl Limiters {
         self.announcements.reload(config);
         self.packet_bytes_max_before_login = new.packet_bytes_max_before_login;
         self.rates.set(new.publishes_per_sec);
+        self.options.grows_out_buffer = new.options.grows_out_buffer;
+        self.options.grows_writes_pending = new.options.grows_writes_pending;
+    }
+
+    #[inline]
+    pub(crate) const fn options(&self) -> Options {
+        self.options
+    }
+
+    #[inline]
+    pub(crate) const fn overflows(&self) -> &Overflows {
+        &self.overflows
+    }
+
+    pub(crate) const fn overflows_mut(&mut self) -> &mut Overflows {
+        &mut self.overflows
     }
 
     #[inline]
@@ -197,5 +218,6 @@ impl Limiters {
 
     pub(crate) fn assert_invariants(&self) {
         assert!(self.memory.is_limited() || !self.is_memory_full());
+        self.overflows.assert_invariants();
     }
 }

@@ -122,6 +122,11 @@ impl Memory {
         self.large_bytes.load(Ordering::Relaxed)
     }
 
+    /// The least change that a shard reports to the others.
+    pub(super) const fn grain_bytes(&self) -> u64 {
+        self.grain_bytes as u64
+    }
+
     /// The total that this shard last reported to the others.
     pub(super) const fn reported_bytes(&self) -> usize {
         self.reported_bytes

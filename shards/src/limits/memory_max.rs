@@ -50,6 +50,7 @@ impl Shard {
     /// Bytes that this shard's clients make it hold.
     pub(crate) fn held_bytes(&self) -> usize {
         self.connections.held_bytes()
+            + self.limits.overflows().held_bytes()
             + corqtt_session::held_bytes()
             + self.persistence.pager().uncommitted_bytes()
             + self.sessions.count() * SESSION_BYTES
@@ -174,7 +175,7 @@ impl Shard {
 
     /// Tries a write, and returns whether the socket took anything. Epoll reports a socket as writable only when a third of
     /// its buffer is free, which takes a slow client long.
-    fn accepts_output(&mut self, slot: ConnectionSlot) -> bool {
+    pub(super) fn accepts_output(&mut self, slot: ConnectionSlot) -> bool {
         let before = self.connections.bytes_sent();
         self.connections[slot].write_blocked = false;
         self.flush(slot);

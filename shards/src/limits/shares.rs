@@ -27,6 +27,9 @@ struct Share {
     retained_bytes: AtomicU64,
     retained_memory_bytes: AtomicU64,
     memory_bytes: AtomicU64,
+    overflow_bytes: AtomicU64,
+    /// The shard's largest overflow queue. It has no total.
+    largest_overflow_bytes: AtomicU64,
 }
 
 /// Retained messages and their bytes, without those below `$SYS/`.
@@ -60,6 +63,29 @@ impl Shares {
 
     pub(crate) fn set_memory(&self, shard: usize, bytes: u64) {
         self.set(shard, |share| &share.memory_bytes, bytes);
+    }
+
+    pub(crate) fn set_overflow(&self, shard: usize, bytes: u64, largest_bytes: u64) {
+        self.set(shard, |share| &share.overflow_bytes, bytes);
+        let largest = &self.shares[shard].largest_overflow_bytes;
+        largest.store(largest_bytes, Ordering::Relaxed);
+    }
+
+    /// The memory of all shards' overflow queues.
+    pub(crate) fn overflow_bytes(&self) -> u64 {
+        self.total.overflow_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn overflow_bytes_of(&self, shard: usize) -> u64 {
+        self.shares[shard].overflow_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The largest overflow queue of the other shards.
+    pub(crate) fn largest_overflow(&self, except: usize) -> u64 {
+        let others = self.shares.iter().enumerate();
+        let others = others.filter(|(shard, _)| *shard != except);
+        let sizes = others.map(|(_, share)| share.largest_overflow_bytes.load(Ordering::Relaxed));
+        sizes.max().unwrap_or(0)
     }
 
     /// What counts against memory-max.

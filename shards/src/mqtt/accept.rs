@@ -13,6 +13,7 @@ use corqtt_session::{Opening, Session, View, Will};
 use crate::access::privileges::Privileges;
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
+use crate::limits::announced::aliases_max;
 use crate::mqtt::bridge_port::{ALL_TENANTS_PROPERTY, VIA_PROPERTY};
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
@@ -82,7 +83,9 @@ impl Shard {
         if connection.stage != Stage::Live {
             return None;
         }
-        let goes_on = connection.fanning_out || connection.is_held();
+        let goes_on = connection.fanning_out
+            || connection.is_held()
+            || matches!(connection.pending.as_deref(), Some(Pending::Retain));
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
         let awaits_turn = is_pipelined && is_read && self.connections[old].ready;
         let is_full =
@@ -483,7 +486,10 @@ impl Shard {
             session_expiry_secs,
             receive_maximum: connect.receive_maximum.get(),
             packet_bytes_max: connect.maximum_packet_size.unwrap_or(u32::MAX),
-            topic_alias_maximum: connect.topic_alias_maximum,
+            topic_alias_maximum: match self.config.session.topic_alias_maximum {
+                0 => 0,
+                _ => connect.topic_alias_maximum,
+            },
             problem_information: connect.request_problem_information,
             will: will_of(connect)
                 .map(Will::new)
@@ -592,7 +598,7 @@ impl Shard {
             self.store_terms(session, version, expiry_secs, false);
         }
         self.announce_will(session);
-        self.router.declare(session, expiry_secs > 0, true);
+        self.declare(session, expiry_secs > 0, true);
         self.spread_interest();
         let state = &self.sessions[session].session;
         let peer = self.connections[slot].peer;
@@ -634,8 +640,7 @@ impl Shard {
                     .filter(|bytes| *bytes != 0),
                 // [MQTT5-3.1.3-7]
                 assigned_client_id: terms.assigned.as_deref(),
-                topic_alias_maximum: Some(limits.topic_alias_maximum)
-                    .filter(|maximum| *maximum != 0),
+                topic_alias_maximum: Some(aliases_max(limits)).filter(|maximum| *maximum != 0),
                 wildcard_subscription_available: (!capabilities.wildcards).then_some(false),
                 subscription_ids_available: (!capabilities.subscription_ids).then_some(false),
                 shared_subscription_available: (!capabilities.shared).then_some(false),

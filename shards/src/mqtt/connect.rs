@@ -243,6 +243,10 @@ impl Shard {
             if corqtt_topics::is_system(will.topic.as_str()) {
                 return refused(ReasonCode::NOT_AUTHORIZED, "its will is for $SYS");
             }
+            if self.is_reserved_for_births(will.topic.as_str()) {
+                let why = "its will is for $sparkplug/certificates";
+                return refused(ReasonCode::NOT_AUTHORIZED, why);
+            }
         }
         if let Some(method) = connect.authentication_method
             // [MQTT5-4.12.0-1]

@@ -7,6 +7,7 @@ mod bridge;
 pub(crate) mod bridge_port;
 pub(crate) mod connect;
 pub(crate) mod filters;
+mod overlapping;
 pub(crate) mod packets;
 pub(crate) mod pending;
 pub(crate) mod pending_wills;

@@ -214,6 +214,7 @@ impl Shard {
             | Pending::Behind { .. }
             | Pending::Claim(_)
             | Pending::LookUp { .. }
+            | Pending::Retain
             | Pending::Held(_)
             | Pending::Refused(..)) => {
                 // the connection waits for something other than a verdict

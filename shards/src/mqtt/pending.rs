@@ -39,6 +39,8 @@ pub(crate) enum Pending {
     Publish { packet: Bytes, topic: Box<str> },
     /// PUBLISH waits until the filters that match it are looked up.
     LookUp { packet: Bytes, topic: Box<str> },
+    /// A retained PUBLISH waits in the carry until its client's own new subscription has got the message that it replaces.
+    Retain,
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
     /// CONNECT is refused, and the connection is about to close. The client id and user name are for operators.
@@ -57,6 +59,7 @@ impl Pending {
             | Self::Subscribe(_)
             | Self::Publish { .. }
             | Self::LookUp { .. }
+            | Self::Retain
             | Self::Held(_) => return None,
         };
         connect_of(packet).map(|connect| (connect.client_id, connect.username))
@@ -140,12 +143,13 @@ impl Admitted {
 /// A CONNECT that waits until it may take its client id: for the cluster, or for the check of the session's owner.
 #[derive(Debug)]
 pub(crate) struct Claiming {
-    pub(crate) packet: Box<[u8]>,
+    /// Counts against `memory-max`.
+    pub(crate) packet: Bytes,
     pub(crate) admitted: Admitted,
 }
 
 impl Claiming {
-    pub(crate) const fn packet(&self) -> &[u8] {
+    pub(crate) fn packet(&self) -> &[u8] {
         &self.packet
     }
 }

@@ -245,20 +245,22 @@ impl Shard {
         let name = topic.as_str();
         // with a topic alias, a short packet can have a long topic
         self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
-        if matches!(name.as_bytes(), [b'$', b'S' | b'#', ..])
-            && let (_, written) = namespace::split_topic(name)
-            && corqtt_topics::is_system(written)
-        {
-            let entry = &self.sessions[self.connections[slot].session];
-            let (_, client_id) = namespace::split_id(entry.session.client_id());
-            if !entry
-                .privileges
-                .may_write_state(client_id, written, publish.payload)
-            {
+        if matches!(name.as_bytes(), [b'$', b'S' | b's' | b'#', ..]) {
+            let (_, written) = namespace::split_topic(name);
+            let is_refused = if corqtt_topics::is_system(written) {
+                // a run would not check its further payloads
+                run = None;
+                let entry = &self.sessions[self.connections[slot].session];
+                let (_, client_id) = namespace::split_id(entry.session.client_id());
+                !entry
+                    .privileges
+                    .may_write_state(client_id, written, publish.payload)
+            } else {
+                self.is_reserved_for_births(name)
+            };
+            if is_refused {
                 return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
             }
-            // a run would not check its further payloads
-            run = None;
         }
         let levels_max = self.config.limits.topic_levels_max;
         // a topic has at most one level more than it has bytes

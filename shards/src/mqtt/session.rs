@@ -81,7 +81,7 @@ impl Shard {
             if let Some(deadline) = slot.session.poll_deadline() {
                 self.session_deadline(session, deadline.at_ms());
             }
-            self.router.declare(session, persistent, false);
+            self.declare(session, persistent, false);
             self.spread_interest();
             self.record_changes(session);
             if !self.cannot_redispatch() && !self.hand_overs.is_moving(session) {

@@ -29,6 +29,7 @@ use crate::mqtt::will_owner::WillOwner;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
+use crate::sparkplug;
 
 /// Whether the will is small enough for a row in the cluster state.
 fn is_replicated(will: &Will, bytes_max: usize) -> bool {
@@ -138,6 +139,10 @@ impl Shard {
                 }
                 Err(refusal) => return self.refuse_will(&owner.identity, &will, &refusal),
             }
+        }
+        // CONNECT was checked, but a hook or a back end's tenant may have changed the topic since
+        if self.is_reserved_for_births(&will.message.topic) {
+            return self.refuse_will(&owner.identity, &will, &"only the broker publishes there");
         }
         self.release_will(owner.identity.client_id, will);
     }
@@ -339,8 +344,9 @@ impl Shard {
     /// Leaves a replicated will to the cluster, because this node redirects the will's client. The cluster publishes the
     /// will only if the client connects to no node within `drain-timeout`.
     pub(crate) fn defer_will(&mut self, session: SessionSlot) {
-        let slot = &mut self.sessions[session];
-        if std::mem::take(&mut slot.will_is_announced) {
+        if self.may_defer_will(session) {
+            let slot = &mut self.sessions[session];
+            slot.will_is_announced = false;
             let (client_id, number) = (slot.client_id(), slot.number);
             slot.session.take_will();
             self.remove_stored_will(session);
@@ -349,6 +355,16 @@ impl Shard {
                 ToCluster::WillDeferred { client_id, number },
             );
         }
+    }
+
+    /// Whether the session's will is replicated, and may be left out if its client returns. A Sparkplug host needs a death
+    /// certificate for every birth.
+    pub(crate) fn may_defer_will(&self, session: SessionSlot) -> bool {
+        let entry = &self.sessions[session];
+        let is_certificate = |will: &Will| sparkplug::is_sparkplug(&will.message.topic);
+        entry.will_is_announced
+            && !(self.limits.options().is_sparkplug_aware
+                && entry.session.will().is_some_and(is_certificate))
     }
 
     /// Drops a session's announced will because another node publishes it. Does nothing if the cluster's copy is that of an

@@ -88,6 +88,7 @@ impl Shard {
         self.metrics.connection_ended(close, was_live);
         self.record_disconnect(slot, &close.why);
         if was_live {
+            self.end_overflow(slot, session);
             self.report_disconnected(slot, close);
         }
         if was_live {

@@ -72,6 +72,8 @@ pub(crate) struct Connection {
     pub(crate) acked: u8,
     /// Some of its subscriptions still get retained messages.
     pub(crate) paging: bool,
+    /// QoS 0 messages wait in its overflow queue.
+    pub(crate) overflows: bool,
     /// The address of `peer` counts against `connections-per-ip` until the connection ends. False without an IP address, and
     /// until a PROXY header or a reverse proxy has given the client's.
     pub(crate) address_counted: bool,

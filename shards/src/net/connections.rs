@@ -162,6 +162,7 @@ impl Connections {
             closing: false,
             acked: 0,
             paging: false,
+            overflows: false,
             address_counted,
             listener,
             connect_number: 0,

@@ -3,6 +3,7 @@
 
 use corqtt_codec::ReasonCode;
 
+use crate::cluster::claim::WAITED_TOO_LONG;
 use crate::limits::limited::Limited;
 use crate::mqtt::pending::Pending;
 use crate::net::connection::{Connection, Stage};
@@ -62,6 +63,17 @@ impl Shard {
                     keep_will: true,
                 };
                 self.connections.close_soon(slot, close);
+            }
+            Stage::Connecting
+                if !connection.closing
+                    && matches!(connection.pending.as_deref(), Some(Pending::Claim(_))) =>
+            {
+                let at_ms = self.claim_deadline_ms(slot);
+                if at_ms > now {
+                    return self.connection_deadline(slot, at_ms);
+                }
+                let why = Why::Broker(WAITED_TOO_LONG);
+                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
             // the CONNECT came before its deadline, so the delay is the broker's
             Stage::Connecting

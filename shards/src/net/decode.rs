@@ -25,6 +25,7 @@ pub(crate) const NOT_CONNECT: &str = "the first packet was not CONNECT";
 pub(crate) const MISDIRECTED: [&str; 2] = [SPEAKS_TLS, SPEAKS_PROXY];
 /// The QoS bits in the first byte of a PUBLISH.
 pub(crate) const QOS_BITS: u8 = 0x06;
+const RETAIN_BIT: u8 = 0x01;
 pub(crate) const CONNECT: u8 = 1;
 pub(super) const PUBLISH: u8 = 3;
 
@@ -155,7 +156,7 @@ impl Shard {
                     return Decoded::Gone;
                 }
             };
-            if packet.packet_type() == PUBLISH && !self.takes_publishes() {
+            if packet.packet_type() == PUBLISH && !self.takes_publishes_of(slot) {
                 // soon after a shutdown begins, a PUBLISH is skipped; the connection stays open, because acknowledgements
                 // may follow
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
@@ -170,6 +171,9 @@ impl Shard {
                 if !has_lease && !self.may_match(slot) {
                     return Decoded::Stopped(used);
                 }
+            }
+            if is_publish && packet.flags() & RETAIN_BIT != 0 && self.holds_retain(slot, packet) {
+                return Decoded::Stopped(used);
             }
             let is_paced = self.limits.rates().are_limited() || self.access.has_tenants();
             if is_publish && is_paced && !self.may_publish(slot, size, used > 0) {

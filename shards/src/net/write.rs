@@ -5,9 +5,8 @@ use std::cell::Cell;
 
 use compact_str::CompactString;
 use corqtt_session::View;
-use corqtt_topics::acl::Action;
 
-use crate::access::judge::names_of;
+use crate::access::judge::{may_read, names_of};
 use crate::access::table::Rules;
 use crate::net::connection::Stage;
 use crate::net::connections::Flushed;
@@ -69,7 +68,9 @@ impl Shard {
                     self.wake_pages(slot);
                 }
                 let connection = &self.connections[slot];
-                if connection.stage == Stage::Live
+                if connection.overflows {
+                    self.refill_from_overflow(slot);
+                } else if connection.stage == Stage::Live
                     && self.sessions[connection.session]
                         .session
                         .wants_pump(&self.config.session)
@@ -135,9 +136,14 @@ impl Shard {
             Rules::Acl(acl) => Some(&**acl),
             Rules::Lapsed(_) => return,
         };
+        let messages_max = if self.connections[connection].overflows {
+            self.queued_before_overflow(session).min(PUMP_MAX)
+        } else {
+            PUMP_MAX
+        };
         let slot = &mut self.sessions[session];
         let out = self.connections.output(connection);
-        let limits = self.limits.session();
+        let (limits, options) = (self.limits.session(), self.limits.options());
         let before = slot.session.inflight_len();
         let last_denied = Cell::new(CompactString::const_new(""));
         // a back end's queue outlives a tenant, whose messages must not pass for those of the next with that name
@@ -146,7 +152,7 @@ impl Shard {
         let sent = slot.session.pump_allowed(
             |session, topic| {
                 let is_allowed = acl
-                    .is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
+                    .is_none_or(|acl| may_read(acl, topic, names_of(session), options))
                     && deleted.as_ref().is_none_or(|deleted| !deleted.has(topic));
                 if !is_allowed {
                     last_denied.set(topic.into());
@@ -157,7 +163,7 @@ impl Shard {
             self.router.frame_mut(),
             limits,
             self.metrics.session_drops_mut(),
-            PUMP_MAX,
+            messages_max,
             self.now,
         );
         let after = slot.session.inflight_len();

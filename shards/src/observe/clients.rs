@@ -239,10 +239,12 @@ impl Shard {
             sent_per_sec: activity.sent.per_sec(),
             queued_bytes: state.queue_bytes(),
             unread_bytes: if is_blocked {
-                self.connections.output_len(slot.connection)
+                let (_, overflow_bytes) = self.limits.overflows().size(slot.connection);
+                self.connections.output_len(slot.connection) + overflow_bytes
             } else {
                 0
             },
+            overlap: None,
             refused: activity.refused(),
             reconnects: activity.reconnects,
             is_new_session: activity.start != Start::Resumed,

@@ -74,6 +74,7 @@ impl Shard {
             }
         } else {
             let source = Source::Client(self.connections.key(slot));
+            self.copy_birth(&message, source);
             self.route(message, publisher, source, None, || Next::Nothing)
         };
         let copies = self.copy_to_sinks(&message, Sender::Client(session, publisher), &mut routed);

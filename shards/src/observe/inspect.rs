@@ -270,6 +270,9 @@ impl Shard {
             expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),
             ..message.as_ref()
         };
+        if source == Source::Operator {
+            self.copy_birth(&borrowed, source);
+        }
         let next = || Next::Release(Waiter::Operator(ticket));
         let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
         if source == Source::Operator && !routed.refused {
@@ -300,6 +303,7 @@ impl Shard {
         let is_too_deep = levels_max > 0
             && namespace::split_topic(&message.topic).1.split('/').count() > levels_max;
         if is_too_deep
+            || self.is_reserved_for_births(&message.topic)
             || message.qos > capabilities.maximum_qos
             || message.retain && !capabilities.retain
         {

@@ -8,6 +8,7 @@ use corqtt_port::mailbox::Sender;
 
 use crate::observe::feed::Feed;
 use crate::sinks::Captures;
+use crate::sparkplug;
 
 /// Without any observer, an event costs the shard one branch.
 #[derive(Debug)]
@@ -19,11 +20,15 @@ struct Attached {
     mailbox: Option<Sender<Event>>,
     feed: Option<Feed>,
     captures: Option<Captures>,
+    copies_births: bool,
 }
 
 impl Attached {
     const fn is_empty(&self) -> bool {
-        self.mailbox.is_none() && self.feed.is_none() && self.captures.is_none()
+        self.mailbox.is_none()
+            && self.feed.is_none()
+            && self.captures.is_none()
+            && !self.copies_births
     }
 
     #[inline(never)]
@@ -31,6 +36,7 @@ impl Attached {
         let is_taken = |feed: &Feed| feed.audience_of(topic) != Audience::NOBODY;
         let is_selected = |sinks: &Captures| sinks.select(TopicName::trusted(topic));
         self.mailbox.is_some()
+            || self.copies_births && sparkplug::is_birth(topic)
             || self.feed.as_ref().is_some_and(is_taken)
             || self.captures.as_ref().is_some_and(is_selected)
     }
@@ -38,10 +44,11 @@ impl Attached {
 
 impl Observers {
     /// The bridge and the events thread attach themselves later.
-    pub(crate) fn new(mailbox: Option<Sender<Event>>) -> Self {
-        Self(mailbox.is_some().then(|| {
+    pub(crate) fn new(mailbox: Option<Sender<Event>>, copies_births: bool) -> Self {
+        Self((mailbox.is_some() || copies_births).then(|| {
             Box::new(Attached {
                 mailbox,
+                copies_births,
                 ..Attached::default()
             })
         }))

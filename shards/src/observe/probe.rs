@@ -108,6 +108,18 @@ pub struct ClientReport {
     pub is_new_session: bool,
     /// For at least so long, the client has had messages in flight and has acknowledged none.
     pub unacknowledged_secs: u8,
+    /// Only in the answer to [`Probe::Client`].
+    #[doc(hidden)]
+    pub overlap: Option<Overlap>,
+}
+
+/// Two subscriptions of a client that have Subscription Identifiers, and can match one topic.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Overlap {
+    pub filters: [String; 2],
+    pub has_copy_per_identifier: bool,
 }
 
 /// What clients are ranked by.

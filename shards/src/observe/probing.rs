@@ -9,7 +9,7 @@ use corqtt_port::mailbox::Receiver;
 use crate::hooks::calls::HookCalls;
 use crate::observe::listing::{COPY_COST, Cost};
 use crate::observe::operators::Caller;
-use crate::observe::probe::{Probe, ReplyTo};
+use crate::observe::probe::{ClientReport, Probe, ReplyTo};
 use crate::shard::Shard;
 
 /// The most disconnects in a client's history.
@@ -44,9 +44,10 @@ impl Shard {
             Probe::Clients(scan, to) => reply(to, self.scan_clients(&scan, &mut cost)),
             Probe::Client(id, to) => reply(
                 to,
-                self.sessions
-                    .find(&id)
-                    .map(|session| self.describe_client(session, &mut cost)),
+                self.sessions.find(&id).map(|session| ClientReport {
+                    overlap: self.overlap_of(session),
+                    ..self.describe_client(session, &mut cost)
+                }),
             ),
             Probe::History(id, to) => {
                 let activity = self

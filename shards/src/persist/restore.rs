@@ -148,7 +148,7 @@ impl Shard {
         let session = self.sessions.add(session);
         let hash = self.sessions[session].hash;
         self.limits.rates_mut().begin(session, hash);
-        self.router.declare(session, true, false);
+        self.declare(session, true, false);
         self.join_tenant(session, None);
         session
     }

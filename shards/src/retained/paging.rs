@@ -381,6 +381,7 @@ impl Shard {
             if late || self.budget.is_spent() {
                 self.wake_pages(slot);
             }
+            self.resume_retain(slot);
         }
     }
 
@@ -392,13 +393,16 @@ impl Shard {
     }
 
     /// Whether the client's output and queue have room for retained messages, and the SUBACK `after` has been sent.
-    fn has_room(&self, slot: ConnectionSlot, after: Option<AckKey>) -> bool {
+    pub(super) fn has_room(&self, slot: ConnectionSlot, after: Option<AckKey>) -> bool {
         let connection = &self.connections[slot];
         let out = connection.out.as_ref();
-        if connection.stage != Stage::Live
-            || self.connections.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
-            || out.is_some_and(|out| !out.has_room(self.limits.session()))
-        {
+        let has_room = if connection.overflows {
+            self.limits.overflows().has_retained_room(slot)
+        } else {
+            self.connections.output_len(slot) <= self.config.session.out_buffer_bytes_max / 4
+                && out.is_none_or(|out| out.has_room(self.limits.session()))
+        };
+        if connection.stage != Stage::Live || !has_room {
             return false;
         }
         let session = &self.sessions[connection.session].session;
@@ -566,6 +570,7 @@ impl Shard {
         sub: Subscription,
     ) {
         let session = self.connections[slot].session;
+        self.limits.overflows_mut().take_retained_room(slot);
         let mut frame = self.router.take_frame();
         let name = self.persistence.next_message_id(self.me);
         let mut outgoing = Outgoing::shared(message, &mut frame);

@@ -117,6 +117,7 @@ impl Shard {
         // a session that another node may have taken over (fenced) queues QoS 1 and 2 messages instead of sending them: a
         // QoS 2 message that counts as sent would be lost with this copy of the session
         let out = if connection == ConnectionSlot::NONE
+            || self.connections[connection].overflows
             || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
         {
             None
@@ -141,7 +142,7 @@ impl Shard {
         // a queued message counts as in flight if it has its packet id and waits for the store
         self.metrics
             .inflight_changed(before, slot.session.inflight_len());
-        let reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
+        let mut reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
         if delivered == Delivered::Queued && slot.member.is_none() {
             let (topic, tenants) = (
                 outgoing.message().topic.as_str(),
@@ -174,7 +175,10 @@ impl Shard {
             }
             Delivered::Queued => {}
             Delivered::Dropped(DropReason::QueueFullRejected) => routed.refused = true,
-            Delivered::Dropped(_) => {}
+            Delivered::Dropped(reason) => {
+                reached =
+                    qos == QoS::AtMostOnce && self.overflow(session, outgoing, &grant, reason);
+            }
             Delivered::Disconnect => {
                 let why = Why::Broker("the session's queue is full (queue-full: disconnect)");
                 let close = Close {

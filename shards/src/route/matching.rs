@@ -16,6 +16,7 @@ use crate::route::outbound::add_to_intent;
 use crate::route::routed::{NamedWill, Routed, Source};
 use crate::shard::Shard;
 use crate::sinks::Sender;
+use crate::slot::SessionSlot;
 
 /// Examining this many filters, groups or trie nodes costs one unit of the turn's work budget.
 pub(super) const LOOKED_AT_PER_WORK: usize = 4;
@@ -66,9 +67,13 @@ impl Shard {
             // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
             self.router.matches(&message, publisher, &mut matches);
         }
-        if will.is_some_and(|will| will.is_known) {
-            matches.hits.clear();
-            matches.keep_streams(!self.config.local_shards());
+        if let Some(will) = will {
+            matches
+                .hits
+                .retain(|hit| !will.is_known && Some(hit.client) != will.skipped);
+            if will.is_known {
+                matches.keep_streams(!self.config.local_shards());
+            }
         }
         self.budget
             .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
@@ -358,13 +363,16 @@ impl Shard {
     pub(crate) fn publish_will(&mut self, client_id: &str, will: Will) -> bool {
         let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
+        let own = self.sessions.find(client_id);
+        let skipped = own.filter(|own| self.lifecycle.is_past_will(self.sessions[*own].connection));
         self.publish_as(
             Sender::Will(client_id, name),
             &message,
-            (name != 0).then_some(NamedWill {
+            Some(NamedWill {
                 name,
                 is_known,
-                stamp,
+                stamp: stamp.filter(|_| name != 0),
+                skipped: skipped.map(SessionSlot::key),
             }),
         )
     }

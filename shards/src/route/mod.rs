@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The path of a message: matching, delivery, and the streams between shards and nodes.
 
+mod births;
 pub(crate) mod completion;
 pub(crate) mod deliver;
 pub(crate) mod fan_out;

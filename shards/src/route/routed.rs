@@ -8,7 +8,7 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::IntentRecord;
 use corqtt_session::Receipt;
-use corqtt_topics::{Asker, ShardId, Stamp, StreamSet};
+use corqtt_topics::{Asker, ClientKey, ShardId, Stamp, StreamSet};
 use smallvec::SmallVec;
 
 /// Where a message comes from. A connection or stream is paused while its message is in a fan-out.
@@ -42,7 +42,7 @@ impl Source {
     }
 }
 
-/// A replicated will, which another node may publish too. `name` is its cluster-wide id.
+/// A will. `name` is the cluster-wide id of a replicated one, which another node may publish too, and otherwise 0.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NamedWill {
     pub(super) name: u64,
@@ -50,6 +50,8 @@ pub(crate) struct NamedWill {
     pub(super) is_known: bool,
     /// The will's timestamp as a retained message; `None`: the current time.
     pub(super) stamp: Option<Stamp>,
+    /// The will's own client, if a drain has left it connected. It would answer its will, as a Sparkplug host does.
+    pub(super) skipped: Option<ClientKey>,
 }
 
 /// The options with which a message is routed, and what its routing has caused so far.

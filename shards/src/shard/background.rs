@@ -39,6 +39,7 @@ impl Shard {
                 Job::TenantQueue(session, generation, from) => {
                     self.clean_up_queue(session, generation, from)
                 }
+                Job::Overflows => self.tend_overflows(),
                 Job::Repair(repair) => self.continue_repair(repair),
             }
             if self.budget.left() <= end || boottime_ns() >= ends_ns {

@@ -60,6 +60,8 @@ impl Shard {
                 assert_eq!(self.sessions[connection.session].connection, slot);
             }
             assert_eq!(connection.paging, self.pages.has(slot));
+            let (waiting, _) = self.limits.overflows().size(slot);
+            assert_eq!(connection.overflows, waiting > 0);
         }
         for (session, entry) in self.sessions.iter_from(0) {
             if entry.connection != ConnectionSlot::NONE {

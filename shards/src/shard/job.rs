@@ -53,6 +53,8 @@ pub(crate) enum Job {
     TenantRetained(Box<str>),
     /// Drops the messages of deleted tenants from the queue of a session with this generation, from this index on.
     TenantQueue(SessionSlot, u32, usize),
+    /// Cuts or frees the next messages of the overflow queues.
+    Overflows,
     /// Sends a peer the retained messages that it may lack.
     Repair(Repair),
 }

@@ -7,11 +7,14 @@
 //!
 //! The thread that orders a step waits for its answer. A drain may begin before the shard is open.
 
+use std::collections::BTreeSet;
+
 use corqtt_port::ConnectionKey;
 use corqtt_port::mailbox::Sender;
 use corqtt_topics::ShardId;
 
 use crate::shard::message::DrainStep;
+use crate::slot::ConnectionSlot;
 
 /// Publishes are accepted for this long after a drain has begun (ms). Later ones are not acknowledged.
 const LAST_PUBLISHES_MS: u64 = 1000;
@@ -34,6 +37,8 @@ pub(crate) struct Lifecycle {
     /// The shard's total of sent bytes when it last grew during the drain, and the time of that (monotonic ms).
     bytes_sent: u64,
     progress_ms: u64,
+    /// The connections that are still open although the drain has published their wills. No slot is reused in a drain.
+    past_will: BTreeSet<ConnectionSlot>,
     is_finished: bool,
     is_halted: bool,
 }
@@ -108,6 +113,15 @@ impl Lifecycle {
     #[inline]
     pub(crate) const fn takes_publishes(&self, now_ms: u64) -> bool {
         !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
+    }
+
+    pub(crate) fn note_will(&mut self, slot: ConnectionSlot) {
+        self.past_will.insert(slot);
+    }
+
+    #[inline(never)]
+    pub(crate) fn is_past_will(&self, slot: ConnectionSlot) -> bool {
+        self.past_will.contains(&slot)
     }
 
     /// Takes the connections that the drain keeps open for their queued messages; `None` the first time.

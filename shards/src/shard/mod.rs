@@ -210,9 +210,9 @@ impl Shard {
             hand_overs: HandOvers::default(),
             forwarding: ForwardingRecords::default(),
             redirects: Redirects::default(),
+            observers: Observers::new(ports.events, limits.options().is_sparkplug_aware),
             limits,
             metrics: Metrics::new(usize::from(config.stream_count()), ports.clients),
-            observers: Observers::new(ports.events),
             operators: Operators::default(),
             config,
         };

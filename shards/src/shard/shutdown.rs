@@ -28,6 +28,13 @@ impl Shard {
         self.lifecycle.takes_publishes(self.now.mono_ms)
     }
 
+    /// As [`Self::takes_publishes`], for one connection. A will is its connection's last message.
+    #[inline]
+    pub(crate) fn takes_publishes_of(&self, slot: ConnectionSlot) -> bool {
+        !self.lifecycle.is_draining()
+            || self.takes_publishes() && !self.lifecycle.is_past_will(slot)
+    }
+
     /// Whether messages are still on their way that clients should get before their DISCONNECT.
     fn delivers(&self) -> bool {
         self.fan_outs.has_work()
@@ -47,7 +54,8 @@ impl Shard {
             return false;
         }
         let session = &self.sessions[connection.session].session;
-        !session.is_durable() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
+        let has_output = connection.overflows || self.connections.output_len(slot) > 0;
+        !session.is_durable() && (session.queue_len() > 0 || has_output)
     }
 
     /// Closes each connection that awaits no more messages, or every connection once no client has read anything for 10 s.
@@ -126,17 +134,21 @@ impl Shard {
             if self.budget.is_spent() && index > from || self.fan_outs.is_full_for_broker() {
                 return self.jobs.push(Job::Wills(index));
             }
+            let may_defer = self.may_defer_will(session);
             let slot = &mut self.sessions[session];
             let stays = if slot.session.is_persistent() && slot.session.will_waits() {
                 let follows = slot.connection != ConnectionSlot::NONE && slot.will_is_announced;
                 slot.session.is_durable() || has_cluster && (leaves || follows)
             } else {
-                has_cluster && slot.will_is_announced
+                has_cluster && may_defer
             };
             if slot.used
                 && !stays
                 && let Some(will) = slot.session.take_will()
             {
+                if slot.connection != ConnectionSlot::NONE {
+                    self.lifecycle.note_will(slot.connection);
+                }
                 self.remove_stored_will(session);
                 let owner = self.will_owner(session);
                 self.send_will(*will, owner);

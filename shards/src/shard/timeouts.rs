@@ -54,6 +54,7 @@ impl Shard {
                 }
                 Timer::Access(session) => self.access_timer(session),
                 Timer::SlowStart(session) => self.slow_start_timer(session),
+                Timer::Overflows => self.tend_overflows(),
                 Timer::Accept => self.resume_listeners(),
                 Timer::SendAway => self.send_clients_away(),
                 Timer::Publish => self.end_throttling(),

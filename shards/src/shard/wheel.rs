@@ -25,6 +25,8 @@ pub(crate) enum Timer {
     Access(SessionSlot),
     /// Session slot: the end of its client's slow start.
     SlowStart(SessionSlot),
+    /// Looks after the overflow queues of slow readers.
+    Overflows,
     /// Resumes paused listeners.
     Accept,
     /// Disconnects the next clients of a drained node.

@@ -70,6 +70,7 @@ struct Client {
     memberships: u32,
     persistent: bool,
     online: bool,
+    has_copy_per_identifier: bool,
 }
 
 const _: () = assert!(size_of::<Client>() == 32);
@@ -210,6 +211,7 @@ impl Partition {
         let (was_persistent, was_online) = (state.persistent, state.online);
         state.persistent = persistent;
         state.online = online;
+        state.has_copy_per_identifier = false;
         let only_groups = persistent == was_persistent;
         if only_groups && (online == was_online || state.memberships == 0) {
             return;
@@ -667,8 +669,15 @@ impl Partition {
         }
     }
 
+    /// Gives each of a declared client's subscriptions with an identifier a hit of its own, until the next
+    /// [`Self::client_changed`].
+    #[doc(hidden)]
+    pub fn set_copy_per_identifier(&mut self, client: ClientKey, is_so: bool) {
+        self.clients[client.0 as usize].has_copy_per_identifier = is_so;
+    }
+
     /// [MQTT-3.3.5-1] [MQTT5-3.3.4-2] One delivery with the highest QoS of the overlapping subscriptions, and all their
-    /// identifiers.
+    /// identifiers. [MQTT5-3.3.4-5] Or one for each identifier.
     fn hit_overlapping(&mut self, publisher: Publisher, out: &mut Matches) {
         self.stamps.resize(self.clients.len(), Stamp::default());
         self.look = self.look.wrapping_add(1);
@@ -682,7 +691,11 @@ impl Partition {
                 if sub.no_local() && publisher.client == Some(*client) {
                     continue;
                 }
-                let stamp = &mut self.stamps[client.0 as usize];
+                let (at, mut apart) = (client.0 as usize, Stamp::default());
+                let stamp = match sub.id() {
+                    Some(_) if self.clients[at].has_copy_per_identifier => &mut apart,
+                    _ => &mut self.stamps[at],
+                };
                 if stamp.look == self.look {
                     let hit = &mut out.hits[stamp.hit as usize];
                     hit.qos = hit.qos.max(sub.qos());

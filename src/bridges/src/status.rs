@@ -160,7 +160,7 @@ pub struct BridgeReport {
     address: String,
     client_id: String,
     /// The client id of the local session.
-    pub(crate) session: String,
+    pub session: String,
     /// Messages that wait for the remote, including those in flight.
     pub queued: u64,
     /// The size of the queue, without the messages in flight.

@@ -130,6 +130,10 @@ fn translate(mut conf: Conf, files: &mut Files, report: &mut Report) -> anyhow::
     listeners::translate(&mut conf, &mut settings, files, report)?;
     general::limits(&mut conf.general, &mut settings, report)?;
     settings.set("mqtt.options.mosquitto-sys-topics", true);
+    settings.set(
+        "mqtt.options.overlapping-subscriptions",
+        "copy-per-identifier",
+    );
     bridges::translate(conf.bridges, inflight_max, &mut settings, files, report)?;
     leftovers::list(&mut conf.general, report);
     Ok(settings)

@@ -13,7 +13,8 @@ use corqtt_settings::{
     StorageWay,
 };
 use corqtt_shards::{
-    Capabilities, ClientLimits, Compatibilities, Config, Limits, NameHasher, Restored, Runtime,
+    Capabilities, ClientLimits, Compatibilities, Config, Limits, NameHasher, Overlapping, Restored,
+    Runtime,
 };
 use corqtt_tls::ListenerCertificates;
 use corqtt_topics::Strategy;
@@ -101,6 +102,16 @@ pub fn client_limits(settings: &ExtendedSettings) -> ClientLimits {
     limits.stored_messages_max = settings.stored_queues.messages.map_or(0, size);
     limits.stored_bytes_max = settings.stored_queues.bytes.map_or(0, size);
     limits.packet_bytes_max_before_login = settings.packet_bytes_max_before_login();
+    let options = &mut limits.options;
+    options.grows_out_buffer = !settings.names("mqtt.limits.out-buffer");
+    options.grows_writes_pending =
+        !settings.names("mqtt.options.capabilities.maximum-client-writes-pending");
+    options.overlapping = match settings.overlapping {
+        settings::Overlapping::OneCopy => Overlapping::OneCopy,
+        settings::Overlapping::CopyPerIdentifier => Overlapping::CopyPerIdentifier,
+        _ => Overlapping::Auto,
+    };
+    options.is_sparkplug_aware = settings.is_sparkplug_aware;
     limits
 }
 

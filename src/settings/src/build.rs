@@ -152,6 +152,8 @@ impl Builder<'_> {
                 false,
             ));
         }
+        let overlapping = values.choice("mqtt.options.overlapping-subscriptions");
+        let is_sparkplug_aware = mqtt::is_sparkplug_aware(values, &mut self.problems);
         let queued_bytes = limit(values, "mqtt.limits.queued-bytes");
         let stored_queues = StoredQueueLimits::of(&settings, queued_bytes);
         match SettingsError::of(self.problems) {
@@ -166,6 +168,8 @@ impl Builder<'_> {
                 mqtt_bridges,
                 sinks,
                 has_mosquitto_sys_topics: values.bool("mqtt.options.mosquitto-sys-topics"),
+                overlapping: crate::Overlapping::nth(overlapping.unwrap_or_default()),
+                is_sparkplug_aware,
                 zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,

@@ -63,6 +63,16 @@ choices! {
 }
 
 choices! {
+    /// How a client gets a message that matches several of its subscriptions with Subscription Identifiers.
+    #[non_exhaustive]
+    pub Overlapping {
+        Auto = "auto",
+        OneCopy = "one-copy",
+        CopyPerIdentifier = "copy-per-identifier",
+    }
+}
+
+choices! {
     /// The MQTT version of a bridge.
     pub(super) Protocol {
         V31 = "3.1",

@@ -10,7 +10,7 @@ use super::bridges::MqttBridgeSettings;
 use super::events::EventSettings;
 use super::sinks::SinkSettings;
 use super::sources::SourceSettings;
-use super::{Cidr, Limit, Program, Settings, SettingsError, host_name, layers};
+use super::{Cidr, Limit, Overlapping, Program, Settings, SettingsError, host_name, layers};
 use crate::command_line::Args;
 
 /// [`Settings`], and the keys that it has no field for. `named`, `notices` and `in_force` in `base` cover those keys too.
@@ -37,6 +37,10 @@ pub struct ExtendedSettings {
     pub sinks: Vec<SinkSettings>,
     /// `mqtt.options.mosquitto-sys-topics`.
     pub has_mosquitto_sys_topics: bool,
+    #[doc(hidden)]
+    pub overlapping: Overlapping,
+    #[doc(hidden)]
+    pub is_sparkplug_aware: bool,
     /// Warnings that clients get more access than the operator probably meant. Each is also in `base.notices`.
     pub access_warnings: Vec<String>,
     /// The limits of the queues in a store. Those in `base.limits` apply to all other queues.
@@ -61,15 +65,14 @@ pub struct StoredQueueLimits {
 impl StoredQueueLimits {
     /// `queue-messages` and `queue-bytes` replace the defaults only if they were set explicitly.
     pub(super) fn of(settings: &Settings, node_bytes: Limit) -> Self {
-        let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
         let mut limits = Self {
             node_bytes,
             ..Self::default()
         };
-        if is_named("mqtt.limits.queue-messages") {
+        if settings.names("mqtt.limits.queue-messages") {
             limits.messages = settings.limits.queue_messages;
         }
-        if is_named("mqtt.limits.queue-bytes") {
+        if settings.names("mqtt.limits.queue-bytes") {
             limits.bytes = settings.limits.queue_bytes;
         }
         limits
@@ -147,6 +150,8 @@ impl From<Settings> for ExtendedSettings {
             mqtt_bridges: Vec::new(),
             sinks: Vec::new(),
             has_mosquitto_sys_topics: false,
+            overlapping: Overlapping::Auto,
+            is_sparkplug_aware: false,
             access_warnings: Vec::new(),
         }
     }

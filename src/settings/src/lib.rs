@@ -54,6 +54,8 @@ use std::time::Duration;
 use crate::command_line::Args;
 
 pub use build::is_node_name;
+#[doc(hidden)]
+pub use choices::Overlapping;
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
     MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
@@ -534,12 +536,17 @@ impl Settings {
     /// The largest packet of a connection that has not logged in: 1 MiB, unless `maximum-packet-size` is set.
     #[doc(hidden)]
     pub fn packet_bytes_max_before_login(&self) -> u32 {
-        let key = "mqtt.options.capabilities.maximum-packet-size";
-        if self.named.iter().any(|named| named.name == key) {
+        if self.names("mqtt.options.capabilities.maximum-packet-size") {
             self.capabilities.packet_bytes_max
         } else {
             1 << 20
         }
+    }
+
+    /// Whether the operator has set this key.
+    #[doc(hidden)]
+    pub fn names(&self, key: &str) -> bool {
+        self.named.iter().any(|named| named.name == key)
     }
 
     /// Logs the warnings and notices about these settings. Call it once, after logging has started.

@@ -336,13 +336,12 @@ fn the_expiry_interval_is_what_is_left_of_it() {
     // [MQTT5-3.3.2-6]
     let mut bench = Bench::persistent(Version::V5);
     let mut expiring = message("t", b"x", AtMostOnce);
-    expiring.expires_at_ms = Some(bench.now.wall_ms + 9_001);
-    bench.deliver_as(&expiring, plain(AtMostOnce));
-    assert_eq!(
-        bench.sent(),
-        b"\x30\x0a\x00\x01t\x05\x02\x00\x00\x00\x0ax",
-        "10 s: rounded up"
-    );
+    for (left_ms, secs) in [(1, 1), (9_499, 9), (9_500, 10), (10_003, 10)] {
+        expiring.expires_at_ms = Some(bench.now.wall_ms + left_ms);
+        bench.deliver_as(&expiring, plain(AtMostOnce));
+        let head = b"\x30\x0a\x00\x01t\x05\x02\x00\x00\x00";
+        assert_eq!(bench.sent(), [&head[..], &[secs, b'x']].concat());
+    }
     let mut bench = Bench::persistent(Version::V311);
     bench.deliver_as(&expiring, plain(AtMostOnce));
     assert_eq!(bench.sent(), b"\x30\x04\x00\x01tx");

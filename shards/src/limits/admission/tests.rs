@@ -19,6 +19,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         connect_due_ns: AtomicU64::new(0),
         connect_number: AtomicU32::new(1),
         packet_bytes_max_before_login: u32::MAX,
+        options: Options::default(),
         reverse_proxies: Vec::new(),
         lines: Lines::default(),
         sinks: Vec::new(),

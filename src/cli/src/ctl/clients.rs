@@ -92,7 +92,12 @@ pub(super) fn why(ctl: &Context, client: &str) -> anyhow::Result<()> {
         }
     });
     ctl.check_complete()?;
-    if session.is_null() && disconnects.is_empty() && items(&diagnosis["bans"]).is_empty() {
+    let has_none = |list: &str| items(&diagnosis[list]).is_empty();
+    if session.is_null()
+        && ["disconnects", "bans", "bridge_problems"]
+            .into_iter()
+            .all(has_none)
+    {
         Err(Exit::NotFound.because(format!("no node knows the client {client}")))
     } else if diagnosis["verdict"] == "error" {
         Err(Exit::Failed.because(format!("{client} has a problem")))

@@ -54,6 +54,21 @@ impl Socket {
             .ok_or_else(|| line.error("expected an IP address or a host name to listen on"))
     }
 
+    /// For a WebSocket listener, mosquitto takes a name as that of a network interface. Returns why corqtt cannot listen there.
+    fn resolve_interface(&mut self, is_websocket: bool) -> Option<&'static str> {
+        let Self::Tcp(address) = self else {
+            return None;
+        };
+        match &address.host {
+            Host::Name(name) if name == "lo" => address.host = Host::Ip(Ipv4Addr::LOCALHOST.into()),
+            Host::Name(name) if is_websocket && !name.contains('.') && !address.is_loopback() => {
+                return Some("corqtt binds to addresses; name the address of the interface");
+            }
+            _ => {}
+        }
+        None
+    }
+
     /// Applies `socket_domain`. Returns why more clients could reach this socket in corqtt than in mosquitto, if they could.
     fn narrow(&mut self, is_ipv6: Option<bool>) -> Option<&'static str> {
         let address = match self {
@@ -104,10 +119,11 @@ impl Listener {
         files: &mut Files,
         report: &mut Report,
     ) -> anyhow::Result<Self> {
-        let mut obstacle =
-            socket.narrow(section.choice("socket_domain", &[("ipv4", false), ("ipv6", true)])?);
+        let is_ipv6 = section.choice("socket_domain", &[("ipv4", false), ("ipv6", true)])?;
         let is_websocket =
             section.choice("protocol", &[("mqtt", false), ("websockets", true)])? == Some(true);
+        let of_interface = socket.resolve_interface(is_websocket);
+        let mut obstacle = of_interface.or(socket.narrow(is_ipv6));
         let is_tls = ["certfile", "keyfile"]
             .into_iter()
             .all(|name| section.has(name));

@@ -19,7 +19,6 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
             .iter()
             .any(|(_, of)| kinds.contains(&of.source))
     };
-    let is_named = |key: &str| settings.named.iter().any(|named| named.name == key);
     let parts = [
         (has_source(&[AuthSource::Jwt]), "tokens (auth.datasource)"),
         (settings.has_quic(), "QUIC (mqtt.quic)"),
@@ -40,7 +39,7 @@ pub(super) fn check(settings: &ExtendedSettings) -> anyhow::Result<()> {
             "HTTP (mqtt.http)",
         ),
         (
-            settings.dashboard.is_some() && is_named("dashboard-enable"),
+            settings.dashboard.is_some() && settings.names("dashboard-enable"),
             "the dashboard (dashboard-enable)",
         ),
         (

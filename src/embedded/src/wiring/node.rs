@@ -102,8 +102,10 @@ impl<'a> Node<'a> {
 
     pub(super) fn admission(&self) -> Arc<Admission> {
         let config = &self.config;
-        let before_login = self.settings.packet_bytes_max_before_login();
-        let mut admission = Admission::new(config).with_packet_bytes_max_before_login(before_login);
+        let limits = corqtt_node::client_limits(self.settings);
+        let mut admission = Admission::new(config)
+            .with_packet_bytes_max_before_login(limits.packet_bytes_max_before_login)
+            .with_options(limits.options);
         for (number, listener) in (0..).zip(&config.listeners) {
             if let Some(tenant) = self.settings.sources.tenants.get(&listener.id) {
                 admission = admission.with_listener_tenant(number, tenant);

@@ -8,7 +8,7 @@ use corqtt_codec::PACKET_BYTES_MAX;
 use super::{Builder, seconds, to};
 use crate::choices::{Choice, GroupStrategy, QueueFull};
 use crate::layers::Values;
-use crate::{Capabilities, Compatibilities, Limit, LimitSettings, SharedSettings};
+use crate::{Capabilities, Compatibilities, Limit, LimitSettings, Problem, SharedSettings};
 
 /// A lower `memory-max` has no room for even one client, so its unit was probably forgotten.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
@@ -83,6 +83,18 @@ impl Builder<'_> {
             drain_timeout: seconds(values, &key("drain-timeout")),
         }
     }
+}
+
+pub(super) fn is_sparkplug_aware(values: &Values, problems: &mut Vec<Problem>) -> bool {
+    let key = "mqtt.options.sparkplug-aware";
+    if values.bool(key)
+        && !values.bool("mqtt.options.capabilities.retain-available")
+        && let Some(named) = values.named(key)
+    {
+        let text = "needs retained messages; leave out retain-available: false";
+        problems.push(named.origin.problem(text));
+    }
+    values.bool(key)
 }
 
 /// The value of a limit whose default is derived, and for which 0 means no limit.

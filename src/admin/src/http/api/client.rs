@@ -73,6 +73,7 @@ async fn diagnose(
             .chain(part.client)
             .max_by_key(|client| client.online);
         evidence.problems.extend(part.problems);
+        evidence.bridge_problems.extend(part.bridge_problems);
         evidence.disconnects.extend(part.disconnects);
     }
     evidence

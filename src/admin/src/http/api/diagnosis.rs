@@ -81,8 +81,16 @@ impl Case<'_> {
             let (cause, text) = describe(problem);
             findings.add(self.severity_of(problem), cause, text);
         }
+        let bridge_problems = &self.evidence.bridge_problems;
+        for text in bridge_problems {
+            findings.add(Error, "bridge", text);
+        }
         if let Some(client) = &self.evidence.client {
-            check_backlog(client, &mut findings);
+            // a bridge's problem is the cause of its backlog
+            if bridge_problems.is_empty() {
+                check_backlog(client, &mut findings);
+            }
+            check_overlap(client, &mut findings);
             self.check_continuity(client, &mut findings);
             self.check_filters(client, &mut findings);
             if client.subscription_count > 0
@@ -343,6 +351,28 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
     if client.queue > 0 {
         findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", plural(client.queue, "message")));
     }
+}
+
+fn check_overlap(client: &Client, findings: &mut Findings) {
+    let Some(overlap) = &client.overlap else {
+        return;
+    };
+    let id = client.id.to_lowercase();
+    let (severity, effect) = if overlap.copy_per_identifier {
+        (
+            Info,
+            "once for each Subscription Identifier. Node-RED needs that, but most libraries then run their callbacks twice. For those, set mqtt.options.overlapping-subscriptions to auto or one-copy",
+        )
+    } else {
+        let may_be_node_red = id.contains("node") && id.contains("red");
+        (
+            if may_be_node_red { Warning } else { Info },
+            "once, with all Subscription Identifiers. Node-RED ignores such a message. For Node-RED, set mqtt.options.overlapping-subscriptions to copy-per-identifier",
+        )
+    };
+    let filters = &overlap.filters;
+    let text = format!("A message that matches both of its filters {filters:?} is sent {effect}.");
+    findings.add(severity, "overlapping-subscriptions", text);
 }
 
 fn describe(problem: &Problem) -> (&'static str, String) {

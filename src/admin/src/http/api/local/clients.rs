@@ -21,7 +21,7 @@ const DISCONNECTS_MAX: usize = 200;
 /// A session, and its current or last connection.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Client {
-    id: String,
+    pub(crate) id: String,
     /// With the port.
     pub(crate) ip: String,
     pub(crate) online: bool,
@@ -50,9 +50,20 @@ pub(crate) struct Client {
     /// Not in listings.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscriptions: Option<Vec<Subscription>>,
+    /// Not in listings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) overlap: Option<Overlap>,
     last_disconnect: Option<LastDisconnect>,
     #[serde(flatten)]
     pub(crate) counters: ClientCounters,
+}
+
+/// Two subscriptions that have Subscription Identifiers, and can match one topic.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Overlap {
+    pub(crate) filters: Vec<String>,
+    /// Such a message is sent once for each identifier, instead of once with all of them.
+    pub(crate) copy_per_identifier: bool,
 }
 
 /// Counted on the session's node since that node started. A node of an older release reports 0.
@@ -168,6 +179,10 @@ impl Client {
                 session_new: report.is_new_session,
             },
             subscriptions: None,
+            overlap: report.overlap.map(|overlap| Overlap {
+                filters: overlap.filters.into(),
+                copy_per_identifier: overlap.has_copy_per_identifier,
+            }),
             last_disconnect: details.last_disconnect.map(|last| LastDisconnect {
                 reason: last.reason.clone(),
                 at: rfc3339(last.at_ms),

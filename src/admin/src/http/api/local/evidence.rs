@@ -15,6 +15,9 @@ pub(crate) struct Evidence {
     pub(crate) client: Option<Client>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) disconnects: Vec<Disconnect>,
+    /// What is wrong with the bridge or sink that has this session or name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) bridge_problems: Vec<String>,
 }
 
 /// A client's drops or refusals for one reason, and the last of them.
@@ -39,6 +42,15 @@ pub(super) async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Fai
         client: clients::one(sources, id).await?,
         ..Evidence::default()
     };
+    for report in sources.bridge_reports().await {
+        let is_meant = report.session == id || report.name == id && evidence.client.is_none();
+        if is_meant && sources.has_receiver(&report.source()) {
+            let (kind, name) = (report.kind.name(), &report.name);
+            let problems = report.problems.iter();
+            let problems = problems.map(|text| format!("The {kind} {name} has a problem: {text}"));
+            evidence.bridge_problems.extend(problems);
+        }
+    }
     let node = own_name(sources);
     for (problems, disconnects) in sources
         .api

@@ -52,7 +52,7 @@ pub(crate) fn check_refusal(response: &Response) -> Result<(), Failure> {
     let detail = match refusal {
         Refusal::NotSupported => {
             return Err(Failure::bad_request(
-                "the settings maximum-qos, retain-available or topic-levels rule this message out",
+                "the settings maximum-qos, retain-available, topic-levels or sparkplug-aware rule this message out",
             ));
         }
         Refusal::Quota => {

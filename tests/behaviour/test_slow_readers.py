@@ -1,0 +1,136 @@
+# SPDX-License-Identifier: Apache-2.0
+"""QoS 0 for a reader that is behind: kept while it makes progress and memory is plentiful."""
+
+import contextlib
+import re
+import time
+
+import pytest
+
+from harness import V5, V311, Deadline
+from harness.wire import PING, PINGRESP, PUBLISH, opened, properties, publish, subscribe
+
+BIRTH = bytes(50_000)
+
+
+@pytest.fixture
+def join():
+    with contextlib.ExitStack() as stack:
+
+        def client(broker, *filters, version=V5, qos=0, name=None):
+            made = stack.enter_context(contextlib.closing(opened(broker, version, name, keep_alive=0)[0]))
+            for each in filters:
+                made.subscribe(each, qos)
+            return made
+
+        yield client
+
+
+def burst(publisher, topic, count, payload=BIRTH, **settings):
+    """Sends numbered messages at QoS 0, and then `end` at QoS 1."""
+    publisher.send(*(publish(V5, topic, b"%06d" % number + payload, **settings) for number in range(count)))
+    publisher.publish(topic, b"end", qos=1)
+
+
+def numbers(reader):
+    found = []
+    while (payload := reader.expect_message().payload) != b"end":
+        found.append(int(payload[:6]))
+    return found
+
+
+def dropped(broker, reasons="out-buffer|writes-pending"):
+    series = rf'^corqtt_messages_dropped_total{{[^}}]*reason="(?:{reasons})"}} (\d+)$'
+    return sum(map(int, re.findall(series, broker.metrics_page(), re.MULTILINE)))
+
+
+@pytest.mark.parametrize(("count", "payload"), [(300, BIRTH), (60_000, bytes(150))], ids=["bytes", "messages"])
+def test_a_burst_arrives_whole_and_before_a_later_message_of_qos_1(spawn, join, count, payload):
+    broker = spawn()
+    readers = [join(broker, "t", version=version, qos=1) for version in (V5, V311)]
+    burst(join(broker), "t", count, payload)
+    for reader in readers:
+        assert numbers(reader) == list(range(count))
+    assert dropped(broker) == 0
+
+
+def test_messages_of_all_qos_keep_their_order_behind_qos_0(spawn, join):
+    broker = spawn(shards=1)
+    reader, publisher = join(broker, "t", qos=2), join(broker)
+    for number in range(400):
+        publisher.publish("t", b"%06d" % number + BIRTH, qos=(0, 0, 0, 1, 0, 2)[number % 6])
+    publisher.publish("t", b"end", qos=1)
+    found = numbers(reader)
+    assert sorted(found) == list(range(400))
+    for at, number in enumerate(found):
+        assert all(earlier in found[:at] for earlier in range(number) if earlier % 6 in (0, 1, 2, 4))
+
+
+def test_a_ping_does_not_wait_for_the_whole_burst(spawn, join):
+    broker = spawn(shards=1)
+    reader = join(broker, "t")
+    burst(join(broker), "t", 1000)
+    reader.send(PING)
+    before = 0
+    while (found := reader.receive()).kind == PUBLISH:
+        before += 1
+    assert found.kind == PINGRESP
+    assert before < 500
+
+
+def test_a_retained_message_follows_the_older_live_ones_of_its_topic(spawn, join):
+    broker = spawn(shards=1)
+    reader, publisher = join(broker, "t/#"), join(broker)
+    burst(publisher, "t/burst", 400)
+    for value in (b"old", b"new"):
+        publisher.publish("t/state", value, qos=1, retain=True)
+    reader.send(subscribe(V5, 9, ("t/state", 0), block=properties(subscription_id=7)))
+    states = []
+    while len(states) < 3:
+        if (found := reader.receive()).kind == PUBLISH and found.topic == "t/state":
+            states.append((found.payload, found.retain))
+    assert states == [(b"old", False), (b"new", False), (b"new", True)]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards):
+    broker = spawn(conf="mqtt: {limits: {memory-max: 256MiB}}", shards=shards)
+    small, large, publisher = join(broker, "small"), join(broker, "large"), join(broker)
+    burst(publisher, "small", 250)
+    for _ in range(10):
+        burst(publisher, "large", 200)
+    assert broker.metric("corqtt_held_bytes") < 70 << 20
+    assert numbers(small) == list(range(250))
+    lost = dropped(broker)
+    assert lost > 500
+    arrived = 0
+    while arrived + lost < 2010:
+        large.expect_message()
+        arrived += 1
+    large.expect_alive()
+
+
+def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn, join):
+    broker = spawn(shards=1)
+    stalled, slow = join(broker, "t", name="stalled"), join(broker, "t", qos=1)
+    burst(join(broker), "t", 600)
+    deadline, found = Deadline("the stalled reader's messages are dropped", 60), []
+    while not dropped(broker):
+        # about 200 kB a second
+        found.append(int(slow.expect_message().payload[:6]))
+        time.sleep(min(0.25, deadline.left()))
+    assert found + numbers(slow) == list(range(600))
+    for _ in range(601 - dropped(broker)):
+        stalled.expect_message()
+    stalled.expect_alive()
+
+
+def test_what_waits_for_a_reader_that_leaves_is_counted_and_freed(spawn, join):
+    broker = spawn(shards=1)
+    reader = join(broker, "t")
+    burst(join(broker), "t", 600)
+    reader.reset()
+    deadline = Deadline("the memory is free")
+    while broker.metric("corqtt_held_bytes") > 1 << 20:
+        deadline.pause()
+    assert dropped(broker, "offline") > 300
