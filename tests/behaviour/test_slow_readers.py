@@ -110,6 +110,7 @@ def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards
     large.expect_alive()
 
 
+@pytest.mark.full
 def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn, join):
     broker = spawn(shards=1)
     stalled, slow = join(broker, "t", name="stalled"), join(broker, "t", qos=1)

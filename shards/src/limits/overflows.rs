@@ -26,6 +26,10 @@ const RETAINED_ROOM_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Entry {
     /// The `Rc` counts the entries of this shard, so that the message's memory counts once.
+    #[expect(
+        clippy::redundant_allocation,
+        reason = "other threads hold the `Arc` too"
+    )]
     message: Rc<Arc<Message>>,
     ids: Box<[u32]>,
     retain: bool,

@@ -123,7 +123,7 @@ impl Listener {
         let is_websocket =
             section.choice("protocol", &[("mqtt", false), ("websockets", true)])? == Some(true);
         let of_interface = socket.resolve_interface(is_websocket);
-        let mut obstacle = of_interface.or(socket.narrow(is_ipv6));
+        let mut obstacle = of_interface.or_else(|| socket.narrow(is_ipv6));
         let is_tls = ["certfile", "keyfile"]
             .into_iter()
             .all(|name| section.has(name));
