@@ -126,6 +126,37 @@ def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn
     stalled.expect_alive()
 
 
+@pytest.mark.full
+def test_steady_readers_near_the_minimum_rate_lose_nothing_in_a_minute(spawn, join):
+    """Some have read fast before, which makes their receive buffers grow and their windows open rarely."""
+    broker, payload = spawn(shards=1), bytes(8000)
+    # messages of 8 kB in each half second, and the messages that are read at once
+    readers = [(join(broker, "t"), pace, fast) for pace in (1, 2, 4, 5, 7) for fast in (0, 500)]
+    burst(join(broker), "t", 2500, payload)
+    for reader, _, fast in readers:
+        for _ in range(fast):
+            reader.expect_message()
+    for _ in range(120):
+        for reader, pace, _ in readers:
+            for _ in range(pace):
+                reader.expect_message()
+        time.sleep(0.47)
+    assert dropped(broker) == 0
+
+
+def test_a_stop_does_not_wait_for_a_long_overflow_queue(spawn, join):
+    broker = spawn(shards=1)
+    reader = join(broker, "t")
+    burst(join(broker), "t", 2000)
+    broker.terminate()
+    arrived = 0
+    while (found := reader.receive()).kind == PUBLISH:
+        arrived += 1
+        time.sleep(0.02)
+    assert (found.reason, broker.wait()) == (0x8B, 0)
+    assert 100 < arrived < 1000
+
+
 def test_what_waits_for_a_reader_that_leaves_is_counted_and_freed(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from bridges.operator import await_fact
 from harness import V5, V311
 from harness.cluster import get
 from harness.wire import CONNACK, Wire, connect, opened, persistent, properties, will_of
@@ -77,6 +78,39 @@ def test_the_wait_ends_with_0x88_at_four_times_connect_timeout(own_cluster):
     assert time.monotonic() - began > 7
     _, diagnosis = get(other, "/api/v1/client?id=kept")
     assert "did not end in time" in diagnosis["disconnects"][0]["reason"]
+
+
+@pytest.mark.full
+def test_a_node_without_a_majority_does_not_make_a_client_wait(own_cluster):
+    leader, follower, left = leader_first(own_cluster())
+    for node in (leader, follower):
+        node.kill()
+    with contextlib.closing(asking(left, "kept", **persistent(V5))) as wire:
+        assert wire.receive(15).reason == SERVER_UNAVAILABLE
+    for name in ("kept", "other"):
+        with contextlib.closing(asking(left, name, **persistent(V5))) as wire:
+            assert wire.receive(5).reason == SERVER_UNAVAILABLE
+
+
+@pytest.mark.full
+def test_a_will_is_retained_on_a_node_without_a_majority(own_cluster):
+    cluster = own_cluster()
+    device, _ = opened(cluster.nodes[2], V5, "device", keep_alive=0, **with_will("device"))
+    device.publish("state/device", b"online", qos=1, retain=True)
+    for node in cluster.nodes[:2]:
+        node.kill()
+    device.publish("other", b"waits for the store", retain=True)
+    await_fact(lambda: cluster.nodes[2].metric("corqtt_store_full"), "the store counts as full", 60)
+    device.close()
+    cluster.bring_back(0, 1)
+    cluster.await_ready()
+
+    def retained():
+        with contextlib.closing(opened(cluster.nodes[0])[0]) as late:
+            late.subscribe("state/device")
+            return late.expect_message().payload
+
+    await_fact(lambda: retained() == b"offline", "the will is retained on another node")
 
 
 def test_a_message_has_no_more_time_on_another_node(cluster):

@@ -121,7 +121,7 @@ EXCEPTIONS = (
         ),
     ),
     Intended(
-        "A client that reads less than 64 KiB in 10 s loses QoS 0 messages beyond `out-buffer`",
+        "A client that reads less than 16 KiB a second can lose QoS 0 messages beyond `out-buffer`",
         "[Slow readers](limits.md#slow-readers) are bounded; mosquitto keeps 1,000 messages of any size",
         (),
     ),

@@ -54,6 +54,23 @@ def test_nobody_else_publishes_there(start_node, clients, tenant):
     assert retained_copies(client) == []
 
 
+def test_a_birth_that_cannot_be_retained_removes_the_earlier_copy(start_node, clients):
+    node = start_node(conf="mqtt: {options: {sparkplug-aware: true}, limits: {retained-bytes: 1000}}")
+    client = clients.connect(node, None, "edge")
+    for payload in (b"small", bytes(3000)):
+        assert client.publish(NODE, payload, qos=1).reason < 0x80
+    assert retained_copies(client) == []
+
+
+def test_an_operator_deletes_a_copy(start_node, clients):
+    node = start_node(conf=AWARE)
+    client = clients.connect(node, None, "edge")
+    client.publish(NODE, b"born", qos=1)
+    assert retained_copies(client) == [(COPIES + NODE, b"born")]
+    Api(node).delete(f"/api/v1/mqtt/retained/{COPIES}{NODE}")
+    assert retained_copies(client) == []
+
+
 def test_a_copy_needs_the_right_to_read_its_birth(spawn, tmp_path):
     rules = {
         "edge": {"spBv1.0/#": 3},
@@ -75,6 +92,8 @@ def test_a_copy_needs_the_right_to_read_its_birth(spawn, tmp_path):
         edge.publish(topic, b"born", qos=1)
     assert live[0].expect_message().topic == COPIES + NODE
     assert [retained_copies(client) for client in live] == [[(COPIES + NODE, b"born")], []]
+    subscribers = Api(node).get("/api/v1/topics/subscribers", topic=COPIES + NODE)["items"]
+    assert {each["client_id"]: each["allowed"] for each in subscribers} == {"plant": True, "copies": False}
     for client in (edge, *live):
         client.close()
 

@@ -182,9 +182,8 @@ impl Proposer {
         lapsed_ns.is_some_and(|lapsed_ns| Duration::from_nanos(lapsed_ns) < self.settle_time())
     }
 
-    /// Whether an election can succeed, as far as this node can tell.
-    pub(crate) fn reaches_majority(&self) -> bool {
-        self.shared.reaches_majority()
+    pub(crate) fn reaches_majority(&self, hears: impl Fn(NodeId) -> bool) -> bool {
+        self.shared.reaches_majority(hears)
     }
 
     pub(crate) fn term(&self) -> u64 {

@@ -106,13 +106,15 @@ impl Shared {
         let leader = self.raft.leader()?;
         let has_lease = lock(&self.lease).until_ns() > Some(boottime_ns());
         // a node that is still joining has no lease
-        (has_lease || self.reaches_majority()).then_some(leader)
+        (has_lease || self.reaches_majority(|_| true)).then_some(leader)
     }
 
-    /// Whether this node and its linked peers are most of the voters.
-    pub(super) fn reaches_majority(&self) -> bool {
+    /// Whether this node and those of its linked peers that it `hears` are most of the voters.
+    pub(super) fn reaches_majority(&self, hears: impl Fn(NodeId) -> bool) -> bool {
         let (voters, _) = self.raft.members();
-        let is_reached = |node: &&NodeId| **node == self.me || self.peers.link(**node).is_some();
+        let is_reached = |node: &&NodeId| {
+            **node == self.me || self.peers.link(**node).is_some() && hears(**node)
+        };
         2 * voters.iter().filter(is_reached).count() > voters.len()
     }
 

@@ -87,7 +87,7 @@ impl HandOvers {
         self.proposer.settle_time().max(SILENCE_MIN)
     }
 
-    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         node != self.proposer.me() && self.silence(node) >= self.silence_max()
     }
 

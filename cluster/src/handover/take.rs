@@ -22,6 +22,8 @@ use crate::threads::lock;
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 /// How often a claim looks whether its session has been adopted. All clients of a node may be waiting.
 const ADOPTION_POLL: Duration = Duration::from_millis(200);
+/// A claim is repeated for an adoption only if that begins within this time.
+const ADOPTION_DUE: Duration = Duration::from_secs(60);
 
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
@@ -49,8 +51,18 @@ impl HandOvers {
             }
             // an election may be the reason for any failure
             Ok(Err(_)) => !self.holder.lease.is_current() || self.proposer.term() != term,
-            Err(_) => true,
+            Err(_) => !self.is_adoption_far_off(client_id),
         }
+    }
+
+    /// Whether the session waits for an adoption that a long `dead-node-timeout` puts off beyond `ADOPTION_DUE`.
+    fn is_adoption_far_off(&self, client_id: &str) -> bool {
+        let found =
+            |tables: &Machine| Some((tables.client(client_id)?.holder()?, tables.timeouts()?));
+        self.awaits_adoption(client_id)
+            && self.proposer.look(found).is_some_and(|(holder, timeouts)| {
+                timeouts.dead_node > self.silence(holder) + ADOPTION_DUE
+            })
     }
 
     /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.

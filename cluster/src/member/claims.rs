@@ -41,6 +41,13 @@ impl Member {
             while member.has_to_wait(&asking, &asked, row().as_ref(), has_will)
                 && Instant::now() < until
             {
+                // an open claim of the client cannot end while this node is cut off
+                if lock(&member.clients).is_claimed(&asked.client_id)
+                    && !member.lease.is_current()
+                    && !member.may_elect(&asking)
+                {
+                    return member.answer(&asked, claims::Verdict::Unknown);
+                }
                 sleep(WAIT_PERIOD).await;
             }
             member.answer(&asked, claims::Verdict::Again);
@@ -174,7 +181,7 @@ impl Member {
     /// Answers a claim that cannot be made now. While an election can succeed, the claim waits for a lease and is repeated.
     /// A node that is cut off refuses it, so that the client can try another node.
     async fn await_election(&self, proposer: &Proposer, asked: &claims::Claim) {
-        if !proposer.reaches_majority() {
+        if !self.may_elect(proposer) {
             return self.answer(asked, claims::Verdict::Unknown);
         }
         let until = Instant::now() + self.queued_max();
@@ -183,6 +190,13 @@ impl Member {
             sleep(RETRY).await;
         }
         self.answer(asked, claims::Verdict::Again);
+    }
+
+    /// Whether an election can succeed, as far as this node can tell. The link to a dead peer outlasts that peer by many
+    /// seconds, so only peers that are heard count.
+    fn may_elect(&self, proposer: &Proposer) -> bool {
+        let hand_overs = self.hand_overs.get();
+        proposer.reaches_majority(|node| hand_overs.is_none_or(|of| !of.is_silent(node)))
     }
 
     /// How long an entry may wait for its turn in a batch. This plus `claim_max` stays below `connect-timeout`.
@@ -224,7 +238,7 @@ impl Member {
         };
         let mut is_refused = false;
         while lock(&self.clients).incarnation() == Some(claim.boot) {
-            if !is_refused && !proposer.reaches_majority() {
+            if !is_refused && !self.may_elect(proposer) {
                 is_refused = true;
                 self.answer(asked, claims::Verdict::Unknown);
             }

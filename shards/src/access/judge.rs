@@ -64,6 +64,7 @@ pub(crate) fn ruling<'a>(
     judged: Judged,
     subject: &str,
     names: Names<'_>,
+    options: Options,
 ) -> Option<Ruling<'a>> {
     Some(Ruling::Of(match (rules, judged) {
         (Rules::Unknown | Rules::Unrestricted, _) => return None,
@@ -71,7 +72,7 @@ pub(crate) fn ruling<'a>(
         (Rules::Acl(acl), Judged::Publish | Judged::Will) => {
             acl.judge(Action::Write, subject, names)
         }
-        (Rules::Acl(acl), Judged::Deliver) => acl.judge(Action::Read, subject, names),
+        (Rules::Acl(acl), Judged::Deliver) => judge_read(acl, subject, names, options),
         (Rules::Acl(acl), Judged::Subscribe) => {
             acl.judge_subscription(TopicFilter::trusted(subject).filter(), names)
         }
@@ -91,12 +92,21 @@ impl fmt::Display for Ruling<'_> {
     }
 }
 
-/// Whether the rules let a client read a topic. The copy of a Sparkplug birth also needs the right to read the birth.
-pub(crate) fn may_read(acl: &Acl, topic: &str, names: Names<'_>, options: Options) -> bool {
-    let allows = |topic: &str| acl.judge(Action::Read, topic, names).allowed;
-    allows(topic)
-        && (!options.is_sparkplug_aware
-            || sparkplug::original_of(topic).is_none_or(|original| allows(&original)))
+/// Judges whether a client may read a topic. The copy of a Sparkplug birth also needs the right to read the birth.
+pub(crate) fn judge_read<'a>(
+    acl: &'a Acl,
+    topic: &str,
+    names: Names<'_>,
+    options: Options,
+) -> Decision<'a> {
+    let decision = acl.judge(Action::Read, topic, names);
+    if decision.allowed
+        && options.is_sparkplug_aware
+        && let Some(original) = sparkplug::original_of(topic)
+    {
+        return acl.judge(Action::Read, &original, names);
+    }
+    decision
 }
 
 /// What `%c` and `%u` stand for in the rules of a session.
@@ -155,7 +165,7 @@ impl Shard {
             Rules::Unknown | Rules::Unrestricted => return Reading::Allowed,
             Rules::Lapsed(_) if qos > QoS::AtMostOnce => return Reading::Postponed,
             Rules::Lapsed(_) => false,
-            Rules::Acl(acl) => may_read(acl, topic, names, self.limits.options()),
+            Rules::Acl(acl) => judge_read(acl, topic, names, self.limits.options()).allowed,
         };
         if self.access.count(Judged::Deliver, is_allowed) {
             return Reading::Allowed;
@@ -211,6 +221,13 @@ impl Shard {
         subject: &str,
     ) -> Option<Ruling<'_>> {
         let names = names_of(&self.sessions[session].session);
-        ruling(self.access.rules(session), judged, subject, names).filter(|ruling| !ruling.allows())
+        ruling(
+            self.access.rules(session),
+            judged,
+            subject,
+            names,
+            self.limits.options(),
+        )
+        .filter(|ruling| !ruling.allows())
     }
 }

@@ -14,9 +14,13 @@ use corqtt_session::{Grant, SHARED_PAYLOAD_BYTES_MIN};
 
 use crate::slot::ConnectionSlot;
 
-/// A reader makes progress if its socket takes `PROGRESS_BYTES` in each period of `PROGRESS_MS`.
+/// A reader makes progress if its socket takes `PROGRESS_BYTES` for each period of `PROGRESS_MS`. TCP opens a full window in
+/// steps of 100 KB to 2 MB, so a surplus counts for later periods, and the manual promises this only from 16 KiB/s on.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_MS: u64 = 10_000;
+const SURPLUS_BYTES_MAX: u64 = 18 * PROGRESS_BYTES;
+/// What Linux's buffers take by default although the client reads nothing (bytes).
+const KERNEL_BYTES: u64 = 4608 << 10;
 /// The memory of a message beside its topic, properties and payload, and of one queue's entry for it (bytes).
 const MESSAGE_BYTES: usize = 224;
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
@@ -52,7 +56,9 @@ struct Queue {
     bytes: usize,
     /// The bytes that the socket had taken when the current period began.
     sent_before: u64,
-    /// The reader made too little progress in the last period.
+    /// What the socket has taken beyond `PROGRESS_BYTES` for each past period.
+    surplus_bytes: u64,
+    /// The reader had made too little progress when the last period ended.
     is_slow: bool,
     /// In halves of a message; see `RETAINED_ROOM_MAX`.
     retained_room: usize,
@@ -99,6 +105,9 @@ impl Overflows {
             self.periods.push_back((now_ms + PROGRESS_MS, key));
             Queue {
                 sent_before: sent,
+                surplus_bytes: sent
+                    .saturating_sub(KERNEL_BYTES)
+                    .clamp(PROGRESS_BYTES / 2, SURPLUS_BYTES_MAX),
                 ..Queue::default()
             }
         });
@@ -197,7 +206,9 @@ impl Overflows {
             self.queues.remove(&slot);
             return Pace::CaughtUp;
         };
-        queue.is_slow = sent - std::mem::replace(&mut queue.sent_before, sent) < PROGRESS_BYTES;
+        let taken = queue.surplus_bytes + sent - std::mem::replace(&mut queue.sent_before, sent);
+        queue.is_slow = taken < PROGRESS_BYTES;
+        queue.surplus_bytes = taken.saturating_sub(PROGRESS_BYTES).min(SURPLUS_BYTES_MAX);
         self.periods.push_back((now_ms + PROGRESS_MS, key));
         if queue.is_slow {
             Pace::Slow
@@ -368,13 +379,15 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_is_admitted_again_after_a_period_with_progress() {
+    fn a_surplus_covers_later_periods_and_a_slow_reader_can_recover() {
         let (mut overflows, [slot]) = readers();
         let key = slot.key(0);
         assert_eq!(overflows.pop_due(PROGRESS_MS - 1), None);
         let periods = [
-            (PROGRESS_BYTES - 1, Pace::Slow),
-            (2 * PROGRESS_BYTES - 1, Pace::Progresses),
+            (0, Pace::Slow),
+            (2 * PROGRESS_BYTES, Pace::Progresses),
+            (2 * PROGRESS_BYTES, Pace::Progresses),
+            (3 * PROGRESS_BYTES - 1, Pace::Slow),
         ];
         for (period, (sent, pace)) in (1..).zip(periods) {
             let now_ms = period * PROGRESS_MS;
@@ -383,7 +396,7 @@ mod tests {
             assert_eq!(overflows.admits(key, sent, now_ms), pace != Pace::Slow);
         }
         assert_eq!(overflows.pop_due(u64::MAX), Some(key));
-        assert_eq!(overflows.judge(key, u64::MAX, false, 0), Pace::CaughtUp);
+        assert_eq!(overflows.judge(key, 0, false, 0), Pace::CaughtUp);
         assert!(!overflows.continue_tending());
     }
 }

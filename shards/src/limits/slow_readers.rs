@@ -22,6 +22,8 @@ const UNLIMITED_BYTES: u64 = 1 << 30;
 /// The queues leave 1/`MARGIN_PART` of the usable memory free. The largest is cut once they are within that part of their
 /// own limit, so that another shard has time to cut before a small queue loses a message.
 const MARGIN_PART: u64 = 8;
+/// A broker that stops drops the overflow queues after this long, since QoS 0 is not worth a longer outage (ms).
+const DRAIN_MS: u64 = 3000;
 /// The most messages that one step cuts or frees.
 const STEP_MESSAGES: usize = 1024;
 /// The most messages that one refill of an output buffer takes.
@@ -77,7 +79,7 @@ impl Shard {
             return Err(DropReason::WritesPending);
         }
         // a bridge has a queue of its own, and stops reading while its remote is down
-        if connection.listener == BRIDGE_LISTENER {
+        if connection.listener == BRIDGE_LISTENER || self.gives_up_overflows() {
             return Err(reason);
         }
         let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
@@ -161,11 +163,11 @@ impl Shard {
         entry.session.resend_len() + entry.session.queue_len().saturating_sub(later)
     }
 
-    /// Drops the overflow queue of a connection that ends.
+    /// Drops the overflow queue of a connection that ends, or is about to.
     pub(crate) fn end_overflow(&mut self, slot: ConnectionSlot, session: SessionSlot) {
         let count = self.limits.overflows_mut().remove(slot);
         if count > 0 {
-            self.connections[slot].overflows = false;
+            self.note_overflow_size(slot);
             self.count_client_drops(session, DropReason::Offline, count as u64, "");
         }
     }
@@ -173,12 +175,16 @@ impl Shard {
     /// Judges the readers whose period has ended, frees discarded queues, and cuts the largest. Runs at every tick while the
     /// shard has overflow queues, because another shard may need the memory.
     pub(crate) fn tend_overflows(&mut self) {
+        let gives_up = self.gives_up_overflows();
+        let due_ms = if gives_up { u64::MAX } else { self.now.mono_ms };
         while !self.budget.is_late()
-            && let Some(key) = self.limits.overflows_mut().pop_due(self.now.mono_ms)
+            && let Some(key) = self.limits.overflows_mut().pop_due(due_ms)
         {
             let slot = self.connections.find(key);
-            if let Some(slot) = slot.filter(|slot| self.connections[*slot].stage == Stage::Live) {
-                self.judge_reader(slot);
+            match slot.filter(|slot| self.connections[*slot].stage == Stage::Live) {
+                Some(slot) if gives_up => self.end_overflow(slot, self.connections[slot].session),
+                Some(slot) => self.judge_reader(slot),
+                None => {}
             }
         }
         let overflows = self.limits.overflows_mut();
@@ -192,9 +198,16 @@ impl Shard {
         }
     }
 
+    fn gives_up_overflows(&self) -> bool {
+        self.lifecycle.has_drained_for(DRAIN_MS, self.now.mono_ms)
+    }
+
     fn judge_reader(&mut self, slot: ConnectionSlot) {
         // epoll reports room only when much of the socket's buffer is free, so a trial write shows a slow reader's progress
-        self.accepts_output(slot);
+        if self.accepts_output(slot) && !self.connections[slot].write_blocked {
+            // the buffer had little left, and is refilled now
+            self.flush(slot);
+        }
         let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
         let has_output = self.connections.output_len(slot) > 0;
         let overflows = self.limits.overflows_mut();

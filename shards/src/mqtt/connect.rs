@@ -243,7 +243,9 @@ impl Shard {
             if corqtt_topics::is_system(will.topic.as_str()) {
                 return refused(ReasonCode::NOT_AUTHORIZED, "its will is for $SYS");
             }
-            if self.is_reserved_for_births(will.topic.as_str()) {
+            let below_tenant = will.topic.as_str().strip_prefix(namespace::ALL_TENANTS);
+            let below_tenant = below_tenant.and_then(|rest| Some(rest.split_once('/')?.1));
+            if self.is_reserved_for_births(below_tenant.unwrap_or(will.topic.as_str())) {
                 let why = "its will is for $sparkplug/certificates";
                 return refused(ReasonCode::NOT_AUTHORIZED, why);
             }

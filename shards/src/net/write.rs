@@ -6,7 +6,7 @@ use std::cell::Cell;
 use compact_str::CompactString;
 use corqtt_session::View;
 
-use crate::access::judge::{may_read, names_of};
+use crate::access::judge::{judge_read, names_of};
 use crate::access::table::Rules;
 use crate::net::connection::Stage;
 use crate::net::connections::Flushed;
@@ -152,7 +152,7 @@ impl Shard {
         let sent = slot.session.pump_allowed(
             |session, topic| {
                 let is_allowed = acl
-                    .is_none_or(|acl| may_read(acl, topic, names_of(session), options))
+                    .is_none_or(|acl| judge_read(acl, topic, names_of(session), options).allowed)
                     && deleted.as_ref().is_none_or(|deleted| !deleted.has(topic));
                 if !is_allowed {
                     last_denied.set(topic.into());

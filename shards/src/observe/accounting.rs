@@ -138,6 +138,7 @@ impl Shard {
                     judged,
                     topic,
                     names_of(&slot.session),
+                    self.limits.options(),
                 )
                 && !ruling.allows()
             {

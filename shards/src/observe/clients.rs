@@ -99,6 +99,7 @@ impl Shard {
                             Judged::Deliver,
                             topic.as_str(),
                             names,
+                            shard.limits.options(),
                         );
                         scanned.rows.push(Subscriber {
                             client_id: namespace::split_id(names.client_id).1.into(),

@@ -227,6 +227,7 @@ impl Shard {
                 judged,
                 topic,
                 names_of(&shard.sessions[session].session),
+                shard.limits.options(),
             );
             ruling
                 .map(|of| format!("rule={:?}", of.words().concat()))

@@ -124,7 +124,7 @@ impl OpenBatch {
         self.ops.len() >= OPERATIONS_MAX || self.message_bytes >= MESSAGE_BYTES_MAX
     }
 
-    pub(super) const fn has_room_for_retained(&self) -> bool {
+    pub(crate) const fn has_room_for_retained(&self) -> bool {
         self.retained < RETAINED_MAX && self.message_bytes < MESSAGE_BYTES_MAX
     }
 

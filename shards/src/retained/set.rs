@@ -123,6 +123,28 @@ impl Shard {
 
     /// Retains a message on this shard. Returns false if a limit or the store has no room for it.
     pub(crate) fn retain_here(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
+        let birth = self
+            .is_reserved_for_births(&message.topic)
+            .then(|| message.clone());
+        let is_retained = self.retain_within_limits(message, stamp);
+        if let Some(birth) = birth.filter(|_| !is_retained) {
+            // the copy of an earlier birth would give a host the wrong metrics
+            self.retain_within_limits(cleared(birth), stamp);
+        }
+        is_retained
+    }
+
+    /// Whether the store takes a retained message. That of a node without a majority counts as full, but a will must still
+    /// replace its client's `online`.
+    fn store_takes_retained(&self, message: &Message) -> bool {
+        let topic = TopicName::trusted(&message.topic);
+        self.persistence.has_room_for_retained()
+            || self.fence.is_cut_off()
+                && self.persistence.batch().has_room_for_retained()
+                && self.retained.get(topic, self.now.wall_ms).is_some()
+    }
+
+    fn retain_within_limits(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         self.budget.spend(RETAIN_WORK);
         let is_node_local = corqtt_topics::is_node_local(&message.topic);
         let is_limited = self.is_retaining_limited(&message);
@@ -139,7 +161,7 @@ impl Shard {
         }
         // `$SYS` messages are not stored, because they are published again after a restart
         let is_stored = self.persistence.has_store() && !is_node_local;
-        if is_stored && !message.payload.is_empty() && !self.persistence.has_room_for_retained() {
+        if is_stored && !message.payload.is_empty() && !self.store_takes_retained(&message) {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }

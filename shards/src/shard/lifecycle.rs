@@ -112,7 +112,12 @@ impl Lifecycle {
     /// from ending.
     #[inline]
     pub(crate) const fn takes_publishes(&self, now_ms: u64) -> bool {
-        !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
+        !self.has_drained_for(LAST_PUBLISHES_MS, now_ms)
+    }
+
+    #[inline]
+    pub(crate) const fn has_drained_for(&self, span_ms: u64, now_ms: u64) -> bool {
+        self.is_draining() && now_ms >= self.drain_began_ms + span_ms
     }
 
     pub(crate) fn note_will(&mut self, slot: ConnectionSlot) {

@@ -361,7 +361,7 @@ fn check_overlap(client: &Client, findings: &mut Findings) {
     let (severity, effect) = if overlap.copy_per_identifier {
         (
             Info,
-            "once for each Subscription Identifier. Node-RED needs that, but most libraries then run their callbacks twice. For those, set mqtt.options.overlapping-subscriptions to auto or one-copy",
+            "once for each Subscription Identifier. Node-RED needs that. Most other libraries then run their callbacks twice; mqtt.options.overlapping-subscriptions: auto gives them one copy",
         )
     } else {
         let may_be_node_red = id.contains("node") && id.contains("red");
