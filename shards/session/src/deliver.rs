@@ -109,7 +109,7 @@ pub struct Unsent {
 impl Session {
     /// Writes a message to `out`, queues it or drops it. `out` is the connection's output; `None` if there is no connection,
     /// or nothing is to be written to it now.
-    #[inline]
+    #[inline(always)]
     pub fn deliver(
         &mut self,
         outgoing: &mut Outgoing<'_>,
