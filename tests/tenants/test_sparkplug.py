@@ -6,6 +6,7 @@ import yaml
 
 from harness import V5, unique
 from harness.http import Api
+from harness.login import first_login
 from harness.wire import Wire, persistent, will_of
 from tenants.site import NOT_AUTHORIZED, TENANTS, received
 
@@ -92,7 +93,7 @@ def test_a_copy_needs_the_right_to_read_its_birth(spawn, tmp_path):
         edge.publish(topic, b"born", qos=1)
     assert live[0].expect_message().topic == COPIES + NODE
     assert [retained_copies(client) for client in live] == [[(COPIES + NODE, b"born")], []]
-    subscribers = Api(node).get("/api/v1/topics/subscribers", topic=COPIES + NODE)["items"]
+    subscribers = first_login(node).get("/api/v1/topics/subscribers", topic=COPIES + NODE)["items"]
     assert {each["client_id"]: each["allowed"] for each in subscribers} == {"plant": True, "copies": False}
     for client in (edge, *live):
         client.close()

@@ -28,7 +28,7 @@ const ADOPTION_DUE: Duration = Duration::from_secs(60);
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
     /// hand-over ends. If the holder is away and can be adopted, this waits for its adoption or its return. Returns whether
-    /// the claim should be made again, as it should after `limit`: the hand-over or adoption continues meanwhile.
+    /// the claim should be made again. A hand-over that exceeds `limit` continues, for the client's next attempt.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         self.pages.note_waiting(client_id);
         let bringing = async {
@@ -44,25 +44,29 @@ impl HandOvers {
             Ok(())
         };
         let term = self.proposer.term();
-        match timeout(limit, bringing).await {
-            Ok(Ok(()) | Err(HandOverError::Ended)) => {
-                self.pages.forget_waiting(client_id);
-                true
-            }
-            // an election may be the reason for any failure
-            Ok(Err(_)) => !self.holder.lease.is_current() || self.proposer.term() != term,
-            Err(_) => !self.is_adoption_far_off(client_id),
+        let has_ended = matches!(
+            timeout(limit, bringing).await,
+            Ok(Ok(()) | Err(HandOverError::Ended))
+        );
+        if has_ended {
+            self.pages.forget_waiting(client_id);
         }
+        // an election may be the reason for any failure
+        let has_met_election = !self.holder.lease.is_current() || self.proposer.term() != term;
+        has_ended || has_met_election || self.is_adoption_due(client_id)
     }
 
-    /// Whether the session waits for an adoption that a long `dead-node-timeout` puts off beyond `ADOPTION_DUE`.
-    fn is_adoption_far_off(&self, client_id: &str) -> bool {
-        let found =
-            |tables: &Machine| Some((tables.client(client_id)?.holder()?, tables.timeouts()?));
-        self.awaits_adoption(client_id)
-            && self.proposer.look(found).is_some_and(|(holder, timeouts)| {
-                timeouts.dead_node > self.silence(holder) + ADOPTION_DUE
-            })
+    /// Whether the adoption of the session is under way, or begins within `ADOPTION_DUE` unless its holder returns.
+    fn is_adoption_due(&self, client_id: &str) -> bool {
+        let found = self.proposer.look(|tables| {
+            let holder = tables.client(client_id)?.holder()?;
+            let is_adoptable = self.is_adoptable(tables, holder) && !tables.is_down(holder);
+            Some((holder, tables.timeouts()?)).filter(|_| is_adoptable)
+        });
+        found.is_some_and(|(holder, timeouts)| {
+            (self.is_silent(holder) || self.awaits_adoption(client_id))
+                && timeouts.dead_node <= self.silence(holder) + ADOPTION_DUE
+        })
     }
 
     /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.

@@ -143,7 +143,6 @@ impl Member {
         has_will: bool,
     ) {
         let entry = self.claim_entry(proposer, claim.clone(), has_will);
-        let began = Instant::now();
         // A claim that is sent gets all of `claim_max`, however long it was queued. With one deadline for both waits, every
         // claim of a long queue would be sent just before that deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
@@ -174,7 +173,7 @@ impl Member {
             self.send_earlier_wills(proposer, asked, claim.connection);
         }
         if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
-            self.answer(asked, self.after_hand_over(asked, began, verdict).await);
+            self.answer(asked, self.after_hand_over(asked, verdict).await);
         }
     }
 
@@ -204,15 +203,15 @@ impl Member {
         self.claim_max * 4 / 5
     }
 
-    /// If another node holds the session, tries to move the session here. The shard repeats its claim unless that fails for good.
+    /// If another node holds the session, tries to move the session here. The shard repeats its claim on success, or if an election or an adoption
+    /// is to be waited for.
     async fn after_hand_over(
         &self,
         asked: &claims::Claim,
-        began: Instant,
         verdict: claims::Verdict,
     ) -> claims::Verdict {
-        // after three quarters of `connect-timeout`, the shard checks whether the client still waits
-        let limit = (self.claim_max * 3 / 2).saturating_sub(began.elapsed());
+        // three quarters of `connect-timeout`
+        let limit = self.claim_max * 3 / 2;
         if verdict == claims::Verdict::HeldElsewhere
             && let Some(hand_overs) = self.hand_overs.get()
             && hand_overs.bring(&asked.client_id, limit).await

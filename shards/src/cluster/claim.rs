@@ -19,11 +19,11 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A CONNECT waits for an election, an adoption or a hand-over for this many times `connect-timeout`. By default that outlasts
+/// A CONNECT waits for an election or an adoption for this many times `connect-timeout`. By default that outlasts
 /// MQTT.js's own timeout of 30 s, after which it tries again. It takes a refusal as final.
 const CLAIM_TIMEOUTS: u64 = 4;
 pub(crate) const WAITED_TOO_LONG: &str =
-    "an election, or the move of its session from another node, did not end in time";
+    "an election, or the adoption of its session, did not end in time";
 
 impl Shard {
     /// Asks the cluster for the client id of a CONNECT.
