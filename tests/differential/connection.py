@@ -16,7 +16,7 @@ WRITE_AHEAD = 1 << 18
 READ_SIZE = 1 << 18
 
 # `content` is what must arrive as it was published: the payload's size and checksum, and the other properties.
-Delivery = collections.namedtuple("Delivery", "step version qos retain identifiers expiry content")
+Delivery = collections.namedtuple("Delivery", "step version size qos retain identifiers expiry content")
 
 
 def key_of(topic, payload):
@@ -227,7 +227,7 @@ class Connection:
             self.complain(f"sent {size} bytes, beyond its Maximum Packet Size")
         identifiers, expiry = properties.pop("subscription_id", ()), properties.pop("message_expiry", None)
         content = (len(payload), zlib.crc32(payload), properties)
-        delivery = Delivery(self.step, self.version, packet.qos, packet.retain, identifiers, expiry, content)
+        delivery = Delivery(self.step, self.version, size, packet.qos, packet.retain, identifiers, expiry, content)
         self.inbox.setdefault(key_of(topic, payload), []).append(delivery)
         if packet.qos:
             self._outgoing += wire.ack(wire.PUBACK if packet.qos == 1 else wire.PUBREC, packet.pid)

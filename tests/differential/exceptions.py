@@ -51,12 +51,18 @@ def has_an_expiry_of_0(claim, _comparison):
     return claim.origin.messages.expiry == 0
 
 
+def outgrows_the_maximum_packet_size(claim, _comparison):
+    limit = len(claim.filters) > 1 and claim.session.connect.properties.get("maximum_packet_size")
+    # An identifier takes up to 5 bytes.
+    return limit and not claim.is_fetched and min(each.size for each in claim.copies) + 5 * len(claim.filters) > limit
+
+
 def connect(client_id="a", **settings):
     return Connect("a", client_id, **settings)
 
 
-def subscribe(text="t", **options):
-    return Subscribe("a", (Filter(text, **options),))
+def subscribe(text="t", identifier=None, **options):
+    return Subscribe("a", (Filter(text, **options),), identifier)
 
 
 def publish(**settings):
@@ -105,6 +111,20 @@ EXCEPTIONS = (
         "MQTT-3.3.2-5; mosquitto reads 0 as no expiry",
         (example(MISSING, connect(), publish(retain=True, properties={"message_expiry": 0}), subscribe()),),
         has_an_expiry_of_0,
+    ),
+    Intended(
+        "A message is dropped if it exceeds the client's Maximum Packet Size with all its Subscription Identifiers",
+        "Overlapping subscriptions share one PUBLISH",
+        (
+            example(
+                MISSING,
+                connect(properties={"maximum_packet_size": 108}),
+                subscribe("t", 1),
+                subscribe("+", 2),
+                publish(size=100),
+            ),
+        ),
+        outgrows_the_maximum_packet_size,
     ),
     Intended(
         "A will below `$SYS/` gets CONNACK 0x87",
