@@ -53,19 +53,21 @@ impl HandOvers {
         }
         // an election may be the reason for any failure
         let has_met_election = !self.holder.lease.is_current() || self.proposer.term() != term;
-        has_ended || has_met_election || self.is_adoption_due(client_id)
+        has_ended || has_met_election || self.is_adoption_due(client_id, limit)
     }
 
-    /// Whether the adoption of the session is under way, or begins within `ADOPTION_DUE` unless its holder returns.
-    fn is_adoption_due(&self, client_id: &str) -> bool {
+    /// Whether the adoption of the session is under way, or begins within `ADOPTION_DUE` unless its holder returns. A holder
+    /// counts as away if it was silent for half of the time `waited`, since its link outlasts it.
+    fn is_adoption_due(&self, client_id: &str, waited: Duration) -> bool {
         let found = self.proposer.look(|tables| {
             let holder = tables.client(client_id)?.holder()?;
             let is_adoptable = self.is_adoptable(tables, holder) && !tables.is_down(holder);
             Some((holder, tables.timeouts()?)).filter(|_| is_adoptable)
         });
         found.is_some_and(|(holder, timeouts)| {
-            (self.is_silent(holder) || self.awaits_adoption(client_id))
-                && timeouts.dead_node <= self.silence(holder) + ADOPTION_DUE
+            let silence = self.silence(holder);
+            (silence >= waited / 2 || self.awaits_adoption(client_id))
+                && timeouts.dead_node <= silence + ADOPTION_DUE
         })
     }
 
