@@ -67,6 +67,7 @@ def test_clients_wait_for_the_election_and_the_adoption_and_their_wills_come_fir
     watcher.close()
 
 
+@pytest.mark.full
 def test_the_wait_ends_with_0x88_at_four_times_connect_timeout(own_cluster):
     cluster = own_cluster(mqtt={"limits": {"connect-timeout": "2s"}}, cluster={"dead-node-timeout": "30s"})
     _, other, crashing = leader_first(cluster)
