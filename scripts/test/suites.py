@@ -80,9 +80,12 @@ def pytest(
     may_fall_back = variant.driver == "glommio" and (skip or machine.without_root())
     env = (dataclasses.replace(variant, driver="auto") if may_fall_back else variant).env
     quick_needs = [tools.QUICK_BUILD, tools.QUICK_PYTHON]
+    # pytest imports a file even if -k selects none of its tests, and the quick tier has only some of the Python packages.
+    is_one_file = quick.endswith(".py") and " " not in quick
+    selection = ["-o", f"python_files={quick}"] if is_one_file else ["-k", quick]
     return dataclasses.replace(
         job,
-        quick=Job(f"{folder}-quick", [*command, "-k", quick], load, quick_needs, env, count=count_pytest),
+        quick=Job(f"{folder}-quick", [*command, *selection], load, quick_needs, env, count=count_pytest),
         rest=dataclasses.replace(job, command=[*command, "-k", f"not ({quick})"]) if quick else None,
     )
 
