@@ -4,6 +4,11 @@
 # Durations: 500ms, 10s, 5m, 2h, 1d. Sizes: 512KiB, 64MiB, 1GiB (1024), kB, MB, GB (1000).
 # The cluster block, even an empty one, switches cluster mode on.
 
+# a second settings file, such as the one that all nodes share, whose keys this file overrides; a relative
+# path begins at this file's folder
+# takes a path; default: none
+#include:
+
 # answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does
 # takes true or false; flag --comqtt-api
 #comqtt-api: false
@@ -545,6 +550,10 @@ mqtt:
   # labels of this node, shown in /cluster/ms; at most 400 bytes, counting 4 more per label
   # takes a block of keys with texts; default: none
   #tags:
+  # keys or blocks that are meant to differ between nodes, such as mqtt.listeners or sinks.archive, and so are
+  # no problem in the Overview
+  # takes a list of texts; default: none
+  #may-differ:
   # accepted and unused (nodes find each other by memberlist): how nodes find each other
   # takes memberlist/0/1/2/3/serf/mdns
   #discovery-way: memberlist

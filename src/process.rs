@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use corqtt_auth as auth;
+use corqtt_cli::start_check::StartCheck;
 use corqtt_cli::{backup, check, ctl, health, import, init, outcome, recover, restore};
 use corqtt_embedded::wiring::{Broker, Edges, Form, Process, Watcher};
 use corqtt_embedded::{Builder, Hooks};
@@ -14,8 +15,8 @@ use corqtt_platform::notify::{Notifier, SERVING};
 pub use corqtt_platform::signals::Signals;
 use corqtt_platform::{ending, logging, memory, signals};
 use corqtt_settings::args::{self, Args};
-use corqtt_settings::reload::{self, watch};
-use corqtt_settings::{self as settings, Program, Settings};
+use corqtt_settings::reload::{self, Outcome, watch};
+use corqtt_settings::{self as settings, ExtendedSettings, Program, Settings};
 use corqtt_store as store;
 
 use nix::sys::signal::Signal;
@@ -183,14 +184,33 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
 struct Context<'a> {
     program: &'a Program,
     args: &'a Args,
-    settings: &'a Settings,
+    settings: &'a ExtendedSettings,
     notifier: &'a Notifier,
     log: &'a logging::LogHandle,
 }
 
 fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context<'_>) -> ExitCode {
     let mut watcher = Watcher::new(&broker, started);
-    while let Some(signal) = signals.next(watch::POLL_INTERVAL, || watcher.poll()) {
+    let (program, args) = (context.program.clone(), context.args.clone());
+    let mut check = StartCheck::new(program, args, context.settings, watcher.paths(), started);
+    let secrets = check.secrets();
+    let requests = broker
+        .files()
+        .map(|files| files.attach(Box::new(move || check.problems())));
+    let reload = |watcher: &mut Watcher<'_>| {
+        let outcomes = reload(&broker, watcher, context);
+        secrets.note_reload(&outcomes);
+        outcomes
+    };
+    let tick = |watcher: &mut Watcher<'_>| {
+        watcher.poll();
+        if let Some(request) = requests.as_ref().and_then(|all| all.try_recv().ok()) {
+            log::info!("reading files again (API)");
+            // the caller may have stopped waiting
+            let _ = request.send(reload(watcher));
+        }
+    };
+    while let Some(signal) = signals.next(watch::POLL_INTERVAL, || tick(&mut watcher)) {
         if signal != Signal::SIGHUP {
             // a node that its cluster has excluded sends SIGTERM to itself
             match broker.exclusion() {
@@ -199,8 +219,10 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
             }
             break;
         }
-        reload(&broker, &mut watcher, context);
+        log::info!("reading files again (SIGHUP)");
+        reload(&mut watcher);
     }
+    drop(requests);
     let drain_max = context.settings.limits.drain_timeout;
     context.notifier.stopping(drain_max);
     match broker.drain(drain_max) {
@@ -215,26 +237,29 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
     }
 }
 
-/// Handles SIGHUP: reads every reloadable file again. If a file is invalid, its previous contents stay in force.
-fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) {
+/// Reads every reloadable file again. If a file is invalid, its previous contents stay in force.
+fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) -> Vec<Outcome> {
     // systemd considers a node that waits for its cluster to be starting, and must not get READY=1 from a reload
     let is_serving = broker.is_serving();
     if is_serving {
         context.notifier.reloading();
     }
-    log::info!("reading files again (SIGHUP)");
     context.log.reopen();
-    let outcomes = watcher.reload_all();
-    let of_settings =
-        reload::settings_with(context.program, context.args, context.settings, |now| {
-            broker.apply_settings(now)
-        });
-    for outcome in outcomes.iter().chain(&of_settings) {
-        outcome.log();
+    let mut outcomes = watcher.reload_all();
+    outcomes.extend(reload::settings_with(
+        context.program,
+        context.args,
+        context.settings,
+        |now| broker.apply_settings(now),
+    ));
+    if let Some(files) = broker.files() {
+        files.note(&outcomes, true);
     }
+    outcomes.iter().for_each(Outcome::log);
     if is_serving {
         context.notifier.ready(SERVING);
     }
+    outcomes
 }
 
 /// What `--version` prints. scripts/package.sh or build.rs names the commit; a build in a working tree has none.

@@ -36,6 +36,8 @@ pub use compat::{
     Boot, Card, Carried, Census, CoreNumbers, Farewell, GossipNumbers, LinkNumbers, MEMBERS_MAX,
     Marked, PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
+#[doc(hidden)]
+pub use core::found_with_records;
 pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, BackupMember, BackupState, Bootstrap, Change, Core, CoreError,
     CoreEvent, CoreExtensions, CoreMetrics, CoreSettings, CoreStatus, Credentials,

@@ -339,7 +339,7 @@ def bridges(full: bool) -> Iterator[Job]:
 @stage
 def docs(full: bool) -> Iterator[Job]:
     """the commands of the README, of the group Start and of the runbooks; the manual's links and facts"""
-    needs = [tools.CURL, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    needs = [tools.CURL, tools.HAPROXY, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS, tools.PROMETHEUS, *NAMESPACES]
     yield pytest("docs", Variant(), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
@@ -390,7 +390,8 @@ def rust_api(_full: bool) -> Iterator[Job]:
 @stage
 def upgrade(_full: bool) -> Iterator[Job]:
     """a rolling upgrade from the latest release, under numbered traffic; builds that release once"""
-    job = pytest("upgrade", Variant(), needs=[tools.PREVIOUS, tools.REDIS, tools.POSTGRESQL], load=Load.EXCLUSIVE, workers=0)
+    needs = [tools.PREVIOUS, tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
+    job = pytest("upgrade", Variant(), needs=needs, load=Load.EXCLUSIVE, workers=0)
     yield dataclasses.replace(job, env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
 
 

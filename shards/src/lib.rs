@@ -55,6 +55,8 @@ pub use net::listener::{
     BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each,
 };
 
+#[doc(hidden)]
+pub use observe::attempts::Attempts;
 pub use observe::metrics::Clients;
 #[doc(hidden)]
 pub use observe::probe::Overlap;

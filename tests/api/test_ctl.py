@@ -222,6 +222,28 @@ def test_a_saved_login_manages_users_and_goes_to_its_own_broker_only(spawn, tmp_
     ctl.run("users", "--token-file", tmp_path / "token", status=4)
 
 
+def test_contexts_serve_several_brokers_and_an_initial_password_is_changed(spawn, tmp_path):
+    ctl = Ctl(tmp_path)
+    for name in ("staging", "production"):
+        dashboard_command("passwd", tmp_path / f"{name}.json", "admin", "--must-change", stdin=PASSWORD)
+        broker = spawn(conf=yaml.safe_dump({"dashboard": {"users-file": str(tmp_path / f"{name}.json"), "require-login": True}}))
+        login = ("login", url(broker), "--context", name)
+        assert "second line" in ctl.run(*login, stdin=PASSWORD, status=4).stderr
+        ctl.run(*login, stdin=f"{PASSWORD}\na password for {name}\n")
+        ctl.run("ban", name)
+
+    def banned(*flags):
+        return [ban["value"] for ban in ctl.json("ban", *flags)]
+
+    assert (banned(), banned("--context=staging")) == (["production"], ["staging"])
+    ctl.run("contexts", "use", "staging")
+    assert banned() == ["staging"]
+    ctl.run("login", "--context=production", stdin="a password for production\n")
+    assert banned() == ["production"]
+    assert [row["context"] for row in ctl.json("contexts", "delete", "staging")] == ["production"]
+    assert "there are production" in ctl.run("ban", "--context=staging", status=2).stderr
+
+
 def test_a_login_of_format_1_is_read_and_a_damaged_one_is_named(served, tmp_path):
     broker, operator = served
     address, token = url(broker).removeprefix("--url="), Path(operator.command[-1]).read_text().strip()
@@ -248,5 +270,5 @@ def test_bash_completes_each_command_of_the_manual(tmp_path):
     offered = subprocess.run(["bash"], input=script, capture_output=True, text=True, check=True).stdout.split()
     documented = set(re.findall(r"`([a-z-]+)[ `]", (ROOT / "docs/ctl.md").read_text()))
     commands = {word for word in offered if not word.startswith("-")} - {"help", "completion"}
-    assert len(commands) == 23
+    assert len(commands) == 25
     assert commands <= documented

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""configs/haproxy.cfg in a real HAProxy. Only its addresses are replaced."""
+"""configs/haproxy.cfg in a real HAProxy. It gets other addresses, and checks the nodes over plain HTTP."""
 
 import contextlib
 import socket
@@ -19,9 +19,10 @@ class Balancer:
     def __init__(self, nodes, folder, connections=100, balance="leastconn"):
         (self.port,) = free_ports(1)
         self.clients = []
-        addresses = {"bind :1883": f"bind {LOOPBACK}:{self.port}", "balance leastconn": f"balance {balance}"}
+        addresses = {"bind :8883": f"bind {LOOPBACK}:{self.port}", "balance leastconn": f"balance {balance}"}
+        addresses[" check-ssl ca-file /etc/haproxy/corqtt-ca.pem"] = ""
         for number, node in enumerate(nodes, 1):
-            addresses[f"10.0.0.{number}:1883 port 8080"] = f"{node.host}:{node.port} port {node.http[1]}"
+            addresses[f"10.0.0.{number}:8883 port 8080"] = f"{node.host}:{node.port} port {node.http[1]}"
         text = (ROOT / "configs/haproxy.cfg").read_text()
         for shipped, own in addresses.items():
             assert text.count(shipped) == 1, shipped

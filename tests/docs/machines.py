@@ -36,6 +36,7 @@ set -e
 pid=$(cat /var/lib/service.pid 2>/dev/null) || true
 runs() {{ [ -n "$pid" ] && grep -qs '^State:.[^Z]' "/proc/$pid/status"; }}
 [ "$*" != 'disable --now mosquitto' ] || exit 0
+[ "$*" != 'reload haproxy' ] || exec haproxy -D -f /etc/haproxy/haproxy.cfg -p /var/lib/service.pid >/var/lib/service.log 2>&1
 case $1 in
   reload) exec kill -HUP "$pid" ;;
   stop | restart | disable) ! runs || kill "$pid"; while runs; do sleep 0.05; done ;;
@@ -136,6 +137,18 @@ class Machines(contextlib.ExitStack):
         for change in (f"del 10.0.0.{number}/24", f"add {address}/24"):
             self.run_on(number, f"ip address {change} dev eth0")
         (self.directory / f"10.0.0.{number}.pid").rename(self.directory / f"{address}.pid")
+
+    def install_haproxy(self, number, address):
+        """Makes this server the load balancer."""
+        self.kill(number)
+        self.run_on(number, "mkdir /etc/haproxy; printf 'global\\n    maxconn 100\\n' > /etc/haproxy/haproxy.cfg")
+        self.move(number, address)
+
+    def start(self, *command):
+        """A program on the operator's machine, until the test ends."""
+        process = subprocess.Popen([*self.network.prefix(self._servers), *command], cwd=self.home, env=self._env)
+        self.callback(process.wait)
+        self.callback(process.kill)
 
     def at_operator(self):
         return self.network.inside(self._servers)

@@ -1,15 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """The cluster of "Go to production", and what its operator does."""
 
+import contextlib
 import json
 import re
 import socket
 import ssl
 
+import yaml
+
 from docs.machines import Machines
 from docs.pages import Page
-from harness import DEADLINE, Deadline
+from harness import DEADLINE, V5, Deadline
 from harness.broker import ROOT
+from harness.wire import CONNACK, Wire, connect
 
 PRODUCTION = Page(ROOT / "docs/production.md").code_by_heading()["Go to production"]
 OPERATIONS = Page(ROOT / "docs/operations.md").code_by_heading()
@@ -18,9 +22,9 @@ MESSAGES = [f"reading {number}" for number in range(20)]
 
 
 class Site(Machines):
-    def go_to_production(self):
+    def go_to_production(self, init_flags=""):
         for block in PRODUCTION:
-            printed = self.run(block).splitlines()
+            printed = self.run(block.replace("corqtt init site", f"corqtt init site {init_flags}")).splitlines()
             if promised := re.findall(r"# prints: (.*)", block):
                 assert printed == promised
 
@@ -58,9 +62,54 @@ class Site(Machines):
                 socket.create_connection((f"10.0.0.{host}", port), DEADLINE), server_hostname=f"10.0.0.{host}"
             )
 
+    def client(self, host, client_id, version=V5, user="app", password="site/mqtt.password", **settings):
+        """A connection whose CONNECT is answered. The answer is its `connack`."""
+        wire = self.enter_context(contextlib.closing(Wire(None, version, self.tls(host))))
+        wire.send(connect(version, client_id, username=user, password=(self.home / password).read_bytes().strip(), **settings))
+        wire.connack = wire.expect(CONNACK)
+        return wire
+
+    def logs_in(self, host, user):
+        """With the password in the file USER.password."""
+        wire = self.client(host, f"try-{user}", user=user, password=f"{user}.password")
+        wire.close()
+        return wire.connack.reason == 0
+
+    def problems(self):
+        """The lines of `ctl status` that make it fail."""
+        status = json.loads(self.run("corqtt ctl --json status || [ $? = 1 ]"))
+        lines = [f"{node['node']}: {text}" for node in status["nodes"] for text in node["problems"]]
+        assert status["ok"] == (not lines)
+        return lines
+
+    def await_problem(self, pattern, meanwhile=lambda: None, seconds=DEADLINE * 2):
+        deadline = Deadline(pattern, seconds)
+        while not (found := [line for line in self.problems() if re.search(pattern, line)]):
+            deadline.what = f"{pattern} is among {self.problems()}"
+            meanwhile()
+            deadline.pause()
+        print(*found, sep="\n")
+        return found[0]
+
+    def edit(self, path, text):
+        """Merges YAML into a settings file, and replaces the file as many editors do."""
+
+        def merged(old, new):
+            if isinstance(old, dict) and isinstance(new, dict):
+                return old | {key: merged(old.get(key), value) for key, value in new.items()}
+            return new
+
+        path = self.home / path
+        text = yaml.safe_dump(merged(yaml.safe_load(path.read_text()), yaml.safe_load(text)))
+        path.unlink()
+        path.write_text(text)
+
     def await_users_file(self, host, text):
+        def users(text):
+            return [{**user, "checksum": None} for user in json.loads(text)]
+
         deadline = Deadline("the dashboard's users are replicated")
-        while json.loads((self.root(host) / OPERATORS).read_text()) != json.loads(text):
+        while users((self.root(host) / OPERATORS).read_text()) != users(text):
             deadline.pause()
 
     def add(self, number):

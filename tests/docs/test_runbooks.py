@@ -3,13 +3,12 @@
 
 import contextlib
 import json
-import os
 import re
 import socket
 
 import pytest
 
-from docs.site import OPERATIONS, OPERATORS, PRODUCTION, Site
+from docs.site import OPERATIONS, OPERATORS, PRODUCTION
 from harness import DEADLINE, V5, Deadline
 from harness.wire import CONNACK, Wire, connect
 
@@ -22,16 +21,7 @@ def runbook(heading):
     return OPERATIONS[heading]
 
 
-@pytest.fixture
-def site(tmp_path, request):
-    if os.geteuid():
-        pytest.skip("namespaces and another user need root")
-    with Site(tmp_path, getattr(request, "param", 3)) as site:
-        site.build()
-        site.go_to_production()
-        yield site
-
-
+runbook("Change the settings of all nodes")  # in test_production.py
 ADD, SETTINGS, DRAIN = runbook("Add a node"), runbook("Change settings"), runbook("Take the clients off a node")
 RENEW, ROTATE, REBALANCE = runbook("Renew the certificates"), runbook("Rotate the cluster secret"), runbook("Rebalance the clients")
 RESTART, LEAVE, REMOVE = runbook("Restart all nodes"), runbook("Remove a running node"), runbook("Remove a dead node")
@@ -106,7 +96,7 @@ def test_renewed_certificates_and_a_rotated_secret_outlast_a_restart_of_all_node
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("site", [4], indirect=True)
+@pytest.mark.servers(4)
 def test_a_new_node_has_the_later_users_and_takes_the_place_of_one_that_leaves(site):
     site.queue_messages(3)
     site.run("corqtt ctl users passwd app --generate > site/mqtt.password")
@@ -139,7 +129,7 @@ def test_a_node_returns_with_an_empty_disk_and_then_with_another_address(site):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("site", [5], indirect=True)
+@pytest.mark.servers(5)
 def test_the_last_copy_is_adopted(site):
     site.add(4)
     site.add(5)

@@ -47,10 +47,14 @@ def test_secrets_are_private_and_no_node_has_the_key_of_the_ca(tmp_path):
     assert "corqtt ctl login --url https://10.0.0.1:8080" in init(tmp_path, *NODES, "--name=mqtt.example.org")
     written = files(tmp_path)
     public = {name for name in written if (tmp_path / name).stat().st_mode & 0o777 != 0o600}
-    assert public == {"ca.pem"} | {f"{node}/{name}" for node in "abc" for name in ("corqtt.yml", "server.pem", "ca.pem")}
+    of_node = ("corqtt.yml", "cluster.yml", "server.pem", "ca.pem")
+    assert public == {"ca.pem", "cluster.yml"} | {f"{node}/{name}" for node in "abc" for name in of_node}
     for secret in ("ca.key", "admin.password", "mqtt.password"):
         assert [name for name, content in written.items() if written[secret].strip() in content] == [secret]
-    assert names(written["c/server.pem"]) == ["fd00::3", "mqtt.example.org", "localhost", "127.0.0.1"]
+    assert names(written["c/server.pem"]) == ["fd00::3", "mqtt.example.org", "localhost", "127.0.0.1", "fd00::3", "127.0.0.1"]
+    # Mbed TLS 2 ignores IP entries
+    extensions = x509.load_pem_x509_certificate(written["a/server.pem"]).extensions
+    assert "10.0.0.1" in extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
     clusters = [yaml.safe_load(written[f"{node}/corqtt.yml"])["cluster"] for node in "abc"]
     assert [cluster["raft-bootstrap"] for cluster in clusters] == [True, False, False]
     assert clusters[0]["members"] == ["10.0.0.1:7946", "b.example.org:7946", "[fd00::3]:7946"]
@@ -75,6 +79,45 @@ def test_later_runs_add_a_node_or_renew_and_change_nothing_else(tmp_path):
     assert {name for name in third if third[name] != second[name]} == {"init.json"} | {f"{node}/server.pem" for node in "abcd"}
     assert "new.example.org" in names(third["d/server.pem"])
     verify(tmp_path, "a")
+
+
+def test_settings_are_written_once(tmp_path):
+    init(tmp_path, *NODES)
+    assert set(yaml.safe_load((tmp_path / "a/corqtt.yml").read_text())) == {"include", "cluster"}
+    shared = tmp_path / "cluster.yml"
+    subprocess.run(["sed", "-i", "s/:8883/:443/", shared], check=True)
+    assert "Updated cluster.yml in the folders of a, b, c" in init(tmp_path)
+    subprocess.run(["sed", "-i", "s/:443/:8443/", shared], check=True)
+    init(tmp_path, "d=10.0.0.4")
+    assert {(tmp_path / node / "cluster.yml").read_text() for node in "abcd"} == {shared.read_text()}
+    corqtt("--check", f"--conf={tmp_path}/d/corqtt.yml")
+
+    subprocess.run(["sed", "-i", "s/:8443/:1/", tmp_path / "b/cluster.yml"], check=True)
+    assert "b/cluster.yml is newer" in init(tmp_path, "e=10.0.0.5", status=1)
+    assert ":1" in (tmp_path / "b/cluster.yml").read_text()
+
+
+def test_a_new_node_has_the_edits_and_files_that_all_folders_have(tmp_path):
+    init(tmp_path, *NODES)
+    listener = {"kind": "tls", "proxy-protocol-from": ["10.0.0.10"]}
+    for node in "abc":
+        edits = {"mqtt": {"listeners": [listener], "limits": {"subscriptions": 7}}, "log": {"filename": f"/tmp/{node}.log"}}
+        with (tmp_path / node / "corqtt.yml").open("a") as file:
+            file.write(yaml.safe_dump(edits))
+        (tmp_path / node / "tokens.txt").write_text("the same")
+        (tmp_path / node / "own.txt").write_text(node)
+    assert "differ in log.filename" in init(tmp_path, "d=10.0.0.4")
+    settings = yaml.safe_load((tmp_path / "d/corqtt.yml").read_text())
+    assert settings["mqtt"] == {"listeners": [listener], "limits": {"subscriptions": "7"}}
+    assert (settings["cluster"]["node-name"], settings["cluster"]["bind-addr"]) == ("d", "10.0.0.4")
+    assert [path.name for path in (tmp_path / "d").glob("*.txt")] == ["tokens.txt"]
+    corqtt("--check", f"--conf={tmp_path}/d/corqtt.yml")
+
+
+def test_a_node_is_not_taken_for_the_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert "DIR is missing" in init(*NODES, status=2)
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_record_of_format_1_is_read(tmp_path):
@@ -138,6 +181,50 @@ def test_the_operators_certificate_must_name_the_node(tmp_path):
     init(tmp_path / "site", "a=10.0.0.1", "--name=localhost", *given)
     verify(tmp_path / "site", "a")
     assert "single broker" in init(tmp_path / "site", "b=10.0.0.2", *given, status=1)
+
+
+@contextlib.contextmanager
+def single_broker(folder, *flags):
+    """Runs a copy of the folder. Gives a `ctl` that is logged in, and the address."""
+    address, site = "127." + ".".join(str(random.randrange(1, 255)) for _ in range(3)), folder / "site"
+    init(site, f"only={address}", *flags)
+    shutil.copytree(site / "only", folder / "etc")
+    with subprocess.Popen([binary(), "--conf=etc/corqtt.yml", "--shards=1"], cwd=folder, env={}) as broker:
+        try:
+            login = (f"--url=https://{address}:8080", "--ca-cert", site / "ca.pem", "--wait", "--timeout=25s")
+            (ctl := Ctl(folder)).run("login", *login, stdin=(site / "admin.password").read_text())
+            yield ctl, address
+        finally:
+            broker.terminate()
+
+
+def test_a_device_that_offers_only_ecdhe_rsa_connects_with_rsa_keys(tmp_path):
+    assert "ECDHE-RSA" in init("--help")
+    with single_broker(tmp_path, "--key-type=rsa") as (_, address):
+        context = ssl.create_default_context(cafile=tmp_path / "site/ca.pem")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers("ECDHE-RSA-AES128-GCM-SHA256")
+        with context.wrap_socket(socket.create_connection((address, 8883), DEADLINE), server_hostname=address) as opened:
+            assert opened.cipher()[0] == "ECDHE-RSA-AES128-GCM-SHA256"
+    key = (tmp_path / "site/only/server.key").read_text()
+    init(tmp_path / "site", "--renew")
+    assert (tmp_path / "site/only/server.key").read_text() == key
+
+
+def test_a_single_broker_keeps_its_users_through_an_old_folder_and_a_restore(tmp_path):
+    with single_broker(tmp_path) as (ctl, _):
+        ctl.run("users", "add", "pump", "--generate", "--acl", "pump/#=write")
+        shutil.copytree(tmp_path / "site/only", tmp_path / "etc", dirs_exist_ok=True)
+        ctl.run("reload")
+        assert [user["username"] for user in ctl.json("users")] == ["app", "pump"]
+        assert "old copy" in ctl.run("status", status=1).stdout
+        subprocess.run([binary(), "backup", tmp_path / "backup"], env=ctl.env, check=True)
+    users = tmp_path / "site/only/users/mqtt.yml"
+    restore = ("restore", tmp_path / "backup", "--storage-way=fjall", f"--conf={tmp_path}/site/only/corqtt.yml")
+    assert b"left out the MQTT users" in corqtt(*restore, f"--storage-path={tmp_path}/kept", "--keep-users")
+    assert "pump" not in users.read_text()
+    assert b"restored 2 MQTT users" in corqtt(*restore, f"--storage-path={tmp_path}/restored")
+    assert yaml.safe_load(users.read_text())["users"]["pump"]["acl"] == {"pump/#": 2}
 
 
 def test_a_single_broker_runs_from_a_copied_folder_and_warns_of_its_certificate(tmp_path):

@@ -16,8 +16,10 @@ from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed
 from cluster.testbed import running
 from cluster.upgrade import level_of
 from compatibility.content import BANNED
+from docs import site as production
 from harness import V5, Deadline
 from harness.backup import url
+from harness.broker import binary
 from harness.cluster import Cluster
 from harness.ctl import Ctl
 from sinks.servers import Table
@@ -92,6 +94,45 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
             ctl.run("rebalance", "--wait")
         expected = [{"tenant": "acme", "value": number} for number in range(next(numbers))]
         until(lambda: table.rows("*", "ORDER BY value"), expected.__eq__, "one row for each message")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and another user need root")
+def test_a_cluster_from_init_keeps_all_users_and_takes_a_new_node(previous, tmp_path):
+    if level_of(previous) < TENANTS:
+        pytest.skip("needs the binary of 0.4.0 or a later release")
+    with production.Site(tmp_path, 4, previous) as site:
+        site.build()
+        # the release has neither cluster.yml nor access words
+        copy = production.PRODUCTION[1].replace(" -C .. cluster.yml", "")
+        site.follow([production.PRODUCTION[0], copy, production.PRODUCTION[2]])
+        users = []
+
+        def add_a_user_at_each_node():
+            for host in (1, 2, 3):
+                users.append(name := f"user-{len(users)}")
+                site.run(f"corqtt ctl login --url https://10.0.0.{host}:8080 --ca-cert site/ca.pem --wait < site/admin.password")
+                site.run(f"corqtt ctl users add {name} --generate --acl '{name}/#=3' > {name}.password")
+
+        add_a_user_at_each_node()
+        site.run_on(1, f"echo one of her own | corqtt dashboard passwd /{production.OPERATORS} ann; systemctl reload corqtt")
+        for number in (1, 2, 3):
+            site.replace_binary(number, binary())
+            site.run("corqtt ctl nodes --wait")
+            add_a_user_at_each_node()
+            assert all(site.logs_in(host, user) for host in (1, 2, 3) for user in users)
+
+        (own := site.home / "bin/corqtt").unlink()
+        own.symlink_to(os.path.abspath(binary()))
+        site.replace_binary(4, binary())
+        site.edit("site/c01/corqtt.yml", edit := "mqtt: {limits: {subscriptions: 7}}")
+        site.edit("site/c02/corqtt.yml", edit)
+        site.edit("site/c03/corqtt.yml", edit)
+        site.run(copy.replace("restart --no-block", "reload"))
+        site.await_problem("old copy")
+        site.follow(block.replace(" -C .. cluster.yml", "") for block in production.OPERATIONS["Add a node"])
+        assert 'subscriptions: "7"' in (site.home / "site/c04/corqtt.yml").read_text()
+        assert all(site.logs_in(host, user) for host in (1, 2, 3, 4) for user in users)
+        site.run("echo one of her own | corqtt ctl login ann --url https://10.0.0.4:8080")
 
 
 def test_rebalancing_waits_for_the_last_node_of_the_release(before_tenants, tmp_path):

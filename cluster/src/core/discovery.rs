@@ -16,7 +16,6 @@ use super::accept::Called;
 use super::dial::{Dialler, Dialling};
 use super::event::CoreEvent;
 use super::local_node::LocalNode;
-use super::not_ready::JoinFailures;
 use super::peer_cache::PeerCache;
 use super::shared::{Seen, Shared};
 use super::strangers::{Door, Strangers};
@@ -159,7 +158,6 @@ impl Shared {
 
     pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
         let back_until = (!self.is_new()).then(|| Instant::now() + BACK_WITHIN);
-        let mut failures = JoinFailures::default();
         let cache = PeerCache::read(&self.settings.directory);
         let mut orders = self.admin.joins();
         loop {
@@ -169,7 +167,8 @@ impl Shared {
             // a set, because most seeds are in `known` too, and a join costs a TLS handshake and an exchange of all members
             let wanted: BTreeSet<String> = seeds.chain(known).collect();
             let not_joined = gossip.join(Vec::from_iter(wanted), is_back).await;
-            for (target, cause) in failures.news(not_joined) {
+            let news = lock(&self.join_failures).news(not_joined);
+            for (target, cause) in news {
                 log::warn!(address = target.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
             }
             if let Ok(Some((address, done))) = timeout(TEND_PERIOD, orders.recv()).await {

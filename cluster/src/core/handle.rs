@@ -221,6 +221,13 @@ impl Proposer {
         self.shared.not_ready_reason()
     }
 
+    /// The names or addresses of the members and seeds that have another cluster secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nodes_with_other_secret(&self) -> Vec<String> {
+        Vec::from_iter(self.shared.with_other_secret())
+    }
+
     /// The cluster's metrics, as this node sees them now.
     #[must_use]
     pub fn metrics(&self) -> CoreMetrics {

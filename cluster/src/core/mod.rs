@@ -63,6 +63,8 @@ pub use local_node::is_member_directory;
 pub use metrics::{CoreMetrics, GossipMetrics, PeerMetrics, StatisticsAsked};
 pub use node::{Opened, StopMode, begin, begin_with};
 pub use records::RecordError;
+#[doc(hidden)]
+pub use recovery::found_with_records;
 pub use recovery::{Recovery, found_offline};
 pub use redundancy::Redundancy;
 pub use rejoin::forget_if_removed;

@@ -213,6 +213,7 @@ pub async fn begin_with(
         hand_overs: OnceLock::new(),
         reception: watch::Sender::default(),
         seen: Mutex::default(),
+        join_failures: Mutex::default(),
         lease,
         on_event,
         carrier: Arc::downgrade(&carrier),

@@ -6,13 +6,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::gossip::NotJoined;
+use crate::gossip::{NotJoined, OTHER_SECRET};
 
 /// A missing leader is logged only after this long. An election, or a founder's wait for its seeds, usually takes less.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
 /// The not-ready reason of a node that belongs to no cluster and sees no live node that does.
 pub(super) const NO_CLUSTER: &str = "no cluster found; start exactly one node with --raft-bootstrap, or check --members, ports and secret";
+/// The same for a node that founds a cluster, or sees one that does.
+pub(super) const FOUNDING: &str = "no cluster found yet; a new one forms once most of its members are up, so if this lasts, check members, ports and secret";
+/// The same for a node with `bootstrap-majority`, whose fleet has a founder already.
+pub(super) const AWAITS_PEERS: &str = "no cluster found yet; start the other nodes, and if this lasts, check members, ports and secret";
+/// The not-ready reason of a node that a seed or member refuses.
+pub(super) const WRONG_SECRET: &str =
+    "other nodes have another cluster secret; give all nodes the same cluster.secret-file";
 /// The not-ready reason when there is a cluster but no leader.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other";
 
@@ -28,6 +35,13 @@ impl JoinFailures {
         let news = self.0.iter().filter(is_news);
         news.map(|(target, cause)| (target.clone(), cause.clone()))
             .collect()
+    }
+
+    /// The addresses at which a node has another secret.
+    pub(super) fn with_other_secret(&self) -> impl Iterator<Item = &str> {
+        let found = self.0.iter();
+        let found = found.filter(|(_, cause)| cause.ends_with(OTHER_SECRET));
+        found.map(|(target, _)| target.as_str())
     }
 }
 

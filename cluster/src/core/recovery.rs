@@ -138,7 +138,7 @@ impl Recovery {
         let replicas = self.tables.replicas();
         let level = (replicas > 1).then(|| self.tables.protocol_level());
         let bans = self.tables.bans().map(|ban| ban.as_str());
-        let cluster = write_cluster(&draft, name, timeouts, level, replicas, bans)?;
+        let cluster = write_cluster(&draft, name, timeouts, level, replicas, bans, Vec::new())?;
 
         fs::rename(&draft, directory.join(DECIDED))?;
         sync(directory)?;
@@ -157,6 +157,19 @@ pub fn found_offline(
     replicas: u8,
     bans: &[String],
 ) -> io::Result<NonZeroU64> {
+    found_with_records(directory, name, timeouts, replicas, bans, Vec::new())
+}
+
+/// As [`found_offline`], with the keys and values of the cluster's first records.
+#[doc(hidden)]
+pub fn found_with_records(
+    directory: &Path,
+    name: &str,
+    timeouts: Timeouts,
+    replicas: u8,
+    bans: &[String],
+    records: Vec<(String, Vec<u8>)>,
+) -> io::Result<NonZeroU64> {
     if directory.join(NODE).try_exists()? {
         let text = format!("{} belongs to a node", directory.display());
         return Err(io::Error::new(ErrorKind::AlreadyExists, text));
@@ -165,7 +178,7 @@ pub fn found_offline(
         Some(ProtocolLevel::SUPPORTED),
         bans.iter().map(String::as_str),
     );
-    write_cluster(directory, name, timeouts, level, replicas, bans)
+    write_cluster(directory, name, timeouts, level, replicas, bans, records)
 }
 
 /// Founds a cluster of one in a directory without a log. Returns the cluster id.
@@ -176,6 +189,7 @@ fn write_cluster<'a>(
     level: Option<ProtocolLevel>,
     replicas: u8,
     bans: impl Iterator<Item = &'a str>,
+    records: Vec<(String, Vec<u8>)>,
 ) -> io::Result<NonZeroU64> {
     let (mut local_node, cluster) = (LocalNode::begin(directory)?, local_node::draw()?);
     local_node.set_cluster(cluster)?;
@@ -189,6 +203,11 @@ fn write_cluster<'a>(
         is_banned: true,
     }));
     entries.extend(level.map(Entry::ProtocolLevel));
+    entries.extend(records.into_iter().map(|(key, value)| Entry::SetRecord {
+        key: key.into(),
+        value,
+        replaces: 0,
+    }));
     entries.extend((replicas > 1).then(|| Machine::new(node).replicas_entry(replicas)));
     run(found(node, directory, &entries))?;
     Ok(cluster)

@@ -19,6 +19,7 @@ use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
 use super::metrics::{LinkTotals, Statistics};
+use super::not_ready::JoinFailures;
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
@@ -72,6 +73,7 @@ pub(super) struct Shared {
     pub(super) hand_overs: OnceLock<Weak<dyn HandOverService>>,
     pub(super) reception: watch::Sender<Reception>,
     pub(super) seen: Mutex<BTreeMap<NodeId, Seen>>,
+    pub(super) join_failures: Mutex<JoinFailures>,
     pub(super) lease: Arc<Mutex<Lease>>,
     pub(super) on_event: Arc<Mutex<OnEvent>>,
     /// The running node owns it, since it may hold a [`Proposer`](super::Proposer), and so this.

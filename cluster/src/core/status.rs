@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The cluster as this node sees it: members, leader, lease and metrics.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -8,8 +9,9 @@ use std::time::Duration;
 use corqtt_port::kernel::boottime_ns;
 
 use super::metrics::{CoreMetrics, PeerMetrics};
-use super::not_ready::{NO_CLUSTER, NO_MAJORITY};
-use super::shared::Shared;
+use super::not_ready::{AWAITS_PEERS, FOUNDING, NO_CLUSTER, NO_MAJORITY, WRONG_SECRET};
+use super::settings::Bootstrap;
+use super::shared::{Seen, Shared};
 use crate::entry::NodeId;
 use crate::gossip::Tags;
 use crate::machine::NodeRow;
@@ -156,8 +158,33 @@ impl Shared {
         if self.working_leader().is_some() {
             return None;
         }
-        let is_lost = self.is_new() && !self.sees_cluster();
-        Some(if is_lost { NO_CLUSTER } else { NO_MAJORITY })
+        let is_founder = |seen: &Seen| seen.is_alive && seen.metadata.founds;
+        Some(if !self.with_other_secret().is_empty() {
+            WRONG_SECRET
+        } else if !self.is_new() || self.sees_cluster() {
+            NO_MAJORITY
+        } else if self.settings.bootstrap != Bootstrap::No
+            || lock(&self.seen).values().any(is_founder)
+        {
+            FOUNDING
+        } else if self.join_policy.needs_majority {
+            AWAITS_PEERS
+        } else {
+            NO_CLUSTER
+        })
+    }
+
+    /// The names of the nodes that have another secret, or the addresses of those that gossip has never shown.
+    pub(super) fn with_other_secret(&self) -> BTreeSet<String> {
+        let failures = lock(&self.join_failures);
+        let targets = Vec::from_iter(failures.with_other_secret().map(str::to_owned));
+        drop(failures);
+        let seen = lock(&self.seen);
+        let name = |target: String| {
+            let found = seen.values().find(|of| of.gossip.to_string() == target);
+            found.map_or(target, |of| of.name.to_string())
+        };
+        targets.into_iter().map(name).collect()
     }
 
     pub(super) fn metrics(&self) -> CoreMetrics {

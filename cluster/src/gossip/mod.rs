@@ -363,7 +363,7 @@ impl Gossip {
             {
                 Ok(_) => return None,
                 Err(error) if is_about_secrets(&error) => {
-                    cause = format!("{error}; is --cluster-secret-file the same on both?");
+                    cause = format!("{error}; {OTHER_SECRET}");
                 }
                 Err(error) => cause = error.to_string(),
             }
@@ -385,6 +385,9 @@ impl Gossip {
         let _ = self.list.shutdown().await;
     }
 }
+
+/// Ends the cause of a failed join if the two nodes have different secrets.
+pub(crate) const OTHER_SECRET: &str = "is --cluster-secret-file the same on both?";
 
 /// Whether a join failed because the two nodes have different secrets.
 fn is_about_secrets(error: &ListError<Transport, Delegate>) -> bool {

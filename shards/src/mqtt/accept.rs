@@ -20,7 +20,7 @@ use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
 use crate::net::deadline::keep_alive_ms;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::Job;
@@ -161,10 +161,7 @@ impl Shard {
             .map_or(Room::Taken, |of| self.reserve(of))
         {
             Room::Full => {
-                let (reason, why) = (
-                    ReasonCode::QUOTA_EXCEEDED,
-                    "its tenant is at its quota of connections or sessions",
-                );
+                let (reason, why) = (ReasonCode::QUOTA_EXCEEDED, TENANT_AT_QUOTA);
                 self.refuse_admitted(slot, connect, &admitted, &Refused { reason, why });
             }
             Room::Asked => {
@@ -214,7 +211,7 @@ impl Shard {
             .as_ref()
             .is_some_and(|of| !of.is_tenant_active())
         {
-            return refused(ReasonCode::NOT_AUTHORIZED, "its tenant is suspended");
+            return refused(ReasonCode::NOT_AUTHORIZED, TENANT_SUSPENDED);
         }
         let client_id = admitted.client_id(connect);
         if self.access.bans().contains(client_id) {

@@ -11,6 +11,7 @@ use corqtt_transport::Transport;
 use crate::limits::limited::Limited;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
+use crate::net::reason::Why;
 use crate::shard::Shard;
 
 use crate::shard::poller::Accepted;
@@ -110,6 +111,8 @@ impl Shard {
             .and_then(|()| self.limits.admission().admit(listener, address));
         if let Err(limit) = admitted {
             self.metrics.connection_refused(limit);
+            let attempts = self.operators.attempts_mut();
+            attempts.failed(listener, Why::Limit(limit), 0, self.now.mono_ms);
             self.limited(limit, peer);
         }
         admitted.is_ok()

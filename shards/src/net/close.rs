@@ -90,6 +90,8 @@ impl Shard {
         if was_live {
             self.end_overflow(slot, session);
             self.report_disconnected(slot, close);
+        } else {
+            self.record_refusal(slot, close);
         }
         if was_live {
             self.log_disconnect(self.client_of(slot), peer, close);

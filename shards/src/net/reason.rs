@@ -9,6 +9,9 @@ use rustix::io::Errno;
 
 use crate::limits::limited::Limited;
 
+pub(crate) const TENANT_AT_QUOTA: &str = "its tenant is at its quota of connections or sessions";
+pub(crate) const TENANT_SUSPENDED: &str = "its tenant is suspended";
+
 /// Why and how a connection ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Close {

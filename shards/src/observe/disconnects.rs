@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A shard's recent disconnects, for operators.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
@@ -74,6 +74,14 @@ impl Disconnects {
     pub(crate) fn of(&self, client_id: &str, count_max: usize) -> Vec<Arc<Disconnect>> {
         let id = shortened(client_id);
         self.newest(|record| *record.id == *id, count_max)
+    }
+
+    /// The namespaces in which this client id has a record.
+    pub(crate) fn namespaces_of(&self, client_id: &str) -> BTreeSet<&str> {
+        let ids = self.faults.iter().chain(&self.others);
+        let ids = ids.map(|record| namespace::split_id(&record.id));
+        ids.filter_map(|(of, id)| of.filter(|_| id == client_id))
+            .collect()
     }
 
     /// The newest records that match `search`, newest first.

@@ -8,8 +8,11 @@ use corqtt_port::bridge::Audience;
 use corqtt_port::inspect::{Refusal, Request, Response, Scanned, TreeCursor};
 use corqtt_topics::{Publisher, Subscription};
 
+use crate::cluster::redirect::SHUTTING_DOWN;
+use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::decode::MISDIRECTED;
+use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 use crate::observe::activity::Start;
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep};
 use crate::observe::operators::{Caller, Waiting};
@@ -23,6 +26,21 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The most disconnects in one response.
 const DISCONNECTS_MAX: usize = 200;
+
+/// False for port checks, and for the refusals that an operator has asked for.
+fn is_fault(close: &Close) -> bool {
+    let is_meant = matches!(
+        close.reason,
+        Some(ReasonCode::BANNED | ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED)
+    );
+    !is_meant
+        && match &close.why {
+            Why::Disconnected(_) | Why::Transport(_) | Why::Limit(Limited::ConnectTimeout) => false,
+            Why::Client(what) => MISDIRECTED.contains(what),
+            Why::Broker(why) => ![SHUTTING_DOWN, TENANT_AT_QUOTA, TENANT_SUSPENDED].contains(why),
+            Why::Denied(_) | Why::Limit(_) | Why::Malformed(_) | Why::Layers(_) => true,
+        }
+}
 
 impl Shard {
     pub(crate) fn inspect(&mut self, request: Request, caller: Caller) {
@@ -137,6 +155,23 @@ impl Shard {
             (_, true) => Start::Resumed,
             _ => Start::Missing,
         };
+        let (listener, client) = (connection.listener, self.client_hash(slot));
+        let attempts = self.operators.attempts_mut();
+        attempts.accepted(listener, client, self.now.mono_ms);
+    }
+
+    fn client_hash(&self, slot: ConnectionSlot) -> u64 {
+        self.sessions.hash(self.client_of(slot).unwrap_or_default())
+    }
+
+    /// Records that the connection in `slot` ends before its client is admitted, unless that is no fault.
+    pub(crate) fn record_refusal(&mut self, slot: ConnectionSlot, close: &Close) {
+        if is_fault(close) {
+            let client = self.client_hash(slot);
+            let (listener, why) = (self.connections[slot].listener, close.why.clone());
+            let attempts = self.operators.attempts_mut();
+            attempts.failed(listener, why, client, self.now.mono_ms);
+        }
     }
 
     /// Records for operators that the connection in `slot` ends, unless it has no client id, such as a port check.
@@ -145,6 +180,14 @@ impl Shard {
             return;
         }
         let connection = &self.connections[slot];
+        if connection.stage == Stage::Live
+            && matches!(why, Why::Client(_) | Why::Transport(_) | Why::Layers(_))
+        {
+            let (client, now_ms) = (self.client_hash(slot), self.now.mono_ms);
+            let silence_ms = now_ms.saturating_sub(connection.clock_ms);
+            let cuts = self.operators.attempts_mut().idle_cuts(connection.listener);
+            cuts.cut(client, silence_ms, connection.keep_alive_secs, now_ms);
+        }
         let client = subject(connection, &self.sessions);
         let (id, username) = (
             shortened(client.id).into(),

@@ -4,10 +4,12 @@
 pub(crate) mod accounting;
 pub(crate) mod activity;
 pub(crate) mod admin;
+pub(crate) mod attempts;
 pub(crate) mod clients;
 pub(crate) mod disconnects;
 pub(crate) mod events;
 pub(crate) mod feed;
+mod idle_cuts;
 pub(crate) mod inspect;
 pub(crate) mod listing;
 pub(crate) mod metrics;

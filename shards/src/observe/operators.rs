@@ -12,6 +12,7 @@ use corqtt_port::mailbox::{Receiver, Sender};
 use foldhash::HashMap;
 
 use crate::observe::activity::Activity;
+use crate::observe::attempts::AttemptLog;
 use crate::observe::disconnects::Disconnects;
 use crate::observe::probe::{Probe, ReplyTo, Tapped};
 use crate::observe::recent::Recent;
@@ -94,6 +95,7 @@ pub(crate) struct Operators {
     tickets: u64,
     taps: Vec<Tap>,
     disconnects: Disconnects,
+    attempts: AttemptLog,
     /// By the hash of its client id, the activity of a session that has ended. The client's next session continues it.
     ended: Recent<Activity>,
     topics: TopicRates,
@@ -143,6 +145,10 @@ impl Operators {
 
     pub(crate) const fn tracer_mut(&mut self) -> &mut Tracer {
         &mut self.tracer
+    }
+
+    pub(crate) const fn attempts_mut(&mut self) -> &mut AttemptLog {
+        &mut self.attempts
     }
 
     pub(crate) const fn disconnects(&self) -> &Disconnects {

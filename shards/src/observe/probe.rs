@@ -17,6 +17,7 @@ use crate::access::ban_table::Ban;
 use crate::config::{ClientLimits, Network};
 use crate::hooks::{HookMonitor, Refusal, ShardHooks};
 use crate::mqtt::bridge_port::BridgeRequest;
+use crate::observe::attempts::Attempts;
 use crate::observe::problems::Problem;
 use crate::observe::topic_rates::TopicRate;
 use crate::observe::trace::Trace;
@@ -74,6 +75,12 @@ pub enum Probe {
     Limits(Arc<ClientLimits>, Sender<ShardId>),
     /// Sends the next clients of a rebalancing to other nodes. The answer is their number; `None` once no client is left to send.
     Rebalance(Arc<Rebalancing>, usize, ReplyTo<Option<usize>>),
+    /// The recent attempts to connect.
+    #[doc(hidden)]
+    Attempts(ReplyTo<Vec<Attempts>>),
+    /// Those of these namespaces in which a client id has a session or a recent disconnect.
+    #[doc(hidden)]
+    Namespaces(Arc<str>, Arc<[Box<str>]>, ReplyTo<Vec<Box<str>>>),
 }
 
 /// Which clients a rebalancing may send away. A shard leaves out those that connect after it first hears of the `id`.

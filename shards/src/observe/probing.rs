@@ -3,7 +3,7 @@
 
 use std::sync::PoisonError;
 
-use corqtt_codec::TopicName;
+use corqtt_codec::{TopicName, namespace};
 use corqtt_port::mailbox::Receiver;
 
 use crate::hooks::calls::HookCalls;
@@ -101,6 +101,14 @@ impl Shard {
             Probe::Rebalance(rebalancing, count, to) => {
                 reply(to, self.rebalance(&rebalancing, count))
             }
+            Probe::Attempts(to) => {
+                let ids = Vec::from_iter(self.config.listeners.iter().map(|of| &*of.id));
+                reply(to, self.operators.attempts_mut().report(&ids, now_ms));
+            }
+            Probe::Namespaces(id, among, to) => {
+                cost.add(among.len() * COPY_COST, 0);
+                reply(to, self.namespaces_of(&id, &among));
+            }
             Probe::Bans(to) => reply(to, self.limits.admission().bans.all()),
             Probe::Commit(to) => self.respond_when_durable(Caller::Probe(to)),
             Probe::Trace(trace, to) => {
@@ -121,5 +129,13 @@ impl Shard {
             }
         }
         self.budget.spend(cost.work());
+    }
+
+    fn namespaces_of(&self, id: &str, among: &[Box<str>]) -> Vec<Box<str>> {
+        let recent = self.operators.disconnects().namespaces_of(id);
+        let has_session = |of: &str| self.sessions.find(&namespace::qualify_id(of, id)).is_some();
+        let found = among.iter();
+        let found = found.filter(|of| recent.contains(&***of) || has_session(of));
+        found.cloned().collect()
     }
 }

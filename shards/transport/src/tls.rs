@@ -49,6 +49,7 @@ impl fmt::Display for TlsError {
             Self::Rustls(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 write!(f, "TLS: invalid peer certificate: {cause}")
             }
+            Self::Rustls(Error::General(cause)) => write!(f, "TLS: {cause}"),
             Self::Rustls(error) => write!(f, "TLS: {error}"),
             Self::KeyExhausted => f.write_str("TLS: the key has encrypted all that it may"),
         }
@@ -60,6 +61,20 @@ impl std::error::Error for TlsError {}
 impl From<Error> for TlsError {
     fn from(error: Error) -> Self {
         Self::Rustls(error)
+    }
+}
+
+/// Names what a peer has sent in place of a ClientHello, if that is a known mistake.
+fn other_protocol(first_bytes: &[u8]) -> Option<&'static str> {
+    const CONNECT: u8 = 0x10;
+    if crate::proxy::is_header(first_bytes) {
+        Some(
+            "it begins with a PROXY protocol header, and its address is not in proxy-protocol-from",
+        )
+    } else if first_bytes.first() == Some(&CONNECT) {
+        Some("it speaks MQTT without TLS, and this listener needs TLS: is this the right port?")
+    } else {
+        None
     }
 }
 
@@ -163,7 +178,9 @@ impl Tls {
             }
         }
         let flight = answer.len();
-        self.handle_records(&mut hello, plain, answer, wall_ms)?;
+        let instead = other_protocol(&hello).map(|cause| Error::General(cause.to_owned()));
+        let handled = self.handle_records(&mut hello, plain, answer, wall_ms);
+        handled.map_err(|error| instead.map_or(error, TlsError::Rustls))?;
         if let Some(size) = fragment_size {
             let aligned = align_messages(&answer[flight..], size);
             answer.splice(flight.., aligned);

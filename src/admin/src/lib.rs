@@ -36,9 +36,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::guard::Guard;
-use crate::http::ApiState;
-use crate::http::api::{peers, quota_rounds, traces};
+use crate::http::api::{comparison, peers, quota_rounds, traces};
 use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
+use crate::http::{Agreement, ApiState, Files};
 use crate::metrics::Node;
 use crate::shard_queries::{ANSWER_MAX, Phase, ShardQueries, WrapReplies};
 use crate::sys_topics::{Mosquitto, System};
@@ -228,6 +228,8 @@ pub struct AdminThread {
     settings: watch::Sender<serde_json::Value>,
     /// The certificate and login state of HTTP; `None` if HTTP is off.
     guard: Option<Guard>,
+    files: Arc<Files>,
+    agreement: Arc<Agreement>,
 }
 
 impl AdminThread {
@@ -247,6 +249,7 @@ impl AdminThread {
             .flat_map(|http| http.listeners.iter().map(|(_, address)| *address))
             .collect();
         let settings = parts.settings.clone();
+        let (files, agreement) = (parts.api.files.clone(), parts.api.agreement.clone());
         let is_open = parts.http.as_ref().is_some_and(|http| !http.is_loopback());
         let guard = parts.http.as_ref().map(|http| http.guard.clone());
         let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
@@ -275,7 +278,17 @@ impl AdminThread {
             phase,
             settings,
             guard,
+            files,
+            agreement,
         })
+    }
+
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
+    pub fn agreement(&self) -> &Agreement {
+        &self.agreement
     }
 
     /// The login state of HTTP; `None` if HTTP is off.
@@ -414,6 +427,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {
         tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));
+        tokio::spawn(comparison::keep_comparing(sources.clone()));
         quota_rounds::start(&sources, cluster);
     }
     if let Some(Http {

@@ -10,20 +10,27 @@ use corqtt_cluster::Proposer;
 use corqtt_platform::blocking::blocking;
 use corqtt_port::auth::Identity;
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::{AuthSource, Settings};
+use corqtt_settings::compared::Compared;
+use corqtt_settings::{AuthSource, ExtendedSettings};
 use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
 
+use super::backup::Backup;
 use super::edit::{Edit, EditError, Listed};
-use super::loader::Loader;
+use super::loader::{Loader, OldFile};
+use super::passwd::document::Document;
 use super::passwd::edit as file;
 use super::password::NewHash;
 use super::policy::{Explanation, Reply, Request};
 use super::service::Command;
+use super::shared_users::{all_retired, deleted};
 
 /// A handle to the source of users and rules.
 pub struct Admin {
+    /// That of the source which the API changes.
     loader: Arc<Loader>,
+    /// Those of all sources, each with the key that names its file.
+    loaders: Vec<(String, Arc<Loader>)>,
     commands: Sender<Command>,
     /// For the auth thread, once the node has joined.
     cluster: Arc<OnceLock<Proposer>>,
@@ -35,13 +42,20 @@ pub struct Admin {
 
 impl Admin {
     pub(super) fn new(
-        settings: &Settings,
-        loader: Arc<Loader>,
+        settings: &ExtendedSettings,
+        loaders: Vec<Arc<Loader>>,
         commands: Sender<Command>,
         cluster: Arc<OnceLock<Proposer>>,
     ) -> Self {
+        let sources = &settings.sources;
+        let keys = sources.sources.iter().enumerate();
+        let keys = keys.map(|(index, (name, _))| match index == sources.primary {
+            true => "auth.conf-path".to_owned(),
+            false => format!("auth.sources.{name}.conf-path"),
+        });
         Self {
-            loader,
+            loader: loaders[sources.primary].clone(),
+            loaders: keys.zip(loaders).collect(),
             commands,
             cluster,
             raft_dir: settings.raft_dir.clone(),
@@ -57,6 +71,40 @@ impl Admin {
         self.loader.settings().source
     }
 
+    /// Adds what the sources' files must agree on with those of the other nodes.
+    pub fn add_compared(&self, to: &mut Compared) {
+        for (key, loader) in &self.loaders {
+            to.add_file(key, loader.compared());
+        }
+    }
+
+    pub fn old_file(&self) -> Option<OldFile> {
+        self.loader.old_file()
+    }
+
+    /// The users for a backup, with every change that a caller has been told of. Null unless they are in a users file.
+    pub async fn back_up(
+        &self,
+        cluster: Option<&Proposer>,
+    ) -> Result<serde_json::Value, EditError> {
+        if let Some(cluster) = cluster.filter(|_| self.users_file().is_some()) {
+            replica::await_all_changes(cluster).await?;
+        }
+        let (loader, cluster) = (self.loader.clone(), cluster.cloned());
+        blocking(move || {
+            let Some((text, mut changes)) = loader.users_file() else {
+                return Ok(serde_json::Value::Null);
+            };
+            if let Some(cluster) = &cluster {
+                let names = deleted(cluster).map_err(EditError::Failed)?;
+                changes.extend(names.into_iter().map(|name| (name, None)));
+            }
+            let retired = cluster.as_ref().map(all_retired).unwrap_or_default();
+            Ok(serde_json::json!(Backup::new(text, changes, retired)))
+        })
+        .await
+    }
+
     pub async fn is_writable(&self) -> bool {
         match self.users_file() {
             Some(path) => self.read(path, file::check_writable).await.is_ok(),
@@ -66,7 +114,7 @@ impl Admin {
 
     pub async fn users(&self) -> Result<Vec<Listed>, EditError> {
         match self.users_file() {
-            Some(path) => self.read(path, file::users).await,
+            Some(_) => Ok(file::users(&self.document().await?)),
             None => self.ask(Request::Users).await,
         }
     }
@@ -74,10 +122,7 @@ impl Admin {
     /// Each rule's filter and access.
     pub async fn rules(&self, key: String) -> Result<Vec<(String, i64)>, EditError> {
         match self.users_file() {
-            Some(path) => {
-                self.read(path, move |path| file::own_rules(path, &key))
-                    .await
-            }
+            Some(_) => Ok(file::own_rules(&self.document().await?, &key)),
             None => self.ask(|reply| Request::Rules(key, reply)).await,
         }
     }
@@ -138,11 +183,15 @@ impl Admin {
             let turn = self.turn.lock().await;
             let version = match (self.users_file(), &cluster) {
                 (Some(path), Some(cluster)) => {
-                    Some(replica::edit_file(cluster, path, key, edit).await?)
+                    Some(replica::edit_file(cluster, &self.loader, path, key, edit).await?)
                 }
                 (Some(path), None) => {
                     let loader = self.loader.clone();
                     blocking(move || {
+                        // an old copy that is not read yet must not pass for an edit
+                        if file::is_unedited(&path) {
+                            loader.reload(None).map_err(EditError::Failed)?;
+                        }
                         file::edit(&path, &key, edit)?;
                         loader.reload(None).map_err(EditError::Failed)
                     })
@@ -192,6 +241,12 @@ impl Admin {
     fn users_file(&self) -> Option<PathBuf> {
         let path = self.loader.settings().source_file.clone();
         path.filter(|_| self.source() == AuthSource::File)
+    }
+
+    async fn document(&self) -> Result<Document, EditError> {
+        let (_turn, loader) = (self.turn.lock().await, self.loader.clone());
+        let read = blocking(move || loader.users()).await;
+        read.map_err(|error| file::unsupported(&error))
     }
 
     async fn read<T: Send + 'static>(

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The files that `auth.conf-path` and `auth.blacklist-path` name.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use corqtt_settings::{
     AuthSettings, AuthSource, AuthWay, CertificateTenant, CertificateUser, ExtendedSettings,
 };
 use corqtt_topics::acl::{Matching, Rules};
+use serde_json::{Value, json};
 
 use super::file_rules::{Warnings, read_rules};
 use super::list::List;
@@ -142,6 +144,8 @@ pub(super) struct SourceFile {
     pub(super) warnings: Vec<String>,
     /// The files that it names.
     pub(super) paths: Vec<PathBuf>,
+    /// What must be the same on all nodes, in the shape of the file. It may hold secrets.
+    pub(super) compared: Value,
     /// Its text, if the users are in it.
     users_text: Option<String>,
 }
@@ -190,6 +194,16 @@ impl SourceFile {
         let file = side_file::parse(&name, &text, |root| Self::build(root, settings, overrides));
         let file = file.map_err(|error| one_line(&error))?;
         let mut file = file.expect("a source that cannot be built records a problem");
+        file.compared = match file.source.files() {
+            Some(users) => json!({
+                "auth-mode": file.auth_mode.name(),
+                "acl-mode": file.acl_mode.name(),
+                "allow-anonymous": file.allows_anonymous,
+                "anonymous-acl": file.anonymous_rules.as_deref().map(sorted),
+                "users": users.digest(),
+            }),
+            None => side_file::tree(&text).unwrap_or_default(),
+        };
         // the only files that a users file names are mosquitto's
         if settings.source == AuthSource::File && file.paths.is_empty() {
             file.users_text = Some(text);
@@ -278,9 +292,17 @@ impl SourceFile {
             anonymous_rules,
             warnings: warnings.into_iter().map(named).chain(located).collect(),
             paths: root.paths(),
+            compared: Value::Null,
             users_text: None,
         })
     }
+}
+
+fn sorted(rules: &Rules) -> BTreeSet<(&str, u8)> {
+    let rules = rules.rules().iter();
+    rules
+        .map(|rule| (rule.filter(), rule.permission() as u8))
+        .collect()
 }
 
 /// Reads `anonymous-acl`. `applies`: anonymous clients are admitted, and rules are judged.

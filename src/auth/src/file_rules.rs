@@ -26,11 +26,22 @@ impl Warnings {
     }
 }
 
+/// What [`read_access`] takes.
+pub(super) const ACCESS: &str =
+    "0 (deny), 1 (read), 2 (write) or 3 (both), or deny, read, write or readwrite";
+
+/// The number of an access, which may be written as a word.
+pub(super) fn read_access(text: &str) -> Option<i64> {
+    let mut words = (0..).zip(["deny", "read", "write", "readwrite"]);
+    let word = words.find(|(_, word)| text.trim().eq_ignore_ascii_case(word));
+    word.map(|(number, _)| number)
+        .or_else(|| text.trim().parse().ok())
+}
+
 /// Reads a YAML block from filter to access. An empty access denies, as in comqtt.
 pub(super) fn read_rules(block: Field<'_>, file: &Path, warnings: &mut Warnings) -> Vec<Rule> {
     let rule = |(filter, access): (String, Field<'_>)| {
-        let expected = "0 (deny), 1 (read), 2 (write) or 3 (both)";
-        let number = access.parse(expected, |text| text.trim().parse().ok());
+        let number = access.parse(ACCESS, read_access);
         let rule = Rule::new(&filter, Permission::from_number(number.unwrap_or(0)));
         match check(&rule) {
             Ok(None) => {}

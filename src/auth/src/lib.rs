@@ -15,6 +15,8 @@
 
 #[cfg(feature = "full")]
 mod admin;
+#[cfg(feature = "full")]
+mod backup;
 mod cache;
 mod certificate;
 mod chain;
@@ -25,6 +27,7 @@ mod file_rules;
 mod fingerprint;
 mod health;
 mod interner;
+mod last_users;
 mod list;
 mod loader;
 mod login_hook;
@@ -40,6 +43,7 @@ mod service;
 #[cfg(feature = "full")]
 mod shared_users;
 mod source;
+mod user_log;
 mod verified;
 
 use std::collections::BTreeSet;
@@ -56,11 +60,15 @@ use tokio::sync::watch;
 
 #[cfg(feature = "full")]
 pub use admin::Admin;
+#[cfg(feature = "full")]
+pub use backup::Restoration;
 pub use config::Config;
 pub use edit::{Edit, EditError, Listed};
+pub use loader::OldFile;
 pub use login_hook::{Authentication, Grant, Login, LoginHook};
 pub use metrics::Metrics;
 pub use policy::Explanation;
+pub use user_log::log_users;
 
 use list::List;
 use loader::Loader;
@@ -121,7 +129,7 @@ impl Authority {
         #[cfg(feature = "full")]
         let admin = Admin::new(
             settings,
-            loaders[config.primary].clone(),
+            loaders.clone(),
             commands.clone(),
             proposer.clone(),
         );

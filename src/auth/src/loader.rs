@@ -3,19 +3,34 @@
 //!
 //! Every method here blocks.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Instant;
 
 use corqtt_port::mailbox::Sender;
 use corqtt_settings::{AuthSettings, ExtendedSettings};
+use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
 use super::config::SourceFile;
+use super::last_users::LastUsers;
 use super::list::List;
-use super::passwd::edit::{self as file, Entries};
+use super::passwd::document::Document;
+use super::passwd::edit::{self as file, Entries, Entry};
+use super::passwd::replace;
 use super::service::Command;
 #[cfg(feature = "full")]
-use super::shared_users::{Outstanding, SharedUsers};
+use super::shared_users::{Outstanding, SharedUsers, parse};
+use super::user_log::log_users;
+
+/// A users file that was found to be an old copy, and was ignored.
+#[derive(Clone, Debug)]
+pub struct OldFile {
+    pub path: PathBuf,
+    /// When the broker put the current users back into it; `None` while it has not.
+    pub rewritten_at: Option<Instant>,
+}
 
 pub(super) struct Loader {
     /// The source's place among all sources.
@@ -25,6 +40,11 @@ pub(super) struct Loader {
     checks_logins: bool,
     commands: Sender<Command>,
     in_force: Mutex<InForce>,
+    /// [`SourceFile::compared`] of the version in force. As `old_file`, it can be read during a reload.
+    compared: watch::Sender<Value>,
+    old_file: watch::Sender<Option<OldFile>>,
+    /// For the users file of a single broker.
+    last_users: Option<LastUsers>,
     reloaded: Notify,
     /// False while the file may have users whom the cluster has changed; logins wait meanwhile.
     has_users: watch::Sender<bool>,
@@ -34,9 +54,13 @@ pub(super) struct Loader {
 struct InForce {
     /// The files that it names.
     paths: Vec<PathBuf>,
-    /// Its text, if it is a users file in a cluster.
+    /// Its text, if it is the users file that the API changes.
     text: Option<String>,
-    /// The users for which the cluster's entry counts instead of the file's.
+    /// The names of its users, if they are in files.
+    names: BTreeSet<String>,
+    /// The disk has a version that was refused.
+    is_refused: bool,
+    /// The users for which another entry counts than the file's.
     overrides: Entries,
     /// `None` until this node's copy of the cluster state is current.
     #[cfg(feature = "full")]
@@ -54,26 +78,80 @@ impl Loader {
         commands: Sender<Command>,
         has_users: watch::Sender<bool>,
     ) -> Self {
-        let is_clustered = settings.cluster.is_some() && index == settings.sources.primary;
-        let in_force = InForce {
-            paths: source.paths.clone(),
-            text: source.take_users_text().filter(|_| is_clustered),
-            overrides: Entries::new(),
-            #[cfg(feature = "full")]
-            shared: None,
-            is_clustered,
-            judges_rules: source.judges_rules(),
-        };
-        has_users.send_replace(in_force.text.is_none());
-        Self {
+        let is_primary = index == settings.sources.primary;
+        let is_clustered = settings.cluster.is_some() && is_primary;
+        let text = source.take_users_text().filter(|_| is_primary);
+        has_users.send_replace(text.is_none() || !is_clustered);
+        let loader = Self {
             has_users,
             index,
             settings: settings.sources.sources[index].1.clone(),
             checks_logins: source.checks_logins(),
             commands,
-            in_force: Mutex::new(in_force),
+            in_force: Mutex::new(InForce {
+                paths: source.paths.clone(),
+                text: None,
+                names: BTreeSet::new(),
+                is_refused: false,
+                overrides: Entries::new(),
+                #[cfg(feature = "full")]
+                shared: None,
+                is_clustered,
+                judges_rules: source.judges_rules(),
+            }),
+            compared: watch::Sender::default(),
+            old_file: watch::Sender::default(),
+            last_users: (is_primary && !is_clustered)
+                .then(|| LastUsers::new(&settings.storage.path)),
             reloaded: Notify::new(),
+        };
+        let mut in_force = loader.lock();
+        if let Err(why) = loader.take_text(&mut in_force, source, text) {
+            log::warn!("{why}");
         }
+        loader.note(&mut in_force, source);
+        drop(in_force);
+        loader
+    }
+
+    pub(super) fn compared(&self) -> Value {
+        self.compared.borrow().clone()
+    }
+
+    pub(super) fn old_file(&self) -> Option<OldFile> {
+        self.old_file.borrow().clone()
+    }
+
+    /// The text of the users file that is in force, and the entries that count instead of its own.
+    pub(super) fn users_file(&self) -> Option<(String, Entries)> {
+        let in_force = self.lock();
+        Some((in_force.text.clone()?, in_force.overrides.clone()))
+    }
+
+    /// The users that count: those of the file on the disk, unless that is refused or lacks changes.
+    pub(super) fn users(&self) -> anyhow::Result<Document> {
+        let in_force = self.lock();
+        let Some(text) = (in_force.text.as_ref())
+            .filter(|_| in_force.is_refused || !in_force.overrides.is_empty())
+        else {
+            return file::read(self.path());
+        };
+        let parse = |text| Document::parse(&self.path().display().to_string(), text);
+        match parse(text.clone())? {
+            document if in_force.overrides.is_empty() => Ok(document),
+            // not every layout of a file can be edited
+            document => document
+                .with_users(&in_force.overrides)
+                .map_or(Ok(document), parse),
+        }
+    }
+
+    /// The entry of `key` in the file when it was last read, and the entry that is in force.
+    #[cfg(feature = "full")]
+    pub(super) fn entries(&self, key: &str) -> Result<(Entry, Entry), String> {
+        let (text, mut overrides) = self.users_file().unwrap_or_default();
+        let seen = parse(self.path(), &text)?.user(key).cloned();
+        Ok((seen.clone(), overrides.remove(key).unwrap_or(seen)))
     }
 
     pub(super) const fn settings(&self) -> &AuthSettings {
@@ -102,6 +180,7 @@ impl Loader {
             }
             Err(why) => (None, Err(why)),
         };
+        in_force.is_refused = result.is_err();
         self.send(source, list);
         self.reloaded.notify_one();
         result
@@ -123,35 +202,77 @@ impl Loader {
     #[cfg(feature = "full")]
     pub(super) fn merge(&self) -> Result<Outstanding, String> {
         let in_force = &mut *self.lock();
-        let (Some(text), Some(shared)) = (&mut in_force.text, &mut in_force.shared) else {
+        let (Some(text), Some(shared)) = (&in_force.text, &mut in_force.shared) else {
             return Ok(Outstanding::default());
         };
-        let (path, overrides) = (self.path(), &mut in_force.overrides);
-        let mut merged = shared.merge(path, text)?;
-        if merged.overrides != *overrides {
-            let source = SourceFile::parse(&self.settings, text.clone(), &merged.overrides)?;
-            self.send(Some(source), None);
-            overrides.clone_from(&merged.overrides);
-        }
-        self.has_users.send_replace(true);
+        let mut merged = shared.merge(self.path(), text)?;
         let outstanding = shared.outstanding(&mut merged);
+        self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
+        if merged.overrides != in_force.overrides {
+            let source = SourceFile::parse(&self.settings, text.clone(), &merged.overrides)?;
+            self.note(in_force, &source);
+            self.send(Some(source), None);
+            in_force.overrides.clone_from(&merged.overrides);
+        }
+        // the first merge finds what was edited while the node was stopped
+        if !self.has_users.send_replace(true) {
+            log_users(self.path(), "adds", merged.added.iter().map(String::as_str));
+            log_users(
+                self.path(),
+                "deletes",
+                merged.deleted.iter().map(String::as_str),
+            );
+        }
         if !outstanding.is_empty() {
             return Ok(outstanding);
         }
-        let mut result = Ok(outstanding);
-        if !overrides.is_empty() {
-            match file::write_if_unchanged(path, text, overrides) {
-                Ok(Some(written)) => (*text, *overrides) = (written, Entries::new()),
-                Ok(None) => {
-                    result = Err(format!(
-                        "{} has an edit that is not in force",
-                        path.display()
-                    ))
-                }
-                Err(error) => shared.warn_of_outdated_file(overrides, &error),
+        let written = self.write_back(in_force);
+        if let (Some(text), Some(shared)) = (&in_force.text, &mut in_force.shared) {
+            let is_up_to_date = in_force.overrides.is_empty();
+            shared.settle(self.path(), text, &merged, is_up_to_date)?;
+            if is_up_to_date {
+                self.note_old(None);
             }
         }
-        shared.settle(path, text, &merged).and(result)
+        written.map(|()| outstanding)
+    }
+
+    /// Writes the cluster's users into the file, and renews its checksum after an edit. An error asks for another attempt.
+    #[cfg(feature = "full")]
+    fn write_back(&self, in_force: &mut InForce) -> Result<(), String> {
+        let (Some(text), Some(shared)) = (&mut in_force.text, &mut in_force.shared) else {
+            return Ok(());
+        };
+        let (path, overrides) = (self.path(), &mut in_force.overrides);
+        let document = parse(path, text)?;
+        let renewed = match overrides.is_empty() {
+            true if !document.is_tracked() => return Ok(()),
+            true => Ok(document.with_checksum()),
+            false => document.with_users(overrides).and_then(|text| {
+                let edited = parse(path, &text).map_err(anyhow::Error::msg)?;
+                Ok(edited.with_checksum())
+            }),
+        };
+        let is_needed = !overrides.is_empty() || !document.is_unedited();
+        let written = renewed.and_then(|new| {
+            let is_written =
+                is_needed && new != *text && file::replace_if_unchanged(path, text, &new)?;
+            Ok(is_written.then_some(new))
+        });
+        match written {
+            Ok(Some(written)) => (*text, *overrides) = (written, Entries::new()),
+            _ if overrides.is_empty() => {}
+            // a file with an error is brought up to date once it is mended, and holds up no change until then
+            Ok(None) if in_force.is_refused => {}
+            Ok(None) => {
+                return Err(format!(
+                    "{} has an edit that is not in force",
+                    path.display()
+                ));
+            }
+            Err(error) => shared.warn_of_outdated_file(overrides, &error),
+        }
+        Ok(())
     }
 
     /// Lets clients log in by the file alone, for a node that is to serve without its cluster.
@@ -176,19 +297,81 @@ impl Loader {
                     .into(),
             );
         }
-        let text = source.take_users_text().filter(|_| in_force.is_clustered);
-        let mut overrides = Entries::new();
-        #[cfg(feature = "full")]
-        if let (Some(text), Some(shared)) = (&text, &mut in_force.shared) {
-            overrides = shared.merge(self.path(), text)?.overrides;
-            if !overrides.is_empty() {
-                source = SourceFile::parse(&self.settings, text.clone(), &overrides)?;
-            }
-        }
+        let is_primary = in_force.is_clustered || self.last_users.is_some();
+        let text = source.take_users_text().filter(|_| is_primary);
+        self.take_text(in_force, &mut source, text)?;
         in_force.judges_rules = source.judges_rules();
         in_force.paths.clone_from(&source.paths);
-        (in_force.text, in_force.overrides) = (text, overrides);
+        let before = self.note(in_force, &source);
+        if *self.has_users.borrow() {
+            let now = &in_force.names;
+            log_users(
+                self.path(),
+                "adds",
+                now.difference(&before).map(String::as_str),
+            );
+            log_users(
+                self.path(),
+                "deletes",
+                before.difference(now).map(String::as_str),
+            );
+        }
         Ok(source)
+    }
+
+    /// Gives `source`, which has the users file `text`, the entries that count instead of the file's.
+    fn take_text(
+        &self,
+        in_force: &mut InForce,
+        source: &mut SourceFile,
+        text: Option<String>,
+    ) -> Result<(), String> {
+        let mut overrides = Entries::new();
+        if let (Some(text), Some(last_users)) = (&text, &self.last_users) {
+            let is_rewritten;
+            (overrides, is_rewritten) = last_users.take(self.path(), text);
+            self.note_old((!overrides.is_empty()).then_some(text));
+            if is_rewritten {
+                self.note_old(None);
+            }
+        }
+        #[cfg(feature = "full")]
+        if let (Some(text), Some(shared)) = (&text, &mut in_force.shared) {
+            let merged = shared.merge(self.path(), text)?;
+            self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
+            overrides = merged.overrides;
+        }
+        if let Some(text) = text.as_ref().filter(|_| !overrides.is_empty()) {
+            *source = SourceFile::parse(&self.settings, text.clone(), &overrides)?;
+            source.take_users_text();
+        }
+        (in_force.text, in_force.overrides) = (text, overrides);
+        Ok(())
+    }
+
+    /// Notes that `source` comes into force. Returns the names of the users until now.
+    fn note(&self, in_force: &mut InForce, source: &SourceFile) -> BTreeSet<String> {
+        self.compared.send_replace(source.compared.clone());
+        let names = source.source.files().into_iter().flat_map(|of| of.names());
+        std::mem::replace(&mut in_force.names, names.map(str::to_owned).collect())
+    }
+
+    /// Notes whether the file is an old copy now. `old` is then its text, which is kept, since it may be meant to undo a change.
+    fn note_old(&self, old: Option<&String>) {
+        let is_old = old.is_some();
+        self.old_file.send_modify(|known| {
+            let was_old = known.as_ref().is_some_and(|of| of.rewritten_at.is_none());
+            if is_old != was_old {
+                let (path, rewritten_at) = (self.path().to_owned(), was_old.then(Instant::now));
+                *known = Some(OldFile { path, rewritten_at });
+            }
+            if let Some(text) = old.filter(|_| !was_old) {
+                // in a read-only folder, the file itself stays
+                let kept = self.path().with_added_extension("ignored");
+                let kept = replace(&kept, text).map_or(self.path(), |()| &kept);
+                log::warn!(file:% = self.path().display(), copy:% = kept.display(); "the users file is an old copy and is ignored; to go back to its users, add restore-users: true to the copy, and put that in its place");
+            }
+        });
     }
 
     fn send(&self, mut source: Option<SourceFile>, list: Option<List>) {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `corqtt passwd`: adds, changes and removes the users of a users file.
 
+pub(super) mod checksum;
 pub(super) mod document;
 pub(super) mod edit;
 mod ownership;
@@ -17,11 +18,14 @@ use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_settings::side_file::{self, Comments};
 use corqtt_topics::acl::Permission;
 
+use super::file_rules::read_access;
 use super::fingerprint;
 use super::password::{NewHash, Scheme};
 
+pub use checksum::{FIRST_USER, first_file};
 use corqtt_codec::namespace;
 use document::Document;
+pub(super) use ownership::make_readable;
 
 /// The longest password that CONNECT can carry.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
@@ -35,7 +39,7 @@ Adds USER to FILE, or changes the user's password. The password is asked for at 
 line of standard input. FILE is created if it is missing. A running broker notices the change by itself.
 
   --acl FILTER=ACCESS
-        add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+        add or replace a rule; ACCESS is deny, read, write or readwrite, or 0 to 3; may be repeated
   --tenant NAME                  put the user into a tenant; an empty name takes the user out
   --generate
         make a random secret and print it once; the broker checks it at once, so use it for devices
@@ -46,7 +50,7 @@ line of standard input. FILE is created if it is missing. A running broker notic
   --delete
         remove the user
 
-example: corqtt passwd users.yml ann --acl 'plant/#=3'
+example: corqtt passwd users.yml ann --acl 'plant/#=readwrite'
 ";
 
 /// The command line, as [`HELP`] describes it.
@@ -78,12 +82,10 @@ fn rule(text: &str) -> Result<(String, Permission), String> {
 /// Reads `FILTER=ACCESS`.
 pub fn parse_rule(text: &str) -> Result<(String, i64), String> {
     let (filter, access) = text.rsplit_once('=').unwrap_or((text, ""));
-    let access = access
-        .parse()
-        .ok()
-        .filter(|access| (0..=3).contains(access));
-    let access =
-        access.ok_or("expected FILTER=ACCESS with an access of 0 to 3, like 'plant/#=3'")?;
+    let access = read_access(access).filter(|access| (0..=3).contains(access));
+    let access = access.ok_or(
+        "expected FILTER=ACCESS with deny, read, write, readwrite or an access of 0 to 3, like 'plant/#=readwrite'",
+    )?;
     corqtt_codec::TopicFilter::parse(filter).map_err(|_| "this is not a topic filter")?;
     Ok((filter.to_owned(), access))
 }
@@ -210,10 +212,10 @@ impl Command {
         };
         if user.is_some_and(|user| document.denies_everything_to(&user)) {
             done.push_str(
-                "\nthis user has no rules and may use no topic; --acl 'FILTER=3' adds a rule",
+                "\nthis user has no rules and may use no topic; --acl 'FILTER=readwrite' adds a rule",
             );
         }
-        if let Some(note) = ownership::make_readable(path, is_new) {
+        if let Some(note) = make_readable(path, is_new) {
             done = format!("{done}\n{note}");
         }
         Ok((done, secret))
@@ -289,6 +291,13 @@ fn lock(path: &Path) -> io::Result<File> {
     let directory = File::open(directory_of(&behind_links(path)))?;
     directory.lock()?;
     Ok(directory)
+}
+
+/// Fails unless a file can be created beside `path`.
+pub(super) fn check_folder(path: &Path) -> anyhow::Result<()> {
+    let made = tempfile::tempfile_in(directory_of(&behind_links(path)));
+    made.map(drop)
+        .with_context(|| format!("cannot write beside {}", path.display()))
 }
 
 /// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only. A link keeps pointing at it.

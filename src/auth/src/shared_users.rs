@@ -3,7 +3,7 @@
 //!
 //! A user who was ever changed has a record in the cluster, which counts instead of the file's entry. A node finds the edits of
 //! its file by comparing it with its [`Baseline`], and turns them into records. A stored password that was replaced or deleted is
-//! *retired*, and is not taken from a file again.
+//! *retired*, and is not taken from a file again. A copy of a file that `init` or a node has written earlier holds no edit.
 
 mod baseline;
 mod merge;
@@ -21,7 +21,7 @@ use baseline::{Baseline, Seen};
 use merge::{Ignored, Sides};
 use records::{PasswordDigest, Recorded, Retired};
 
-pub(super) use records::{CHANGE, Change, Proposal, user_key};
+pub(super) use records::{CHANGE, Change, Proposal, all_retired, deleted, retired_key, user_key};
 
 /// Edits of one user that are remembered while the cluster has yet to learn of them.
 const EDITS_MAX: usize = 16;
@@ -47,6 +47,11 @@ pub(super) struct SharedUsers {
 pub(super) struct Merged {
     /// The users for which another entry counts than the file's.
     pub(super) overrides: Entries,
+    /// The file is an old copy, whose differences from the baseline do not count.
+    pub(super) is_old: bool,
+    /// The users that the file adds, and those that it deletes.
+    pub(super) added: Vec<String>,
+    pub(super) deleted: Vec<String>,
     outstanding: Outstanding,
     ignored: Vec<(String, Ignored)>,
     recorded: BTreeMap<String, Recorded>,
@@ -85,9 +90,12 @@ impl SharedUsers {
         let names = file.users().map(|(name, _)| name);
         let names = names.chain(recorded.keys().map(String::as_str));
         let names: BTreeSet<String> = names.chain(baseline.names()).map(Into::into).collect();
-        let mut merged = Merged::default();
+        let mut merged = Merged {
+            is_old: is_old_copy(&file, baseline, &recorded, &self.cluster),
+            ..Merged::default()
+        };
         for name in names {
-            let (in_file, record) = (file.user(&name).cloned(), recorded.get(&name));
+            let (written, record) = (file.user(&name).cloned(), recorded.get(&name));
             let (seen, version) = (baseline.seen(&name), record.map_or(0, |it| it.version));
             if let Some(record) = record.filter(|_| version != seen.version)
                 && let Some(edits) = self.edits.get(&name)
@@ -102,6 +110,10 @@ impl SharedUsers {
             if text.is_empty() {
                 seen.entry = None;
             }
+            let in_file = match merged.is_old {
+                true => seen.entry.clone(),
+                false => written.clone(),
+            };
             let sides = Sides {
                 file: &in_file,
                 seen,
@@ -119,7 +131,7 @@ impl SharedUsers {
                 // from now on an edit is later than this record
                 seen.version = version;
             }
-            if !merge::is_same(&outcome.entry, &in_file) {
+            if !merge::is_same(&outcome.entry, &written) {
                 merged.overrides.insert(name.clone(), outcome.entry.clone());
             }
             merged
@@ -130,6 +142,11 @@ impl SharedUsers {
                     user_key(&name),
                     Change::File(name.clone(), outcome.entry.clone()).encode(),
                 );
+                if merge::is_same(&outcome.entry, &None) {
+                    merged.deleted.push(name.clone());
+                } else if merge::is_same(&seen.entry, &None) {
+                    merged.added.push(name.clone());
+                }
                 let proposals = match merge::is_same(&seen.entry, &None) {
                     true => &mut merged.outstanding.additions,
                     false => &mut merged.outstanding.changes,
@@ -173,12 +190,21 @@ impl SharedUsers {
         path: &Path,
         text: &str,
         merged: &Merged,
+        is_up_to_date: bool,
     ) -> Result<(), String> {
         if let Some((first, why)) = merged.ignored.first() {
             log::warn!(user = first.as_str(), users = merged.ignored.len(); "an edit of the users file is ignored: {why}");
         }
         self.edits.clear();
-        let baseline = Baseline::of(&parse(path, text)?, &merged.recorded);
+        let file = parse(path, text)?;
+        // an old copy that cannot be rewritten does not become the baseline, since it may lack users that have no record
+        if let Some(baseline) = &self.baseline
+            && merged.is_old
+            && !is_up_to_date
+        {
+            return baseline.write(&self.baseline_path);
+        }
+        let baseline = Baseline::of(&file, &merged.recorded);
         self.baseline.insert(baseline).write(&self.baseline_path)
     }
 
@@ -201,7 +227,33 @@ impl Outstanding {
     }
 }
 
-fn parse(path: &Path, text: &str) -> Result<Document, String> {
+/// Whether `file` differs from the baseline although nobody has edited it. A file of another cluster, none of whose passwords is
+/// known here, is no copy.
+fn is_old_copy(
+    file: &Document,
+    baseline: &Baseline,
+    recorded: &BTreeMap<String, Recorded>,
+    cluster: &Proposer,
+) -> bool {
+    let differs = |name: &str| !merge::is_same(&file.user(name).cloned(), baseline.entry(name));
+    let mut names = file.users().map(|(name, _)| name).chain(baseline.names());
+    let mut passwords = file
+        .users()
+        .filter_map(|(name, user)| Some((name, user.password.as_deref()?)))
+        .peekable();
+    let is_known = |(name, stored): (&str, &str)| {
+        let current = recorded.get(name).map_or(&None, |record| &record.entry);
+        [current, baseline.entry(name)]
+            .map(merge::password)
+            .contains(&Some(stored))
+            || Retired::of(cluster, name).has(stored)
+    };
+    names.any(differs)
+        && file.is_unedited()
+        && (passwords.peek().is_none() || passwords.any(is_known))
+}
+
+pub(super) fn parse(path: &Path, text: &str) -> Result<Document, String> {
     let parsed = Document::parse(&path.display().to_string(), text.to_owned());
     parsed.map_err(|error| format!("{error:#}"))
 }

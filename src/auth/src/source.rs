@@ -64,6 +64,11 @@ pub(super) trait Source: Send {
         None
     }
 
+    /// `Some` for a source whose users are in files.
+    fn files(&self) -> Option<&Users> {
+        None
+    }
+
     /// `Some` for a server that the HTTP API can change.
     fn editable(&self) -> Option<&dyn Editable> {
         None

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A blocking client of a broker's HTTP API.
 
+use std::cell::Cell;
 use std::fmt;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
@@ -11,9 +12,11 @@ use bytes::{Buf, Bytes};
 use corqtt_auth::passwd::read_password;
 use corqtt_settings::side_file::read_text;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url, redirect};
+use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+
+use super::hints::with_commands;
 
 pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -34,11 +37,12 @@ pub(super) struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} answers {}: {}", self.url, self.status, self.detail)
+        let detail = with_commands(&self.detail);
+        write!(f, "{} answers {}: {detail}", self.url, self.status)
     }
 }
 
-/// No answer came from this URL.
+/// No answer came from these URLs.
 #[derive(Debug)]
 pub(super) struct Unreachable(String);
 
@@ -63,6 +67,11 @@ pub(super) fn parse_url(text: &str) -> Result<Url, &'static str> {
     let url = Url::parse(text).ok();
     url.filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'))
         .ok_or("--url takes http://HOST:PORT or https://HOST:PORT")
+}
+
+/// Without a slash at its end.
+pub(super) fn url_text(url: &Url) -> String {
+    url.as_str().trim_end_matches('/').to_owned()
 }
 
 /// A duration such as `90s`, or a number of seconds.
@@ -94,19 +103,21 @@ pub(super) fn ask_password() -> anyhow::Result<String> {
 
 pub(super) struct ApiClient {
     client: Client,
-    /// Without a slash at its end.
-    url: String,
+    /// The nodes of one cluster.
+    urls: Vec<String>,
+    /// The index of the one that is asked first.
+    first: Cell<usize>,
     runtime: Runtime,
 }
 
 impl ApiClient {
     /// HTTPS trusts the authorities in `ca_cert`, or else the system's.
-    pub(super) fn new(url: &Url, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
+    pub(super) fn new(urls: &[Url], ca_cert: Option<&Path>) -> anyhow::Result<Self> {
         // credentials go to the named broker only
         let builder = Client::builder()
             .no_proxy()
             .redirect(redirect::Policy::none());
-        let builder = if url.scheme() == "https" {
+        let builder = if urls.iter().any(|url| url.scheme() == "https") {
             builder.tls_backend_preconfigured((*corqtt_tls::client(ca_cert, None)?).clone())
         } else {
             // plain HTTP must work on a system without certificate authorities
@@ -118,19 +129,29 @@ impl ApiClient {
                 .connect_timeout(CONNECT_MAX)
                 .read_timeout(SILENCE_MAX)
                 .build()?,
-            url: url.as_str().trim_end_matches('/').to_owned(),
+            urls: urls.iter().map(url_text).collect(),
+            first: Cell::new(0),
             runtime: tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?,
         })
     }
 
+    /// The URL that has answered last.
+    pub(super) fn url(&self) -> &str {
+        &self.urls[self.first.get()]
+    }
+
+    /// Asks another node from now on. Returns false if there is none.
+    pub(super) fn move_on(&self) -> bool {
+        self.first.set((self.first.get() + 1) % self.urls.len());
+        self.urls.len() > 1
+    }
+
     /// Returns the login's token.
     pub(super) fn log_in(&self, username: &str, password: &str) -> anyhow::Result<String> {
-        let request = self.client.post(format!("{}/dashboard/login", self.url));
-        let body = json!({"username": username, "password": password}).to_string();
-        let answer = self.send(request.header(CONTENT_TYPE, "application/json").body(body))?;
-        answer
+        let body = json!({"username": username, "password": password});
+        self.send(&Method::POST, "/dashboard/login", None, Some(&body))?
             .field("token")
             .context("the answer to the login has no token; check --url")
     }
@@ -139,8 +160,7 @@ impl ApiClient {
     pub(super) fn get(&self, path: &str, token: &str, wait: Duration) -> anyhow::Result<impl Read> {
         let (began, mut shown) = (Instant::now(), String::new());
         loop {
-            let request = self.client.get(format!("{}{path}", self.url));
-            let outcome = self.send(request.bearer_auth(token));
+            let outcome = self.send(&Method::GET, path, Some(token), None);
             match outcome.as_ref().err().and_then(anyhow::Error::downcast_ref) {
                 Some(
                     refusal @ Refusal {
@@ -167,30 +187,59 @@ impl ApiClient {
         token: Option<&str>,
         body: Option<&Value>,
     ) -> anyhow::Result<Answer> {
-        let mut request = self.client.request(method, format!("{}{path}", self.url));
-        if let Some(token) = token {
-            request = request.bearer_auth(token);
-        }
-        if let Some(body) = body {
-            request = request
-                .header(CONTENT_TYPE, "application/json")
-                .body(body.to_string());
-        }
-        let body = self.send(request)?;
+        let body = self.send(&method, path, token, body)?;
         let headers = body.response.headers().clone();
         let json = serde_json::from_reader(io::BufReader::new(body.take(LIST_BYTES_MAX)));
         let json =
-            json.with_context(|| format!("{} gives no answer of corqtt; check --url", self.url))?;
+            json.with_context(|| format!("{} gives no answer of corqtt; check --url", self.url()))?;
         Ok(Answer { headers, json })
     }
 
-    fn send(&self, request: RequestBuilder) -> anyhow::Result<Body<'_>> {
-        let Self { url, runtime, .. } = self;
-        // `send` starts a timer, so it must be called inside the runtime
-        let response = runtime.block_on(async { request.send().await });
-        let response = response
-            .map_err(reqwest::Error::without_url)
-            .with_context(|| Unreachable(url.clone()))?;
+    /// Asks each node in turn until one answers. A change goes to another node only if it has not been sent.
+    fn respond(
+        &self,
+        method: &Method,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Response> {
+        let (mut tried, mut first_error) = (Vec::new(), None);
+        loop {
+            let mut request = self
+                .client
+                .request(method.clone(), format!("{}{path}", self.url()));
+            if let Some(token) = token {
+                request = request.bearer_auth(token);
+            }
+            if let Some(body) = body {
+                request = request
+                    .header(CONTENT_TYPE, "application/json")
+                    .body(body.to_string());
+            }
+            // `send` starts a timer, so it must be called inside the runtime
+            let error = match self.runtime.block_on(async { request.send().await }) {
+                Ok(response) => return Ok(response),
+                Err(error) => error.without_url(),
+            };
+            tried.push(self.url());
+            self.move_on();
+            let may_repeat = error.is_connect() || method == Method::GET;
+            let error = first_error.take().filter(|_| may_repeat).unwrap_or(error);
+            if !may_repeat || tried.len() == self.urls.len() {
+                return Err(error).context(Unreachable(tried.join(", ")));
+            }
+            first_error = Some(error);
+        }
+    }
+
+    fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Body<'_>> {
+        let (runtime, response) = (&self.runtime, self.respond(method, path, token, body)?);
         let status = response.status();
         let is_transient = status == StatusCode::SERVICE_UNAVAILABLE
             && response.headers().contains_key(RETRY_AFTER);
@@ -204,7 +253,7 @@ impl ApiClient {
                 .field("detail")
                 .unwrap_or_else(|| "check --url".to_owned());
             bail!(Refusal {
-                url: url.clone(),
+                url: self.url().to_owned(),
                 status,
                 detail,
                 is_transient

@@ -12,11 +12,9 @@ use anyhow::{Context, ensure};
 use argh::{EarlyExit, FromArgs};
 use corqtt_auth::passwd::split_flags;
 use corqtt_store::backup::Reader;
-use reqwest::Url;
 
-use super::api_client::{
-    ApiClient, DEFAULT_URL, ask_password, parse_duration, parse_url, read_token,
-};
+use super::api_client::{ApiClient, ask_password, parse_duration, parse_url, read_token};
+use super::logins::{Logins, Target};
 use super::outcome::{self, STANDARD};
 use super::progress::{Progress, size};
 
@@ -27,23 +25,26 @@ const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 const HELP: &str = "\
 corqtt backup, for a broker or a cluster that is running
 
-usage: corqtt backup FILE --token-file=FILE|--user=NAME [--url=URL] [--ca-cert=FILE] [--wait=DURATION]
+usage: corqtt backup FILE [--context=NAME|--token-file=FILE|--user=NAME] [--url=URL] [--ca-cert=FILE] [--wait=DURATION]
 
-Writes the sessions, retained messages, bans and dashboard users to a new FILE with mode 0600; - is standard output.
+Writes the sessions, retained messages, bans and users to a new FILE with mode 0600; - is standard output.
 FILE appears only if the backup is whole. corqtt restore reads it.
+Without --token-file and --user, it uses the login that corqtt ctl login has saved.
 
+  --context NAME
+        another saved login than the last one
   --token-file FILE
         holds an admin's token, as corqtt dashboard token prints it
   --user NAME
         an admin; the password is asked for at a terminal, and is otherwise the first line of standard input
   --url URL
-        the HTTP interface of the broker, or of any node (default http://127.0.0.1:8080)
+        the HTTP interface of the broker, or of any node (default: any node of that login, or http://127.0.0.1:8080)
   --ca-cert FILE
-        the authority of the broker's HTTPS certificate (default: those of the system)
+        the authority of the broker's HTTPS certificate (default: that of the login, or those of the system)
   --wait DURATION
         how long to wait for an election, a node that starts, or the adoption of a dead one (default 5m)
 
-example: corqtt backup monday.backup --user=admin";
+example: corqtt backup monday.backup";
 
 /// The command line, as [`HELP`] describes it.
 #[derive(FromArgs)]
@@ -55,8 +56,10 @@ struct Command {
     token_file: Option<PathBuf>,
     #[argh(option)]
     user: Option<String>,
-    #[argh(option, default = "DEFAULT_URL.to_owned()")]
-    url: String,
+    #[argh(option)]
+    context: Option<String>,
+    #[argh(option)]
+    url: Option<String>,
     #[argh(option)]
     ca_cert: Option<PathBuf>,
     #[argh(option, default = "DEFAULT_WAIT", from_str_fn(parse_duration))]
@@ -66,13 +69,13 @@ struct Command {
 /// Runs the command. `words` are the arguments after `backup`.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     match parse(words) {
-        Ok((command, url)) => outcome::report(command.run(&url)),
+        Ok((command, target)) => outcome::report(command.run(&target)),
         Err(exit) if exit.status.is_ok() => outcome::report(Ok(HELP.to_owned())),
         Err(exit) => outcome::wrong_usage("backup", exit.output.trim_end()),
     }
 }
 
-fn parse(words: impl Iterator<Item = OsString>) -> Result<(Command, Url), EarlyExit> {
+fn parse(words: impl Iterator<Item = OsString>) -> Result<(Command, Target), EarlyExit> {
     let words = split_flags(words)?;
     // argh takes a dash for a flag, unless it follows two dashes
     let (dash, mut words): (Vec<_>, Vec<_>) = words
@@ -81,29 +84,43 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<(Command, Url), EarlyE
         .partition(|word| *word == STANDARD);
     words.extend(dash.into_iter().flat_map(|dash| ["--", dash]));
     let command = Command::from_args(&["corqtt", "backup"], &words)?;
-    let problem = match parse_url(&command.url) {
-        Err(problem) => problem,
-        Ok(url) if command.ca_cert.is_some() && url.scheme() == "http" => {
-            "--ca-cert needs a --url with https://"
-        }
-        _ if command.token_file.is_some() == command.user.is_some() => {
-            "a backup needs an admin: give either --token-file or --user"
-        }
-        Ok(url) => return Ok((command, url)),
-    };
-    Err(problem.to_owned().into())
+    let target = command.target().map_err(|why| format!("{why:#}"))?;
+    Ok((command, target))
 }
 
 impl Command {
+    fn target(&self) -> anyhow::Result<Target> {
+        let url = self.url.as_deref().map(parse_url).transpose();
+        let url = url.map_err(anyhow::Error::msg)?;
+        let has_admin = self.token_file.is_some() || self.user.is_some();
+        // a script that names its admin must not follow somebody's later login to another cluster
+        let logins = match has_admin && self.context.is_none() {
+            true => Logins::default(),
+            false => Logins::read()?,
+        };
+        let key = self.context.as_ref().map(|name| logins.key_of(name));
+        let target = logins.target(key.transpose()?, url.as_ref())?;
+        ensure!(
+            self.ca_cert.is_none() || target.urls[0].scheme() == "https",
+            "--ca-cert needs a --url with https://"
+        );
+        ensure!(
+            self.token_file.is_some() != self.user.is_some()
+                || !has_admin && target.login.token.is_some(),
+            "a backup needs an admin: give either --token-file or --user, or run corqtt ctl login first"
+        );
+        Ok(target)
+    }
+
     /// Returns what to print.
-    fn run(&self, url: &Url) -> anyhow::Result<String> {
+    fn run(&self, target: &Target) -> anyhow::Result<String> {
         let (file, shown) = (&self.file, self.file.display());
         if file == Path::new(STANDARD) {
             ensure!(
                 !io::stdout().is_terminal(),
                 "a backup is binary: name a file, or redirect standard output"
             );
-            self.download(url, io::stdout().lock())?;
+            self.download(target, io::stdout().lock())?;
             return Ok(String::new());
         }
         ensure!(
@@ -121,7 +138,7 @@ impl Command {
             .suffix(".partial")
             .tempfile_in(directory);
         let partial = partial.with_context(unwritable)?;
-        let summary = self.download(url, partial.as_file())?;
+        let summary = self.download(target, partial.as_file())?;
         let keep = || {
             partial.as_file().sync_all()?;
             partial.persist_noclobber(&path)?;
@@ -131,11 +148,13 @@ impl Command {
         Ok(format!("wrote {shown}: {summary}"))
     }
 
-    fn download(&self, url: &Url, mut to: impl Write) -> anyhow::Result<String> {
-        let client = ApiClient::new(url, self.ca_cert.as_deref())?;
-        let token = match &self.token_file {
-            Some(path) => read_token(path)?,
-            None => client.log_in(self.user.as_deref().unwrap_or_default(), &ask_password()?)?,
+    fn download(&self, target: &Target, mut to: impl Write) -> anyhow::Result<String> {
+        let Target { login, urls, .. } = target;
+        let client = ApiClient::new(urls, self.ca_cert.as_deref().or(login.ca_cert.as_deref()))?;
+        let token = match (&self.token_file, &self.user) {
+            (Some(path), _) => read_token(path)?,
+            (_, Some(user)) => client.log_in(user, &ask_password()?)?,
+            _ => login.token.clone().unwrap_or_default(),
         };
         let from = client.get("/api/v1/backup", &token, self.wait)?;
         let summary = verify(Tee { from, to: &mut to }, "copying")?;

@@ -31,46 +31,10 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
 #[must_use]
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
-        Ok(settings) => {
-            let mut errors = corqtt_node::missing_here(settings);
-            if settings.storage.way == StorageWay::Redis
-                && let Err(error) = Connector::new(&settings.redis)
-            {
-                errors.push(anyhow!("redis: {error}"));
-            }
-            errors.extend(
-                settings
-                    .http
-                    .iter()
-                    .filter_map(|http| Http::check(http, settings).err()),
-            );
-            errors.extend(
-                settings
-                    .unusable_reasons()
-                    .into_iter()
-                    .map(anyhow::Error::msg),
-            );
-            errors.extend(bridges::check(&settings.mqtt_bridges));
-            errors.extend(settings.sinks.iter().filter_map(|sink| {
-                corqtt_sinks::check(sink)
-                    .with_context(|| format!("sink {}", sink.name))
-                    .err()
-            }));
-            errors.extend(start_errors(settings));
-            errors.extend(events::Config::read(&settings.events).err());
-            let roster_file = settings.roster_file.as_deref();
-            errors.extend(
-                roster_file.and_then(|path| corqtt_node::cluster::roster::read(path).err()),
-            );
-            let auth = auth::Config::read(settings).map_err(|error| errors.push(error));
-            let bridge = kafka::Config::of(settings).map_err(|error| {
-                errors.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
-            });
-            if let (Ok(auth), Ok(bridge), []) = (auth, bridge, errors.as_slice()) {
-                return (would_run(settings, auth.as_ref(), bridge.as_ref()), 0);
-            }
-            errors.iter().map(|error| format!("{error:#}")).collect()
-        }
+        Ok(settings) => match read_files(settings, corqtt_node::missing_here(settings)) {
+            Ok((auth, bridge)) => return (would_run(settings, auth.as_ref(), bridge.as_ref()), 0),
+            Err(problems) => problems,
+        },
         Err(error) => error.problems().iter().map(ToString::to_string).collect(),
     };
     let mut text = String::from("corqtt would not start:\n");
@@ -78,6 +42,48 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
         line(&mut text, format_args!("  {problem}"));
     }
     (text, 1)
+}
+
+/// Reads the files that the settings name. The error has their problems, behind the `errors` that are known already.
+pub(super) fn read_files(
+    settings: &ExtendedSettings,
+    mut errors: Vec<anyhow::Error>,
+) -> Result<(Option<auth::Config>, Option<kafka::Config>), Vec<String>> {
+    if settings.storage.way == StorageWay::Redis
+        && let Err(error) = Connector::new(&settings.redis)
+    {
+        errors.push(anyhow!("redis: {error}"));
+    }
+    errors.extend(
+        settings
+            .http
+            .iter()
+            .filter_map(|http| Http::check(http, settings).err()),
+    );
+    errors.extend(
+        settings
+            .unusable_reasons()
+            .into_iter()
+            .map(anyhow::Error::msg),
+    );
+    errors.extend(bridges::check(&settings.mqtt_bridges));
+    errors.extend(settings.sinks.iter().filter_map(|sink| {
+        corqtt_sinks::check(sink)
+            .with_context(|| format!("sink {}", sink.name))
+            .err()
+    }));
+    errors.extend(start_errors(settings));
+    errors.extend(events::Config::read(&settings.events).err());
+    let roster_file = settings.roster_file.as_deref();
+    errors.extend(roster_file.and_then(|path| corqtt_node::cluster::roster::read(path).err()));
+    let auth = auth::Config::read(settings).map_err(|error| errors.push(error));
+    let bridge = kafka::Config::of(settings).map_err(|error| {
+        errors.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
+    });
+    match (auth, bridge, errors.as_slice()) {
+        (Ok(auth), Ok(bridge), []) => Ok((auth, bridge)),
+        _ => Err(errors.iter().map(|error| format!("{error:#}")).collect()),
+    }
 }
 
 /// Looks for errors in certificates, allowed origins, cluster secrets and directories that would stop a start.

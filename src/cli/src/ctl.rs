@@ -50,11 +50,27 @@ fn run(Ctl { flags, command }: Ctl) -> anyhow::Result<()> {
         let _ = io::stdout().write_all(&script);
         return Ok(());
     }
-    let ctl = &mut Context::new(flags)?;
+    if let Command::Contexts { command } = command {
+        return login::contexts(&flags, command);
+    }
+    let target = login::target(&flags, matches!(command, Command::Login { .. }))?;
+    let mut ctl = Context::new(flags, target)?;
+    let outcome = run_at_broker(&mut ctl, command);
+    if !outcome
+        .as_ref()
+        .is_err_and(|error| Exit::of(error) == Exit::Unreachable)
+    {
+        login::note_answer(&ctl);
+    }
+    outcome
+}
+
+fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Completion { .. } => Ok(()),
-        Command::Login { user } => ctl.log_in(&user),
-        Command::Logout => ctl.log_out(),
+        Command::Completion { .. } | Command::Contexts { .. } => Ok(()),
+        Command::Login { user } => login::log_in(ctl, &user),
+        Command::Logout => login::log_out(ctl),
+        Command::Reload => status::reload(ctl),
         Command::Status => status::status(ctl),
         Command::Nodes { expected } => cluster::nodes(ctl, &expected),
         Command::Clients(selection) => clients::list(ctl, &selection),
@@ -65,12 +81,14 @@ fn run(Ctl { flags, command }: Ctl) -> anyhow::Result<()> {
             client,
             purge: true,
             ..
-        } => clients::purge(ctl, &client),
-        Command::Queue { client, limit, .. } => clients::queue(ctl, &client, limit.limit),
+        } => clients::or_tenant_hint(ctl, &client, clients::purge(ctl, &client)),
+        Command::Queue { client, limit, .. } => {
+            clients::or_tenant_hint(ctl, &client, clients::queue(ctl, &client, limit.limit))
+        }
         Command::Kick {
             client,
             end_session,
-        } => clients::kick(ctl, &client, end_session),
+        } => clients::or_tenant_hint(ctl, &client, clients::kick(ctl, &client, end_session)),
         Command::Ban(order) => access::ban(ctl, &order),
         Command::Retained {
             delete: Some(topic),

@@ -2,6 +2,8 @@
 //! `corqtt init`: writes a folder for each node of a secured broker or cluster.
 
 mod certificates;
+mod cluster_file;
+mod edits;
 mod files;
 mod node_settings;
 mod record;
@@ -13,11 +15,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::Parser;
+use corqtt_auth::passwd::{FIRST_USER, first_file};
 use corqtt_settings::side_file::read_text;
 
-use self::certificates::{CA_CERT, CertificateFlags, Source};
+use self::certificates::{CA_CERT, CertificateFlags, KeyType, Source};
+use self::edits::Edits;
 use self::files::{Access, NewFiles};
-use self::record::{ADMIN, MQTT_USER, Node, Record, host};
+use self::node_settings::{CLUSTER_FILE, NODE_FILE};
+use self::record::{ADMIN, Node, Record, host};
 use super::outcome;
 
 const SECRET: &str = "cluster-secret";
@@ -28,7 +33,8 @@ const NODES_MAX: usize = corqtt_cluster::ProtocolLevel::SUPPORTED.members_max();
 /// Writes the settings, certificates and first users of a secured broker or cluster.
 ///
 /// Each node gets a folder DIR/NAME, which works wherever it is copied. Keep DIR: the same command adds a node to it later.
-/// No file is overwritten, except the certificates with --renew.
+/// A cluster's settings are in DIR/cluster.yml, and every run brings the nodes' copies of it up to date. No other file is
+/// overwritten, except the certificates with --renew.
 #[derive(Parser)]
 #[command(
     name = "init",
@@ -40,7 +46,7 @@ pub(super) struct Init {
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Each node's name, and the IP address or DNS name at which clients and the other nodes reach it
-    #[arg(value_name = "NAME=ADDRESS", value_parser = Node::parse, required_unless_present = "renew")]
+    #[arg(value_name = "NAME=ADDRESS", value_parser = Node::parse)]
     nodes: Vec<Node>,
     /// A further name or address for every certificate, such as the load balancer's; may be repeated
     #[arg(long = "name", value_name = "HOST", value_parser = host)]
@@ -55,12 +61,29 @@ pub(super) struct Init {
 /// Runs the command. `words` are the arguments after `init`.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     match outcome::parse::<Init>(words) {
-        Ok(init) => outcome::report(init.run()),
+        Ok(init) => match init.missing_argument() {
+            Some(why) => outcome::wrong_usage("init", why),
+            None => outcome::report(init.run()),
+        },
         Err(code) => code,
     }
 }
 
 impl Init {
+    fn missing_argument(&self) -> Option<&'static str> {
+        if Record::is_in(&self.directory) {
+            None
+        } else if Node::parse(&self.directory.to_string_lossy()).is_ok() {
+            Some(
+                "DIR is missing: name a folder before the nodes, as in corqtt init site c01=10.0.0.1",
+            )
+        } else {
+            (self.nodes.is_empty() && !self.renew).then_some(
+                "NAME=ADDRESS is missing: name each node, as in corqtt init site c01=10.0.0.1",
+            )
+        }
+    }
+
     /// Returns what to print. After an error, the new files are removed again.
     fn run(&self) -> anyhow::Result<String> {
         let (directory, shown) = (&self.directory, self.directory.display());
@@ -79,14 +102,25 @@ impl Init {
         self.extend(&mut record)
             .with_context(|| format!("cannot add to {shown}"))?;
         let (old, new) = record.nodes.split_at(known);
+        cluster_file::check(directory, old)?;
         if new.is_empty() && !self.renew {
-            return Ok(format!(
-                "{shown} has these nodes already, and stays as it is; --renew renews their certificates"
-            ));
+            return Ok(match &cluster_file::link(directory, old)?[..] {
+                [] => format!(
+                    "{shown} has these nodes already, and stays as it is; --renew renews their certificates"
+                ),
+                updated => format!(
+                    "Updated {CLUSTER_FILE} in the folders of {}. Copy it to the nodes, and run corqtt ctl reload.",
+                    Vec::from_iter(updated.iter().map(|node| &*node.name)).join(", ")
+                ),
+            });
         }
-        let source = Source::choose(&self.certificates, is_first, &mut files)?;
+        let key_type = record.key_type.unwrap_or(KeyType::Ecdsa);
+        let source = Source::choose(&self.certificates, key_type, is_first, &mut files)?;
+        let mut edits = Edits::read(directory, &record, if new.is_empty() { &[] } else { old })?;
         for node in new {
-            write_node(&mut files, &record, node, &source)?;
+            write_node(&mut files, &record, node, &edits.settings(&record, node))?;
+            source.write(&mut files, node, &record.names)?;
+            edits.copy_files(&mut files, node, Path::new(""))?;
         }
         let renewed = if self.renew { old } else { &[] };
         let renewals = renewed
@@ -97,7 +131,9 @@ impl Init {
         }
         record.write(directory)?;
         files.keep()?;
-        Ok(next_steps(directory, &record, renewed, new))
+        cluster_file::link(directory, &record.nodes)?;
+        let steps = next_steps(directory, &record, renewed, new);
+        Ok(Vec::from_iter([steps].into_iter().chain(edits.warning())).join("\n\n"))
     }
 
     /// Adds the nodes and names of the command line that the record lacks.
@@ -125,6 +161,13 @@ impl Init {
             record.nodes.len() <= NODES_MAX,
             "a cluster has at most {NODES_MAX} nodes"
         );
+        if let Some(key_type) = self.certificates.key_type {
+            ensure!(
+                known == 0 || self.renew || key_type == record.key_type.unwrap_or(KeyType::Ecdsa),
+                "the present keys are of another type; add --renew"
+            );
+            record.key_type = Some(key_type);
+        }
         for name in &self.names {
             if !record.names.contains(name) {
                 ensure!(
@@ -138,34 +181,26 @@ impl Init {
     }
 }
 
-/// Writes the secrets that all nodes share.
+/// Writes the secrets and settings that all nodes share.
 fn found(files: &mut NewFiles, is_cluster: bool) -> anyhow::Result<Record> {
     let generate = corqtt_auth::passwd::generate;
     let ((admin_password, _), (mqtt_password, stored)) = (generate()?, generate()?);
     files.create(
         ADMIN_PASSWORD,
-        &format!("{admin_password}\n"),
+        format!("{admin_password}\n"),
         Access::Private,
     )?;
-    files.create(
-        MQTT_PASSWORD,
-        &format!("{mqtt_password}\n"),
-        Access::Private,
-    )?;
+    files.create(MQTT_PASSWORD, format!("{mqtt_password}\n"), Access::Private)?;
     if is_cluster {
+        files.create(CLUSTER_FILE, node_settings::of_cluster(), Access::Public)?;
         files.create(
             SECRET,
-            &format!("{}{}\n", generate()?.0, generate()?.0),
+            format!("{}{}\n", generate()?.0, generate()?.0),
             Access::Private,
         )?;
     }
-    let mqtt_users = format!(
-        "# The users of MQTT clients. `corqtt ctl users` changes them, and so does `corqtt passwd` with this file.\n\
-         # Access: 0 deny, 1 read, 2 write, 3 both.\n\
-         users:\n  {MQTT_USER}:\n    password: \"{stored}\"\n    acl:\n      \"#\": 3\n"
-    );
     Ok(Record::new(
-        mqtt_users,
+        first_file(&stored)?,
         corqtt_admin::http::first_admin_file(ADMIN, &admin_password)?,
     ))
 }
@@ -174,16 +209,12 @@ fn write_node(
     files: &mut NewFiles,
     record: &Record,
     node: &Node,
-    source: &Source,
+    settings: &str,
 ) -> anyhow::Result<()> {
     let path = |name: &str| Path::new(&node.name).join(name);
     files.create_folder(&node.name)?;
     files.create_folder(path("users"))?;
-    files.create(
-        path("corqtt.yml"),
-        &node_settings::text(record, node),
-        Access::Public,
-    )?;
+    files.create(path(NODE_FILE), settings, Access::Public)?;
     files.create(
         path(node_settings::MQTT_USERS),
         &record.mqtt_users,
@@ -201,7 +232,7 @@ fn write_node(
         })?;
         files.create(path(SECRET), &secret, Access::Private)?;
     }
-    source.write(files, node, &record.names)
+    Ok(())
 }
 
 fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node]) -> String {
@@ -233,6 +264,15 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
         names(new),
         quoted(directory)
     );
+    let mut whole = ".".to_owned();
+    if directory.join(CLUSTER_FILE).exists() {
+        let _ = writeln!(
+            text,
+            "The settings of all nodes are in {}.",
+            path(CLUSTER_FILE)
+        );
+        whole += &format!(" -C .. {CLUSTER_FILE}");
+    }
     let _ = writeln!(
         text,
         "Start each node with its folder. With the Debian package:"
@@ -241,7 +281,7 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
         let _ = writeln!(
             text,
             "{} && sudo systemctl restart --no-block corqtt'",
-            copy(node, ".")
+            copy(node, &whole)
         );
     }
     let _ = writeln!(
@@ -286,7 +326,7 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
         "\n\nThen log in, and publish a first message:\n  \
          corqtt ctl login --url https://{}{} --wait < {}\n  \
          corqtt ctl status\n  \
-         mosquitto_pub -h {} -p {}{} -u {MQTT_USER} -P \"$(cat {})\" -t hello -m world",
+         mosquitto_pub -h {} -p {}{} -u {FIRST_USER} -P \"$(cat {})\" -t hello -m world",
         first.with_port(ports.http),
         trust("--ca-cert"),
         path(ADMIN_PASSWORD),

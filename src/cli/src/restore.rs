@@ -7,9 +7,10 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use corqtt_admin::http::Login;
-use corqtt_cluster::{DEFAULT_REPLICAS, Timeouts, found_offline};
+use corqtt_auth::Restoration;
+use corqtt_cluster::{DEFAULT_REPLICAS, Timeouts, found_with_records};
 use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_settings::args;
 use corqtt_settings::{ExtendedSettings, Settings, StorageWay};
@@ -23,11 +24,14 @@ use super::progress::Progress;
 const HELP: &str = "\
 corqtt restore, for a new broker or the first node of a new cluster
 
-usage: corqtt restore FILE [--check] [--flag=value]...
+usage: corqtt restore FILE [--keep-users] [--check] [--flag=value]...
 
 Reads what corqtt backup wrote; - is standard input. The storage-path and the raft directory must be empty. Afterwards
 start the broker with the same flags. With the flags of a cluster node, it is a new cluster that empty nodes can join.
+The MQTT users of the backup replace those in the users file; the former file is kept beside it.
 
+  --keep-users
+        leave the users file of MQTT clients as it is
   --check
         only verify that FILE is whole
 
@@ -35,9 +39,13 @@ Run it in the broker's directory and with its flags. corqtt --help describes the
 
 example: corqtt restore monday.backup --conf=/etc/corqtt/corqtt.yml";
 
+const NEVER_BACKED_UP: &str = "no backup has settings, certificates, tokens, the users of a database or service, dead letters, or the buffers of webhooks and Kafka";
+
 /// Runs the command. `words` are the arguments after `restore`.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     let (check, words): (Vec<_>, Vec<_>) = words.partition(|word| word == "--check");
+    let (keep, words): (Vec<_>, Vec<_>) =
+        words.into_iter().partition(|word| word == "--keep-users");
     let mut words = words.into_iter().peekable();
     let file = words.next_if(|word| word == STANDARD || !word.as_encoded_bytes().starts_with(b"-"));
     let (file, args) = match (file, args::parse(words.chain(check))) {
@@ -57,11 +65,11 @@ pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     };
     corqtt_platform::memory::set_up_allocator();
     outcome::print_warnings();
-    outcome::report(run(&file, &args))
+    outcome::report(run(&file, &args, !keep.is_empty()))
 }
 
 /// Returns what to print.
-fn run(file: &Path, args: &args::Args) -> anyhow::Result<String> {
+fn run(file: &Path, args: &args::Args, keeps_users: bool) -> anyhow::Result<String> {
     let shown = file.display();
     let from: Box<dyn Read> = match file == Path::new(STANDARD) {
         true => Box::new(io::stdin().lock()),
@@ -74,9 +82,30 @@ fn run(file: &Path, args: &args::Args) -> anyhow::Result<String> {
     let settings = ExtendedSettings::load(args, std::env::vars_os())?;
     let (reader, manifest) = Reader::open(from).with_context(|| shown.to_string())?;
     ensure_empty(&settings)?;
-    let (imported, users) = restore(reader, &manifest, &settings)
+    let mut mqtt_users = match keeps_users {
+        true => Err(anyhow!("--keep-users was given")),
+        false => Restoration::prepare(&settings, &manifest.mqtt_users),
+    };
+    let records = mqtt_users.as_mut().map(Restoration::take_records);
+    let (imported, users) = restore(reader, &manifest, &settings, records.unwrap_or_default())
         .with_context(|| format!("{shown} is not restored"))?;
-    let summary = summary(&imported, users, &settings);
+    let of_mqtt_users = match mqtt_users {
+        Ok(restoration) => {
+            let (count, mut lines) = restoration
+                .write()
+                .context("the store is restored, but not the MQTT users")?;
+            lines.insert(
+                0,
+                format!(
+                    "restored {} with their rules",
+                    counted(count as u64, "MQTT user")
+                ),
+            );
+            lines.join("\n")
+        }
+        Err(why) => format!("left out the MQTT users and their rules: {why:#}"),
+    };
+    let summary = summary(&imported, users, &of_mqtt_users, &settings);
     ensure!(
         imported.damaged == 0,
         "left out {}, damaged before the backup\n{summary}",
@@ -90,11 +119,12 @@ fn restore(
     reader: Reader<impl Read>,
     manifest: &Manifest,
     settings: &ExtendedSettings,
+    records: Vec<(String, Vec<u8>)>,
 ) -> anyhow::Result<(Imported, usize)> {
     let destination = Destination::lock((&settings.base).into())?;
     let (import, imported) =
         import(reader, manifest, &destination).inspect_err(|_| destination.clean_up())?;
-    let users = Login::restore_users(&settings.login, &manifest.users)?;
+    let users = Login::restore_users(&settings.login, &manifest.users, &manifest.retired_hashes)?;
     if let Some(cluster) = &settings.cluster {
         let timeouts = Timeouts {
             dead_node: cluster.dead_node_timeout,
@@ -104,12 +134,13 @@ fn restore(
             StorageWay::Redis => 1,
             _ => settings.replicas.unwrap_or(DEFAULT_REPLICAS),
         };
-        found_offline(
+        found_with_records(
             &settings.raft_dir,
             &settings.node_name,
             timeouts,
             replicas,
             &imported.bans,
+            records,
         )?;
     }
     import.finish()?;
@@ -155,7 +186,7 @@ fn ensure_empty(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn summary(imported: &Imported, users: usize, settings: &Settings) -> String {
+fn summary(imported: &Imported, users: usize, of_mqtt_users: &str, settings: &Settings) -> String {
     let bans = imported
         .bans
         .iter()
@@ -179,5 +210,8 @@ fn summary(imported: &Imported, users: usize, settings: &Settings) -> String {
         }
         None => "start the broker with the same flags",
     };
-    format!("restored {}\n{key}{next}", counts.join(", "))
+    format!(
+        "restored {}\n{of_mqtt_users}\n{NEVER_BACKED_UP}\n{key}{next}",
+        counts.join(", ")
+    )
 }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use self::mqtt::{capabilities, compatibilities, limit};
 use self::storage::redis;
 use super::choices::{BridgeWay, Leave, Runtime};
+use super::compared::Compared;
 use super::error::Problem;
 use super::in_force;
 use super::layers::{Named, Sources, Values};
@@ -174,6 +175,8 @@ impl Builder<'_> {
                 access_warnings,
                 stored_queues,
                 sources,
+                compared: Compared::of(values),
+                paths: values.paths(),
             }),
         }
     }

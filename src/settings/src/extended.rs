@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 
 use super::bridges::MqttBridgeSettings;
+use super::compared::Compared;
 use super::events::EventSettings;
 use super::sinks::SinkSettings;
 use super::sources::SourceSettings;
@@ -47,6 +48,11 @@ pub struct ExtendedSettings {
     pub stored_queues: StoredQueueLimits,
     #[doc(hidden)]
     pub sources: SourceSettings,
+    #[doc(hidden)]
+    pub compared: Compared,
+    /// The settings files, and every path that they name.
+    #[doc(hidden)]
+    pub paths: Vec<PathBuf>,
 }
 
 /// The limits of the queues of stored sessions.
@@ -115,7 +121,7 @@ impl ExtendedSettings {
             Some(text) => Some(layers::FileText {
                 name: "YAML".to_owned(),
                 text,
-                directory: None,
+                path: None,
             }),
             None => layers::read_file(args, &environment, &mut problems),
         };
@@ -153,6 +159,8 @@ impl From<Settings> for ExtendedSettings {
             overlapping: Overlapping::Auto,
             is_sparkplug_aware: false,
             access_warnings: Vec::new(),
+            compared: Compared::default(),
+            paths: Vec::new(),
         }
     }
 }

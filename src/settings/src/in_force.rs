@@ -69,7 +69,8 @@ fn block(settings: &Settings, values: &Values, prefix: &str) -> Map<String, Json
 /// Whether to omit a row, because listing it would switch cluster mode on or cause a warning.
 fn is_left_out(settings: &Settings, row: &Row) -> bool {
     let of_cluster = row.key.is_some_and(|key| key.starts_with("cluster."));
-    row.unused.is_some() || of_cluster && settings.cluster.is_none()
+    // the document has the included file's values
+    row.key == Some("include") || row.unused.is_some() || of_cluster && settings.cluster.is_none()
 }
 
 /// Inserts a value at a dotted key, and creates the enclosing blocks as needed.

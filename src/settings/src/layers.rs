@@ -30,8 +30,8 @@ const COMQTT_PREFIX: &str = "COMQTT_";
 pub(super) struct FileText {
     pub(super) name: String,
     pub(super) text: String,
-    /// The folder that holds it.
-    pub(super) directory: Option<PathBuf>,
+    /// Absolute.
+    pub(super) path: Option<PathBuf>,
 }
 
 /// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` is read like `""`
@@ -77,9 +77,7 @@ pub(super) fn read_file(
         Ok((text, path)) => Some(FileText {
             name,
             text,
-            directory: std::path::absolute(path)
-                .ok()
-                .and_then(|path| Some(path.parent()?.to_owned())),
+            path: std::path::absolute(path).ok(),
         }),
         Err(error) => {
             problems.push(Problem::new(
@@ -96,8 +94,12 @@ fn read_text(path: &str) -> std::io::Result<(String, PathBuf)> {
     let path = paths::unless_existing(path, None)
         .map_err(std::io::Error::other)?
         .path;
+    Ok((read_expanded(&path)?, path))
+}
+
+fn read_expanded(path: &Path) -> std::io::Result<String> {
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(&path)?;
+    let file = std::fs::File::open(path)?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(std::io::Error::new(
@@ -105,7 +107,7 @@ fn read_text(path: &str) -> std::io::Result<(String, PathBuf)> {
             "it is larger than 1 MiB",
         ));
     }
-    Ok((decode(&bytes, Comments::Yaml)?, path))
+    decode(&bytes, Comments::Yaml)
 }
 
 /// The raw flags, environment variables and file.
@@ -126,21 +128,18 @@ pub(super) struct Layered {
 
 impl Sources<'_> {
     pub(super) fn conf_dir(&self) -> Option<&Path> {
-        self.file?.directory.as_deref()
+        self.file?.path.as_deref()?.parent()
     }
 
     /// Merges the sources. The environment overrides the file, and flags override both.
     pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
         let mut notices = Vec::new();
         let mut values = Values::default();
-        let mut file_settings = yaml::FileSettings::default();
-        if let Some(FileText { name, text, .. }) = self.file {
-            file_settings = yaml::read(text, name, &mut problems);
-            values.take_file(
-                std::mem::take(&mut file_settings.scope),
-                name,
-                &mut problems,
-            );
+        let mut has_cluster_block = false;
+        if let Some(FileText { name, text, path }) = self.file {
+            has_cluster_block = values.take_text(text, name, &mut problems);
+            values.files.extend(path.clone());
+            has_cluster_block |= values.include(self.conf_dir(), &mut problems);
         }
         self.take_environment(&mut values, &mut notices, &mut problems);
         for (flag, text) in self.flags {
@@ -157,7 +156,7 @@ impl Sources<'_> {
         values.expand_paths(self.conf_dir(), &mut notices, &mut problems);
         Layered {
             values,
-            has_cluster_block: file_settings.has_cluster_block,
+            has_cluster_block,
             problems,
             notices,
         }
@@ -315,6 +314,8 @@ pub(super) struct Values {
     rows: BTreeMap<usize, Named>,
     /// The items of each list of blocks, by the list's path.
     lists: BTreeMap<&'static str, Vec<(Origin, Self)>>,
+    /// The settings files.
+    files: Vec<PathBuf>,
 }
 
 /// Keys that only the log block of comqtt's older files has.
@@ -346,6 +347,95 @@ fn name_older_level(entries: &mut [yaml::Entry]) {
 }
 
 impl Values {
+    /// Returns whether the file has a `cluster` block.
+    fn take_text(&mut self, text: &str, file: &str, problems: &mut Vec<Problem>) -> bool {
+        let read = yaml::read(text, file, problems);
+        self.take_file(read.scope, file, problems);
+        read.has_cluster_block
+    }
+
+    /// Puts the file that `include` names below these values. Returns whether that file has a `cluster` block.
+    fn include(&mut self, conf_dir: Option<&Path>, problems: &mut Vec<Problem>) -> bool {
+        let Some((named, written)) = self.named("include").zip(self.path("include")) else {
+            return false;
+        };
+        let read = paths::expand(&written.to_string_lossy(), conf_dir).and_then(|path| {
+            let path = conf_dir.unwrap_or_else(|| Path::new("")).join(path);
+            let shown = path.display().to_string().escape_debug().to_string();
+            match read_expanded(&path) {
+                Ok(text) => Ok((text, shown, path)),
+                Err(error) => Err(format!("cannot read {shown}: {error}; copy it there")),
+            }
+        });
+        let Ok((text, name, path)) = read.map_err(|why| problems.push(named.origin.problem(why)))
+        else {
+            return false;
+        };
+        let mut included = Self::default();
+        let has_cluster_block = included.take_text(&text, &name, problems);
+        if let Some(nested) = included.named("include") {
+            problems.push(
+                nested
+                    .origin
+                    .problem("an included file cannot include another one"),
+            );
+        }
+        self.files.push(path);
+        self.fall_back_on(included);
+        has_cluster_block
+    }
+
+    /// Takes what these values lack from `included`. An item of a list continues the included item of its name, or for a
+    /// listener of its kind; other items follow the included ones.
+    fn fall_back_on(&mut self, included: Self) {
+        for (index, named) in included.rows {
+            self.rows.entry(index).or_insert(named);
+        }
+        for (list, mut items) in included.lists {
+            let mut own = self.lists.remove(list).unwrap_or_default();
+            for item in &mut items {
+                let name = item.1.item_name(list);
+                let is_same = |(_, of): &(Origin, Self)| of.item_name(list) == name;
+                if let Some(at) = own.iter().position(is_same).filter(|_| name.is_some()) {
+                    let (_, below) = std::mem::replace(item, own.remove(at));
+                    item.1.fall_back_on(below);
+                }
+            }
+            items.extend(own);
+            self.lists.insert(list, items);
+        }
+    }
+
+    /// The `name` of an item of `list`, or the `kind` of a listener.
+    pub(super) fn item_name(&self, list: &str) -> Option<String> {
+        let index = |field| table::index_of_key(&format!("{list}[].{field}"));
+        let row = &ROWS[index("name").or_else(|| index("kind"))?];
+        match (self.effective(row), row.kind) {
+            ((Value::Choice(at), _), Kind::Choice(choices)) => Some(choices[at].name().to_owned()),
+            ((_, shown), _) => Some(shown),
+        }
+    }
+
+    /// The settings files, and every path that is named but those of the log.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        let is_read = |index: usize| !ROWS[index].name().starts_with("log.");
+        let named = self
+            .rows
+            .iter()
+            .filter_map(|(index, named)| match &named.value {
+                Value::Path(path) if is_read(*index) => Some(path.clone()),
+                _ => None,
+            });
+        let of_items = self.lists.values().flatten();
+        let of_items = of_items.flat_map(|(_, item)| item.paths());
+        self.files
+            .iter()
+            .cloned()
+            .chain(named)
+            .chain(of_items)
+            .collect()
+    }
+
     fn take_file(
         &mut self,
         yaml::Scope { mut entries, items }: yaml::Scope,

@@ -17,6 +17,8 @@ pub mod bridges;
 mod build;
 mod choices;
 pub mod command_line;
+#[doc(hidden)]
+pub mod compared;
 mod compat;
 mod document;
 mod encoding;

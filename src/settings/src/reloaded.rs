@@ -15,13 +15,14 @@ pub(super) enum Effect {
 }
 
 /// The keys that need no restart. The key of a list stands for the keys of its items too.
-const RELOADED: [(&str, Effect); 26] = {
+const RELOADED: [(&str, Effect); 27] = {
     use Effect::{NextConnect, Sighup};
     [
         ("mqtt.bridges", Sighup),
         ("sinks", Sighup),
         ("events.topics", Sighup),
         ("events.webhooks", Sighup),
+        ("cluster.may-differ", Sighup),
         ("log.enable", Sighup),
         ("log.level", Sighup),
         ("mqtt.limits.queue-messages", Sighup),
@@ -78,6 +79,16 @@ pub fn take_reloaded(document: &mut Json, newer: &Json) {
             old.clone_from(new);
         }
     }
+}
+
+/// The keys and blocks that SIGHUP applies, and that `document` has.
+pub(super) fn reloaded_keys(document: &Json) -> impl Iterator<Item = &'static str> {
+    let keys = RELOADED.into_iter().map(|(key, _)| key);
+    keys.filter(|key| {
+        document
+            .pointer(&format!("/{}", key.replace('.', "/")))
+            .is_some()
+    })
 }
 
 /// The settings of a broker that began with `before`, and has reloaded `now`.

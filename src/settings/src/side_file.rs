@@ -57,6 +57,24 @@ pub fn parse<T>(
     SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
 }
 
+/// A YAML text as JSON, with every scalar as a string. `None`: it is not YAML.
+#[doc(hidden)]
+#[must_use]
+pub fn tree(text: &str) -> Option<serde_json::Value> {
+    fn convert(node: Node) -> serde_json::Value {
+        match node.content {
+            Content::Null => serde_json::Value::Null,
+            Content::Scalar(text) => text.into(),
+            Content::List(items) => items.into_iter().map(convert).collect(),
+            Content::Map(pairs) => pairs
+                .into_iter()
+                .map(|(key, node)| (key, convert(node)))
+                .collect(),
+        }
+    }
+    Some(syntax::parse(text).ok()?.map(convert).unwrap_or_default())
+}
+
 /// The text of a file as editors save it: UTF-8 or UTF-16, with or without a byte order mark.
 ///
 /// # Errors

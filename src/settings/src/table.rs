@@ -208,6 +208,8 @@ pub(super) const ACTIONS: &[(&str, &str)] = &[
 pub(super) const ROWS: &[Row] = &[
     flag("conf", Kind::Path, Preset::None, "YAML file with settings; flags and environment variables override it"),
 
+    key("include", Kind::Path, Preset::None,
+        "a second settings file, such as the one that all nodes share, whose keys this file overrides; a relative path begins at this file's folder"),
     key("comqtt-api", Kind::Bool, Is("false"),
         "answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does").flag("comqtt-api"),
     key("shards", number(1, 64), Derived("one per usable CPU, less one in cluster mode"),
@@ -461,6 +463,8 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.will-row-max", bytes(0, MIB), Is("16KiB"), "largest will that is replicated to every node"),
     key("cluster.queue-depth", number(1, 1 << 20), Is("1024"), "gossip packets waiting to be handled; more are dropped").zero_is_default(),
     key("cluster.tags", Kind::Map, Preset::None, "labels of this node, shown in /cluster/ms; at most 400 bytes, counting 4 more per label"),
+    key("cluster.may-differ", Kind::Texts, Preset::None,
+        "keys or blocks that are meant to differ between nodes, such as mqtt.listeners or sinks.archive, and so are no problem in the Overview"),
     key("cluster.discovery-way", Kind::Choice(DISCOVERY_WAYS), Is("memberlist"), "how nodes find each other")
         .unused("nodes find each other by memberlist"),
     key("cluster.raft-impl", Kind::Choice(RAFT_IMPLS), Is("openraft"), "which raft")

@@ -36,7 +36,7 @@ fn resolve_extended(
         .map(|&(name, text)| (name.to_owned(), text.to_owned()))
         .collect();
     let file = FileText {
-        directory: None,
+        path: None,
         name: "c.yml".into(),
         text: yaml.into(),
     };

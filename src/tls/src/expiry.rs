@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tracks when the certificate files that this process has loaded expire, for warnings and for the metric.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,6 +18,18 @@ const TIME_MAX_SECS: u64 = 253_402_300_799;
 
 /// By file name. Bounded by the files that the settings name.
 static LOADED: Mutex<BTreeMap<String, Validity>> = Mutex::new(BTreeMap::new());
+
+thread_local! {
+    static IS_TRIAL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `read` without recording the files that it loads, since they are not put in force.
+pub fn on_trial<T>(read: impl FnOnce() -> T) -> T {
+    IS_TRIAL.set(true);
+    let result = read();
+    IS_TRIAL.set(false);
+    result
+}
 
 /// Seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +91,7 @@ pub(super) fn record_authorities(path: &Path, authorities: &[CertificateDer<'_>]
 }
 
 fn record(path: &Path, validity: Option<Validity>) {
-    let Some(validity) = validity else {
+    let Some(validity) = validity.filter(|_| !IS_TRIAL.get()) else {
         return;
     };
     let file = path.display().to_string();

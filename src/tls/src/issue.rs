@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes a CA and the servers' certificates, for `corqtt init`.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use corqtt_port::kernel::{random, wall_ms};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm, SigningKey,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -33,9 +34,35 @@ pub struct Issued {
     pub key: String,
 }
 
+/// The key of a new certificate.
+pub struct Key(KeyPair);
+
+impl Key {
+    pub fn new_ecdsa() -> anyhow::Result<Self> {
+        Ok(Self(KeyPair::generate()?))
+    }
+
+    pub fn from_pkcs8(der: &[u8]) -> anyhow::Result<Self> {
+        Ok(Self(KeyPair::try_from(der)?))
+    }
+
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
+        let key = KeyPair::try_from(&pem::key(path)?).map(Self);
+        key.with_context(|| {
+            format!(
+                "the key in {} is not one that init has made",
+                path.display()
+            )
+        })
+    }
+
+    pub fn is_rsa(&self) -> bool {
+        self.0.algorithm() == &rcgen::PKCS_RSA_SHA256
+    }
+}
+
 /// A new CA, which may sign only the certificates of servers and clients.
-pub fn new_authority() -> anyhow::Result<Issued> {
-    let key = KeyPair::generate()?;
+pub fn new_authority(Key(key): Key) -> anyhow::Result<Issued> {
     // a client that trusts the CAs of several installations tells them apart by name
     let mut params = params(
         &format!("corqtt CA {:08x}", random()? as u32),
@@ -133,30 +160,32 @@ impl Authority {
         Ok(Self { issuer, chain })
     }
 
-    /// A server's certificate for these IP addresses and DNS names. With `key`, it is for the key in that file.
+    /// A server's certificate for these IP addresses and DNS names. With `repeats_addresses`, each address is a DNS entry too,
+    /// because Mbed TLS 2 looks at no other kind.
     pub fn issue(
         &self,
         node: &str,
         names: &[String],
+        repeats_addresses: bool,
         days: u32,
-        key: Option<&Path>,
+        key: &Key,
     ) -> anyhow::Result<Issued> {
-        let key = match key {
-            Some(path) => KeyPair::try_from(&pem::key(path)?).with_context(|| {
-                format!(
-                    "the key in {} is not one that init has made",
-                    path.display()
-                )
-            })?,
-            None => KeyPair::generate()?,
-        };
         let mut params = params(node, days)?;
         params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
+        for name in names {
+            if repeats_addresses && name.parse::<IpAddr>().is_ok() {
+                let entry = SanType::DnsName(name.as_str().try_into()?);
+                params.subject_alt_names.push(entry);
+            }
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let enciphers = key.is_rsa().then_some(KeyUsagePurpose::KeyEncipherment);
+        params.key_usages.extend(enciphers);
+        let Key(key) = key;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        let leaf = params.signed_by(&key, &self.issuer)?;
+        let leaf = params.signed_by(key, &self.issuer)?;
         self.verify(leaf.der(), &names[0])
             .map_err(|error| unusable(&error))?;
         let is_intermediate = |der: &&CertificateDer<'_>| {

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::ToSchema;
 
+use super::agreement::Agreement;
+use super::files::Files;
 use super::rebalancer::Rebalancer;
 use super::scan_cache::ScanCache;
 use super::trace_table::TraceTable;
@@ -42,6 +44,8 @@ pub struct ApiState {
     pub(super) hooks: Option<Arc<HookMonitor>>,
     /// One of these is held while a tenant is changed.
     pub(super) changing_tenant: [Mutex<()>; 32],
+    pub(crate) files: Arc<Files>,
+    pub(crate) agreement: Arc<Agreement>,
 }
 
 impl ApiState {
@@ -66,7 +70,15 @@ impl ApiState {
             admission: None,
             hooks: None,
             changing_tenant: Default::default(),
+            files: Arc::default(),
+            agreement: Arc::default(),
         }
+    }
+
+    #[must_use]
+    pub fn with_agreement(mut self, agreement: Agreement) -> Self {
+        self.agreement = Arc::new(agreement);
+        self
     }
 
     #[must_use]

@@ -56,12 +56,51 @@ pub(crate) struct Load {
     dropped: BTreeMap<String, u64>,
     /// Connections, by reason.
     refused: BTreeMap<String, u64>,
+    #[serde(skip)]
+    limited: BTreeMap<String, u64>,
+    #[serde(skip)]
+    publishes_refused: BTreeMap<String, u64>,
+    #[serde(skip)]
+    subscriptions_refused: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     turn_p99_us: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_wait_p99_us: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     store_wait_p99_us: Option<u64>,
+}
+
+/// A node's gauges now, and the sums of its counts over several intervals.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    pub(super) clients: u64,
+    pub(super) held_bytes: u64,
+    pub(super) received: u64,
+    /// Connections.
+    pub(super) refused: u64,
+    pub(super) dropped: BTreeMap<String, u64>,
+    pub(super) limited: BTreeMap<String, u64>,
+    pub(super) publishes_refused: BTreeMap<String, u64>,
+    pub(super) subscriptions_refused: BTreeMap<String, u64>,
+}
+
+impl Recent {
+    /// `load` must be later than those before it.
+    fn add(&mut self, load: &Load) {
+        (self.clients, self.held_bytes) = (load.clients, load.held_bytes);
+        self.received += load.received;
+        self.refused += load.refused.values().sum::<u64>();
+        for (sums, counts) in [
+            (&mut self.dropped, &load.dropped),
+            (&mut self.limited, &load.limited),
+            (&mut self.publishes_refused, &load.publishes_refused),
+            (&mut self.subscriptions_refused, &load.subscriptions_refused),
+        ] {
+            for (reason, count) in counts {
+                *sums.entry(reason.clone()).or_default() += count;
+            }
+        }
+    }
 }
 
 /// The metrics of the store.
@@ -133,6 +172,9 @@ impl Load {
             sent: count(|of| of.messages_sent),
             dropped: increases(before, after, |of| &of.dropped),
             refused: increases(before, after, |of| &of.refused),
+            limited: increases(before, after, |of| &of.limited),
+            publishes_refused: increases(before, after, |of| &of.publishes_refused),
+            subscriptions_refused: increases(before, after, |of| &of.subscriptions_refused),
             turn_p99_us: p99(|of| &of.turn_wall),
             shard_wait_p99_us: p99(|of| &of.waited_for_shards),
             store_wait_p99_us: p99(|of| &of.waited_for_store),
@@ -279,6 +321,18 @@ impl History {
         let samples = self.samples();
         let last = samples.last.as_ref().unwrap_or(now);
         Sample::between(last, now, now.snapshot.overall.time).copy(with_shards)
+    }
+
+    /// The `span` that ends with `current`.
+    pub(super) fn recent(&self, current: &Sample, span: Duration) -> Recent {
+        let mut recent = Recent::default();
+        let samples = self.samples();
+        let earlier = samples.oldest_first.iter();
+        let earlier = earlier.filter(|of| of.time + span.as_secs() > current.time);
+        earlier
+            .chain([current])
+            .for_each(|of| recent.add(&of.total));
+        recent
     }
 
     fn samples(&self) -> MutexGuard<'_, Samples> {

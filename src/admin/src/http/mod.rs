@@ -6,6 +6,7 @@
 //! ```
 
 mod access;
+mod agreement;
 pub(crate) mod api;
 mod api_state;
 mod auth_users;
@@ -15,6 +16,7 @@ mod cors;
 mod dashboard;
 mod error;
 mod extract;
+mod files;
 mod health;
 mod history;
 mod login;
@@ -47,9 +49,11 @@ use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
+pub use agreement::Agreement;
 pub use api_state::{ApiState, ListenerInfo};
 pub(crate) use backup_source::BackupSource;
 use error::Failure;
+pub use files::{Files, ReloadRequest, StartCheck};
 pub(crate) use history::History;
 pub use login::command::{first_admin_file, main as dashboard_command};
 pub use login::{Login, LoginTask};

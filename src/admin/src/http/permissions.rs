@@ -105,6 +105,7 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/traces/{}/events",            Admin,      Account),
         ("GET",         "/api/v1/traces/{}/download",          Admin,      Account),
         ("GET",         "/api/v1/system",                      Read,       Api),
+        ("POST",        "/api/v1/reload",                      Admin,      Api),
         ("GET",         "/api/v1/scrub",                       Read,       Api),
         ("POST",        "/api/v1/scrub",                       Admin,      Api),
         ("GET",         "/api/v1/dashboard/users",             Admin,      Account),

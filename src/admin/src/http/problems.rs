@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is known to be wrong with this node. The Overview is green only if no [`Part`] reports anything.
+//! What is known to be wrong with this node. The Overview is green only if no [`Part`] reports more than a note.
+
+mod clients;
+mod report;
+mod setup;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,84 +15,34 @@ use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::{self as events, kafka};
 use corqtt_port::kernel::wall_ms;
 use corqtt_store::StoreMetrics;
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::losses::Losses;
+use self::clients::{Clients, Quotas};
+pub(crate) use self::report::{LOSS_SHOWN, NodeProblem};
+use self::report::{Part, Report};
+use self::setup::Setup;
+use super::history::Recent;
 use super::sources::Sources;
 use crate::shard_queries::{Phase, ShardQueries};
 
 /// Damage counts as a problem for a day, even if it is repaired.
 const DAMAGE_SHOWN_MS: u64 = 24 * 3600 * 1000;
-/// A loss counts as a problem for this long.
-const LOSS_SHOWN: Duration = Duration::from_secs(60);
+/// Gossip takes seconds to find a node that has just started.
+const GOSSIP_PATIENCE: Duration = Duration::from_secs(10);
 const LOSS_POLL: Duration = Duration::from_secs(5);
 const BACKLOG_OLD_SECS: u64 = 300;
 /// Later than the warning in the log, because ACME clients renew only when 30 days are left.
 const CERTIFICATE_WARNING_SECS: u64 = 14 * 86_400;
 
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct NodeProblem {
-    /// `error`, or `warning` while the part does its work.
-    severity: &'static str,
-    /// Such as `the webhook backend`; empty for the node itself. Nodes that have the same problem name the same subject.
-    subject: String,
-    /// What is wrong, and the next step.
-    pub(crate) text: String,
-    /// The dashboard's page with the details.
-    page: &'static str,
+/// The problems and notes of this node. `recent` is its last minute.
+pub(crate) async fn collect(sources: &Sources, recent: Recent) -> Vec<NodeProblem> {
+    let (setup, clients) = tokio::join!(Setup::of(sources), Clients::of(sources, recent));
+    let mut problems = of_services(sources).await;
+    let parts: [&dyn Part; 2] = [&setup, &(&clients, &Quotas::of(sources))];
+    problems.extend(Report::of(&parts, &sources.losses));
+    problems
 }
 
-/// Something that has a state.
-trait Part {
-    fn report(&self, to: &mut Report<'_>);
-}
-
-struct Report<'a> {
-    problems: Vec<NodeProblem>,
-    subject: String,
-    page: &'static str,
-    losses: &'a Losses,
-}
-
-impl Report<'_> {
-    /// Names what the next problems are about.
-    fn about(&mut self, subject: impl Into<String>, page: &'static str) {
-        (self.subject, self.page) = (subject.into(), page);
-    }
-
-    fn error(&mut self, is_so: bool, text: &str) {
-        self.add("error", is_so, text);
-    }
-
-    fn warning(&mut self, is_so: bool, text: &str) {
-        self.add("warning", is_so, text);
-    }
-
-    /// Warns while a counter has risen lately.
-    fn loss(&mut self, count: u64, text: &str) {
-        let is_recent = count > 0
-            && self
-                .losses
-                .since_rise(format!("{} {text}", self.subject), count)
-                < LOSS_SHOWN;
-        self.warning(is_recent, text);
-    }
-
-    fn add(&mut self, severity: &'static str, is_so: bool, text: &str) {
-        if is_so {
-            let text = format!("{} {text}", self.subject).trim_start().to_owned();
-            self.problems.push(NodeProblem {
-                severity,
-                subject: self.subject.clone(),
-                text,
-                page: self.page,
-            });
-        }
-    }
-}
-
-pub(crate) async fn collect(sources: &Sources) -> Vec<NodeProblem> {
+async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
     // without `..`, so that a new source does not compile until it is a part or is known to have no state
     let super::NodeSources {
         queries,
@@ -125,42 +79,15 @@ pub(crate) async fn collect(sources: &Sources) -> Vec<NodeProblem> {
         dead_letters,
         &process,
     ];
-    let mut report = Report {
-        problems: Vec::new(),
-        subject: String::new(),
-        page: "",
-        losses,
-    };
-    for part in parts {
-        report.about("", "nodes");
-        part.report(&mut report);
-    }
-    report.problems
+    Report::of(&parts, losses)
 }
 
 /// Dates the losses while nobody asks.
 pub(crate) async fn watch_losses(sources: Arc<Sources>) {
     loop {
         tokio::time::sleep(LOSS_POLL).await;
-        collect(&sources).await;
-    }
-}
-
-impl<T: Part> Part for Arc<T> {
-    fn report(&self, to: &mut Report<'_>) {
-        T::report(self, to);
-    }
-}
-
-impl<T: Part> Part for Option<T> {
-    fn report(&self, to: &mut Report<'_>) {
-        self.iter().for_each(|part| part.report(to));
-    }
-}
-
-impl<T: Part> Part for Vec<T> {
-    fn report(&self, to: &mut Report<'_>) {
-        self.iter().for_each(|part| part.report(to));
+        of_services(&sources).await;
+        Report::of(&[&Quotas::of(&sources)], &sources.losses);
     }
 }
 
@@ -179,11 +106,11 @@ impl Part for Process {
             to.about(format!("the certificate {file}"), "system");
             to.error(
                 until_secs <= now_secs,
-                "has expired; renew it, and send SIGHUP",
+                "has expired; renew it, and run corqtt ctl reload",
             );
             to.warning(
                 now_secs < until_secs && until_secs < now_secs + CERTIFICATE_WARNING_SECS,
-                "expires within two weeks; renew it, and send SIGHUP",
+                "expires within two weeks; renew it, and run corqtt ctl reload",
             );
         }
     }
@@ -197,7 +124,7 @@ impl Part for ShardQueries {
         );
         to.error(
             self.phase() == Phase::Joining,
-            "it has not joined its cluster yet; /readyz says why",
+            "it has not joined its cluster yet",
         );
     }
 }
@@ -209,6 +136,20 @@ impl Part for Proposer {
             !status.is_current(),
             "it has no lease from a leader, so it acknowledges no QoS 1 or 2 message",
         );
+        to.warning(
+            self.is_drained(),
+            "it is drained and takes no clients; corqtt ctl drain NODE --undo ends that",
+        );
+        let with_other_secret = self.nodes_with_other_secret();
+        for node in &with_other_secret {
+            to.error(true, &format!("its cluster secret is not that of {node}; give all nodes the same cluster.secret-file, and run corqtt ctl reload, or send SIGHUP to a node that does not answer"));
+        }
+        if let Some(why) = self
+            .not_ready_reason()
+            .filter(|_| with_other_secret.is_empty())
+        {
+            to.error(!status.is_current(), why);
+        }
         let stores = self
             .replication()
             .map(|of| of.local_status())
@@ -223,12 +164,25 @@ impl Part for Proposer {
         for member in status
             .members
             .iter()
-            .filter(|of| of.row.node != status.node && of.row.is_live && !of.is_linked)
+            .filter(|of| of.row.node != status.node)
         {
-            to.about(format!("the link to {}", member.row.name), "nodes");
+            let (name, is_live) = (&member.row.name, member.row.is_live);
+            let has_our_secret = !with_other_secret.iter().any(|node| node == name);
+            to.about(format!("the link to {name}"), "nodes");
+            let step = match (has_our_secret, member.gossip) {
+                (false, _) => "that node has another cluster secret",
+                (true, None) => "check the network",
+                (true, Some(_)) => "check the network, and that the UDP peer-port is open",
+            };
             to.error(
-                true,
-                "is down, so messages for that node wait; check the network",
+                is_live && !member.is_linked,
+                &format!("is down, so messages for that node wait; {step}"),
+            );
+            let is_unseen = is_live && member.is_linked && member.gossip.is_none();
+            let has_lasted = to.unchanged_for(is_unseen.into(), "gossip") >= GOSSIP_PATIENCE;
+            to.warning(
+                is_unseen && has_lasted && has_our_secret,
+                "is up, but gossip does not reach that node, so it would not be found after a restart; open its gossip port for TCP and UDP, and compare the cluster secrets",
             );
         }
     }
@@ -249,7 +203,8 @@ impl Part for StoreMetrics {
             "its store cannot be reached, so nothing is committed",
         );
         to.error(
-            self.full.load(Relaxed) > 0,
+            // a store that cannot be reached also counts as full
+            self.full.load(Relaxed) > 0 && self.unreachable.load(Relaxed) == 0,
             "its store is full, so publishes that need the store are refused",
         );
         to.error(
@@ -258,7 +213,7 @@ impl Part for StoreMetrics {
         );
         to.error(
             is_damaged,
-            "it has found damaged data, which the Nodes page lists",
+            "it has found damaged data, which corqtt ctl scrub --status and the Nodes page list",
         );
         to.error(
             self.state() == "unreadable",

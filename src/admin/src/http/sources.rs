@@ -14,6 +14,7 @@ use corqtt_store::StoreMetrics;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::agreement::Profile;
 use super::api_state::ApiState;
 use super::backup_source::BackupSource;
 use super::error::Failure;
@@ -90,6 +91,14 @@ impl Sources {
             Some(bridges) => bridges.reports().await,
             None => Vec::new(),
         }
+    }
+
+    /// What must be the same on all nodes, as this one has it now.
+    pub(super) fn profile(&self) -> Profile {
+        let settings = self.settings.borrow();
+        self.api
+            .agreement
+            .profile(self.auth_admin.as_deref(), &settings)
     }
 
     /// The cluster, or the 404 that a single node answers on a cluster route.

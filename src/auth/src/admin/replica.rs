@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Admin;
 use crate::edit::{Edit, EditError};
+use crate::loader::Loader;
 use crate::passwd::edit as file;
 use crate::shared_users::{CHANGE, Change, Proposal, SharedUsers, user_key};
 
@@ -73,6 +74,7 @@ fn check_level(cluster: &Proposer, value: &[u8]) -> Result<(), EditError> {
 /// Replicates the entry that `key` has after `edit`, and returns the record's version.
 pub(super) async fn edit_file(
     cluster: &Proposer,
+    loader: &Arc<Loader>,
     path: PathBuf,
     key: String,
     edit: Edit,
@@ -82,9 +84,11 @@ pub(super) async fn edit_file(
         cluster.catch_up().await?;
         let replaces = version_of(cluster, &record);
         await_nodes(cluster, replaces, |node| node == cluster.me()).await?;
-        let (path, of, edit) = (path.clone(), key.clone(), edit.clone());
+        let (loader, path, of, edit) = (loader.clone(), path.clone(), key.clone(), edit.clone());
         let entry = blocking(move || {
-            file::check_writable(&path).and_then(|()| file::edited(&path, &of, edit))
+            file::check_writable(&path)?;
+            let entries = loader.entries(&of).map_err(EditError::Failed)?;
+            file::edited(&path, &of, edit, entries)
         })
         .await?;
         let value = Change::File(key.clone(), entry).encode();
@@ -121,6 +125,14 @@ pub(super) async fn announce(cluster: &Proposer, key: String) -> Option<u64> {
 /// Waits until every node that is up has put `version` in force.
 pub(super) async fn await_members(cluster: &Proposer, version: u64) -> Result<(), EditError> {
     await_nodes(cluster, version, |_| true).await
+}
+
+/// Waits until this node has put every change so far in force.
+pub(super) async fn await_all_changes(cluster: &Proposer) -> Result<(), EditError> {
+    cluster.catch_up().await?;
+    let pending = cluster.records_after(CHANGE, progress(cluster, cluster.me()));
+    let latest = pending.iter().map(|(_, record)| record.version).max();
+    await_nodes(cluster, latest.unwrap_or(0), |node| node == cluster.me()).await
 }
 
 async fn await_nodes(

@@ -11,6 +11,7 @@ use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
 
 /// A user's entry, with its values as they are written.
@@ -27,7 +28,7 @@ impl User {
     fn read(entry: Field<'_>) -> Self {
         let mut entry = entry.block();
         let rule = |(filter, access): (String, Field<'_>)| {
-            (filter, access.number(i64::MIN..=i64::MAX).unwrap_or(0))
+            (filter, access.parse(ACCESS, read_access).unwrap_or(0))
         };
         Self {
             password: entry.take("password").text(),
@@ -144,6 +145,24 @@ impl Document {
         })
     }
 
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (String, Option<User>)> {
+        self.users()
+            .map(|(name, user)| (name.to_owned(), Some(user.clone())))
+    }
+
+    /// The entries that give this file the users of `other`.
+    pub(crate) fn changes_to(&self, other: &Self) -> BTreeMap<String, Option<User>> {
+        let names = self.users().chain(other.users()).map(|(name, _)| name);
+        let names = names.filter(|name| self.user(name) != other.user(name));
+        names
+            .map(|name| (name.to_owned(), other.user(name).cloned()))
+            .collect()
+    }
+
     pub(super) const fn scheme(&self) -> &Scheme {
         &self.contents.scheme
     }
@@ -168,16 +187,11 @@ impl Document {
         self.contents.needs_own_rules && user.acl.is_empty()
     }
 
-    /// As [`Self::with_users`], for one user.
-    pub(super) fn with_user(&self, name: &str, user: Option<&User>) -> anyhow::Result<String> {
-        self.with_users(&[(name.to_owned(), user.cloned())].into())
-    }
-
     /// The text in which each of these names has its entry, or none.
     ///
     /// # Errors
     /// The layout is one that cannot be edited by lines, such as JSON.
-    pub(super) fn with_users(
+    pub(crate) fn with_users(
         &self,
         entries: &BTreeMap<String, Option<User>>,
     ) -> anyhow::Result<String> {

@@ -2,34 +2,32 @@
 //! Lists and changes the users and rules of a users file for the HTTP API. Every function here blocks.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
 use corqtt_settings::side_file::{self, Comments};
 
 use super::document::{Document, User};
-use super::{directory_of, lock, replace};
+use super::{check_folder, lock, replace};
 use crate::edit::{Edit, EditError, Listed};
 
 /// What a file has under a key; `None` if it has nothing.
 pub(crate) type Entry = Option<User>;
 pub(crate) type Entries = BTreeMap<String, Entry>;
 
-fn read(path: &Path) -> anyhow::Result<Document> {
+pub(crate) fn read(path: &Path) -> anyhow::Result<Document> {
     let text = side_file::read_commented(path, Comments::Yaml)
         .with_context(|| format!("cannot read {}", path.display()))?;
     Document::parse(&path.display().to_string(), text)
 }
 
-fn unsupported(error: &anyhow::Error) -> EditError {
+pub(crate) fn unsupported(error: &anyhow::Error) -> EditError {
     EditError::Unsupported(format!("{error:#}"))
 }
 
-pub(crate) fn users(path: &Path) -> Result<Vec<Listed>, EditError> {
-    let document = read(path).map_err(|error| unsupported(&error))?;
+pub(crate) fn users(document: &Document) -> Vec<Listed> {
     let users = document.users().filter(|(_, user)| user.is_account());
-    Ok(users
+    users
         .map(|(name, user)| {
             (
                 name.to_owned(),
@@ -37,33 +35,39 @@ pub(crate) fn users(path: &Path) -> Result<Vec<Listed>, EditError> {
                 user.tenant.clone(),
             )
         })
-        .collect())
+        .collect()
 }
 
-pub(crate) fn own_rules(path: &Path, key: &str) -> Result<Vec<(String, i64)>, EditError> {
-    let document = read(path).map_err(|error| unsupported(&error))?;
-    Ok(document
+pub(crate) fn own_rules(document: &Document, key: &str) -> Vec<(String, i64)> {
+    document
         .user(key)
         .map(|user| user.acl.clone())
-        .unwrap_or_default())
+        .unwrap_or_default()
+}
+
+pub(crate) fn is_unedited(path: &Path) -> bool {
+    read(path).is_ok_and(|document| document.is_unedited())
 }
 
 /// Fails unless the file can be replaced.
 pub(crate) fn check_writable(path: &Path) -> Result<(), EditError> {
-    let check = || {
-        read(path)?;
-        let made =
-            fs::canonicalize(path).and_then(|path| tempfile::tempfile_in(directory_of(&path)));
-        made.map(drop)
-            .with_context(|| format!("cannot write beside {}", path.display()))
-    };
-    check().map_err(|error| unsupported(&error))
+    let checked = read(path).and_then(|_| check_folder(path));
+    checked.map_err(|error| unsupported(&error))
 }
 
-/// The entry that `key` has after `edit`. The file does not change.
-pub(crate) fn edited(path: &Path, key: &str, edit: Edit) -> Result<Entry, EditError> {
+/// The entry that `key` has after `edit`. The file does not change. `in_force` counts if the file has no edit of that key since
+/// it held `seen`, because the file may lack the cluster's latest change.
+pub(crate) fn edited(
+    path: &Path,
+    key: &str,
+    edit: Edit,
+    (seen, in_force): (Entry, Entry),
+) -> Result<Entry, EditError> {
     let document = read(path).map_err(|error| unsupported(&error))?;
-    apply(&document, key, edit).map(|(entry, _)| entry)
+    let in_file = document.user(key).cloned();
+    let is_edited = in_file != seen && !document.is_unedited();
+    let before = if is_edited { in_file } else { in_force };
+    apply(&document, key, before, edit).map(|(entry, _)| entry)
 }
 
 /// Changes the file.
@@ -72,7 +76,7 @@ pub(crate) fn edit(path: &Path, key: &str, edit: Edit) -> Result<(), EditError> 
         |error| EditError::Unsupported(format!("cannot write {}: {error}", path.display()));
     let _lock = lock(path).map_err(failed)?;
     let document = read(path).map_err(|error| unsupported(&error))?;
-    let (entry, text) = apply(&document, key, edit)?;
+    let (entry, text) = apply(&document, key, document.user(key).cloned(), edit)?;
     if document.user(key) == entry.as_ref() {
         return Ok(());
     }
@@ -80,8 +84,13 @@ pub(crate) fn edit(path: &Path, key: &str, edit: Edit) -> Result<(), EditError> 
 }
 
 /// The entry of `key` and the text of the file after `edit`.
-fn apply(document: &Document, key: &str, edit: Edit) -> Result<(Entry, String), EditError> {
-    let mut user = document.user(key).cloned().unwrap_or_default();
+fn apply(
+    document: &Document,
+    key: &str,
+    before: Entry,
+    edit: Edit,
+) -> Result<(Entry, String), EditError> {
+    let mut user = before.unwrap_or_default();
     if let Some(tenant) = edit.new_tenant() {
         user.tenant = tenant.map(str::to_owned);
     }
@@ -108,19 +117,13 @@ fn apply(document: &Document, key: &str, edit: Edit) -> Result<(Entry, String), 
     Ok((entry, text.map_err(|error| unsupported(&error))?))
 }
 
-/// Gives each key its entry, and returns the new text. `None`: the file no longer holds `text`, and is left alone.
-pub(crate) fn write_if_unchanged(
-    path: &Path,
-    text: &str,
-    entries: &Entries,
-) -> anyhow::Result<Option<String>> {
+/// Returns false if the file no longer holds `text`, and is left alone.
+pub(crate) fn replace_if_unchanged(path: &Path, text: &str, new: &str) -> anyhow::Result<bool> {
     let cannot_write = || format!("cannot write {}", path.display());
     let _lock = lock(path).with_context(cannot_write)?;
     if side_file::read_commented(path, Comments::Yaml).with_context(cannot_write)? != text {
-        return Ok(None);
+        return Ok(false);
     }
-    let text =
-        Document::parse(&path.display().to_string(), text.to_owned())?.with_users(entries)?;
-    replace(path, &text).with_context(cannot_write)?;
-    Ok(Some(text))
+    replace(path, new).with_context(cannot_write)?;
+    Ok(true)
 }

@@ -16,7 +16,7 @@ const READABLE_BY_GROUP: u32 = 0o640;
 
 /// Gives a new file that only root can read to the owner of its directory, or else to the service's group. An existing file
 /// stays as it is. Returns what to tell the operator.
-pub(super) fn make_readable(path: &Path, is_new: bool) -> Option<String> {
+pub(crate) fn make_readable(path: &Path, is_new: bool) -> Option<String> {
     let file = fs::metadata(path).ok()?;
     if file.uid() != 0 || file.mode() & 0o044 != 0 {
         return None;

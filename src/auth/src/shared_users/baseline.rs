@@ -92,6 +92,10 @@ impl Baseline {
         self.users.keys().map(String::as_str)
     }
 
+    pub(super) fn entry(&self, name: &str) -> &Entry {
+        self.users.get(name).map_or(&None, |seen| &seen.entry)
+    }
+
     pub(super) fn seen(&mut self, name: &str) -> &mut Seen {
         self.users.entry(name.to_owned()).or_default()
     }

@@ -91,7 +91,7 @@ fn present(entry: &Entry) -> Option<&User> {
     entry.as_ref().filter(|user| !user.is_empty())
 }
 
-fn password(entry: &Entry) -> Option<&str> {
+pub(super) fn password(entry: &Entry) -> Option<&str> {
     entry.as_ref()?.password.as_deref()
 }
 

@@ -7,6 +7,7 @@ use corqtt_cluster::Proposer;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use crate::passwd::document::User;
 use crate::passwd::edit::Entry;
 
 /// The keys of all records whose value is a [`Change`] begin with this.
@@ -51,6 +52,26 @@ pub(crate) fn user_key(name: &str) -> String {
     format!("{CHANGE}file/{name}")
 }
 
+pub(crate) fn retired_key(name: &str) -> String {
+    format!("auth/retired/1/{name}")
+}
+
+/// Each user's retired passwords, in hex.
+pub(crate) fn all_retired(cluster: &Proposer) -> BTreeMap<String, String> {
+    let prefix = retired_key("");
+    let records = cluster.records_after(&prefix, 0).into_iter();
+    records
+        .map(|(key, record)| (key[prefix.len()..].to_owned(), hex::encode(record.value)))
+        .collect()
+}
+
+/// The users that have a record and no entry.
+pub(crate) fn deleted(cluster: &Proposer) -> Result<Vec<String>, String> {
+    let mut users = users(cluster)?;
+    users.retain(|_, record| record.entry.as_ref().is_none_or(User::is_empty));
+    Ok(users.into_keys().collect())
+}
+
 pub(super) fn users(cluster: &Proposer) -> Result<BTreeMap<String, Recorded>, String> {
     let mut users = BTreeMap::new();
     for (_, record) in cluster.records_after(&user_key(""), 0) {
@@ -82,7 +103,7 @@ pub(super) struct Retired {
 
 impl Retired {
     pub(super) fn of(cluster: &Proposer, name: &str) -> Self {
-        let key = format!("auth/retired/1/{name}");
+        let key = retired_key(name);
         let record = cluster.record(&key);
         let (value, version) = record.map_or((Vec::new(), 0), |it| (it.value, it.version));
         Self {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corqtt_settings::side_file::Block;
 use corqtt_topics::acl::{Matching, Rule, Rules};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::contents::Contents;
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
@@ -25,6 +26,7 @@ pub(crate) struct Users {
     common: Arc<Rules>,
     /// The rules of the empty key, without the top-level `acl`.
     anonymous: Arc<Rules>,
+    digest: u64,
 }
 
 impl Users {
@@ -84,7 +86,17 @@ impl Users {
         self.anonymous.clone()
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.accounts.keys().map(|name| &**name)
+    }
+
+    /// Equal for equal users and rules. It leaves out the passwords, whose salts may differ between nodes.
+    pub(crate) const fn digest(&self) -> u64 {
+        self.digest
+    }
+
     fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
+        let digest = digest(&contents);
         let mut interner = Interner::<Rules>::default();
         let mut join = |own: Vec<Rule>| {
             interner.intern(Rules::new(
@@ -106,12 +118,47 @@ impl Users {
                 .map(|(name, own)| (name, join(own)))
                 .collect(),
             accounts: contents.accounts,
+            digest,
             scheme,
         }
     }
 }
 
+/// A sum, so that the order does not matter.
+fn digest(contents: &Contents) -> u64 {
+    let hash =
+        |parts: [&str; 3], number: u64| xxh3_64_with_seed(parts.join("\0").as_bytes(), number);
+    let accounts = contents
+        .accounts
+        .iter()
+        .map(|(name, account)| match account {
+            Account::InTenant(of) => hash(["tenant", name, &of.1], 0),
+            _ => hash(
+                ["user", name, ""],
+                matches!(account, Account::Allowed(_)).into(),
+            ),
+        });
+    let own = contents
+        .rules
+        .iter()
+        .map(|(name, rules)| ("own", &**name, rules));
+    let shared = [
+        ("common", "", &contents.common),
+        ("patterns", "", &contents.patterns),
+    ];
+    let rules = own.chain(shared).flat_map(|(kind, name, rules)| {
+        let of_rule =
+            move |rule: &Rule| hash([kind, name, rule.filter()], rule.permission() as u64);
+        rules.iter().map(of_rule)
+    });
+    accounts.chain(rules).fold(0, u64::wrapping_add)
+}
+
 impl Source for Users {
+    fn files(&self) -> Option<&Self> {
+        Some(self)
+    }
+
     fn place(&self) -> String {
         self.place.clone()
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::args::{BanOrder, Rules, UserCommand};
 use super::context::{Context, part, with_query};
-use super::exit::Exit;
+use super::exit::{self, Exit};
 use super::output::{Column, items, plain, tell};
 
 const BANS_ROUTE: &str = "/api/v1/bans";
@@ -74,10 +74,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
         } => {
             let route = route(&user)?;
             // the API would replace that user's password
-            if items(&ctl.get_unscoped(USERS_ROUTE)?)
-                .iter()
-                .any(|of| of["username"] == user)
-            {
+            if exists(ctl, &user)? {
                 return Err(Exit::Failed.because(format!(
                     "{user} exists; users passwd and users acl change a user"
                 )));
@@ -85,23 +82,40 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             let password = new_password(generate)?;
             let body =
                 json!({"username": user, "password": password, "allow": true, "hashed": false});
-            ctl.ask(Method::POST, USERS_ROUTE, Some(&body))?;
-            report_password(ctl, &user, generate.then_some(&password), "added")?;
-            set_rules(ctl, &route, &rules)
+            let generated = generate.then_some(&password);
+            let added = match ctl.ask(Method::POST, USERS_ROUTE, Some(&body)) {
+                Err(error) if !may_be_stored(&error) => return Err(error),
+                stored => stored.and_then(|_| set_rules(ctl, &route, &rules)),
+            };
+            let Err(error) = added else {
+                return report_password(ctl, &user, generated, "added");
+            };
+            // the list tells, since a deletion that fails may have happened too
+            let _ = ctl.ask(Method::DELETE, &route, None);
+            if exists(ctl, &user).is_ok_and(|exists| !exists) {
+                tell(&format!("{user} was not added"));
+            } else {
+                report_password(
+                    ctl,
+                    &user,
+                    generated,
+                    "some rules may be missing; check with users list and users acl whether this has added",
+                )?;
+            }
+            Err(error)
         }
         UserCommand::Passwd { user, generate } => {
             let (route, password) = (route(&user)?, new_password(generate)?);
-            ctl.ask(
-                Method::PUT,
-                &route,
-                Some(&json!({"password": password, "hashed": false})),
-            )?;
-            report_password(
-                ctl,
-                &user,
-                generate.then_some(&password),
-                "changed the password of",
-            )
+            let body = json!({"password": password, "hashed": false});
+            let changed = ctl.ask(Method::PUT, &route, Some(&body)).map(drop);
+            let done = match &changed {
+                Ok(()) => "changed the password of",
+                Err(error) if generate && may_be_stored(error) => {
+                    "this may have changed the password of"
+                }
+                Err(_) => return changed,
+            };
+            report_password(ctl, &user, generate.then_some(&password), done).and(changed)
         }
         UserCommand::Acl {
             user,
@@ -121,6 +135,16 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
         }
         UserCommand::Delete { user } => {
             let route = route(&user)?;
+            // the API also answers 200 for a mistyped name. A source that cannot list its users gets the benefit of the doubt
+            let has_no_rules = || {
+                ctl.get(&format!("{route}/acl"))
+                    .is_ok_and(|rules| items(&rules).is_empty())
+            };
+            if exists(ctl, &user).is_ok_and(|exists| !exists) && has_no_rules() {
+                return Err(Exit::NotFound.because(format!(
+                    "there is no user {user}; corqtt ctl users lists them"
+                )));
+            }
             ctl.confirm(&format!(
                 "this deletes {user} with its password and rules, and disconnects its clients"
             ))?;
@@ -130,6 +154,16 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             )
         }
     }
+}
+
+fn exists(ctl: &Context, user: &str) -> anyhow::Result<bool> {
+    let users = ctl.get_unscoped(USERS_ROUTE)?;
+    Ok(items(&users).iter().any(|of| of["username"] == user))
+}
+
+/// Whether a change may have happened although its request has failed.
+fn may_be_stored(error: &anyhow::Error) -> bool {
+    exit::status(error).is_none_or(|status| status >= 500)
 }
 
 fn new_password(is_generated: bool) -> anyhow::Result<String> {

@@ -34,7 +34,10 @@ pub(super) struct Ctl {
 #[derive(Args)]
 #[command(next_help_heading = "Options of all commands")]
 pub(super) struct Flags {
-    /// The HTTP interface of the broker or of any node [default: that of the last login, or http://127.0.0.1:8080]
+    /// The name of a saved login; with login, the name to save it under [default: the last login]
+    #[arg(long, global = true, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) context: Option<String>,
+    /// The HTTP interface of the broker or of one node [default: any node of the login, or http://127.0.0.1:8080]
     #[arg(long, global = true, value_parser = parse_url)]
     pub(super) url: Option<Url>,
     /// The CA of its HTTPS certificate [default: that of the login, or the system's]
@@ -69,6 +72,13 @@ pub(super) enum Command {
     },
     /// End the saved login
     Logout,
+    /// List the saved logins, or choose the current one
+    Contexts {
+        #[command(subcommand)]
+        command: Option<ContextCommand>,
+    },
+    /// Have every node apply its changed files, and report on each
+    Reload,
     /// Show the load and the problems of each node; with --wait, until there are none
     Status,
     /// List the nodes; with --wait, until all are up and the next one may stop
@@ -109,7 +119,7 @@ pub(super) enum Command {
     Ban(BanOrder),
     /// List the retained messages
     Retained {
-        /// A part of the topic
+        /// A part of the topic, or a topic filter with + or #
         search: Option<String>,
         /// Delete the retained message of this topic
         #[arg(long, value_name = "TOPIC", conflicts_with = "search")]
@@ -168,6 +178,16 @@ pub(super) enum Command {
     DeadLetters(LetterOrder),
     /// Print the script that completes commands in a shell
     Completion { shell: Shell },
+}
+
+#[derive(Subcommand)]
+pub(super) enum ContextCommand {
+    /// List the saved logins
+    List,
+    /// Use this login from now on
+    Use { name: String },
+    /// Forget a login; logout also ends it at the broker
+    Delete { name: String },
 }
 
 #[derive(Subcommand)]
@@ -315,7 +335,7 @@ pub(super) struct TenantOrder {
 
 #[derive(Args)]
 pub(super) struct Rules {
-    /// Add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+    /// Add or replace a rule; ACCESS is deny, read, write or readwrite, or 0 to 3; may be repeated
     #[arg(long, value_name = "FILTER=ACCESS", value_parser = corqtt_auth::passwd::parse_rule)]
     pub(super) acl: Vec<(String, i64)>,
 }

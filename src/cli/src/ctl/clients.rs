@@ -2,7 +2,7 @@
 //! `clients`, `why`, `queue`, `kick` and `retained`.
 
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::args::ClientSelection;
 use super::context::{Context, part, with_query};
@@ -56,6 +56,9 @@ fn of_client(path: &str, client: &str) -> String {
 }
 
 pub(super) fn list(ctl: &Context, of: &ClientSelection) -> anyhow::Result<()> {
+    if let Some(node) = &of.node {
+        check_node(ctl, node)?;
+    }
     let query = [
         ("search", &of.search),
         ("state", &of.state),
@@ -68,11 +71,57 @@ pub(super) fn list(ctl: &Context, of: &ClientSelection) -> anyhow::Result<()> {
     ctl.list(CLIENTS, &rows, total)
 }
 
+/// The API answers a wrong name with an empty list.
+fn check_node(ctl: &Context, node: &str) -> anyhow::Result<()> {
+    if !ctl.is_cluster()? {
+        return Err(Exit::NotFound.because("this broker is not in a cluster; leave out --node"));
+    }
+    let members = ctl.get_unscoped("/api/v1/cluster/nodes")?;
+    let mut names = Vec::from_iter(items(&members).iter().map(|of| plain(&of["name"])));
+    names.sort_unstable();
+    match names.iter().any(|name| name == node) {
+        true => Ok(()),
+        false => Err(Exit::NotFound.because(format!(
+            "no member is named {node}; there are {}",
+            names.join(", ")
+        ))),
+    }
+}
+
+fn tenant_hint(client: &str, diagnosis: &Value) -> Option<String> {
+    let tenants = &diagnosis["in_tenants"];
+    let noun = if items(tenants).len() == 1 {
+        "tenant"
+    } else {
+        "tenants"
+    };
+    let (all, first) = (plain(tenants), plain(items(tenants).first()?));
+    Some(format!(
+        "{client} is a client of the {noun} {all}; add --tenant {first}"
+    ))
+}
+
+/// Says which tenants have the client, if `outcome` is that it was not found.
+pub(super) fn or_tenant_hint(
+    ctl: &Context,
+    client: &str,
+    outcome: anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    outcome.map_err(|error| {
+        let hint = || tenant_hint(client, &ctl.get(&of_client("", client)).ok()?);
+        let hint = (Exit::of(&error) == Exit::NotFound).then(hint).flatten();
+        hint.map_or(error, |hint| Exit::NotFound.because(hint))
+    })
+}
+
 pub(super) fn why(ctl: &Context, client: &str) -> anyhow::Result<()> {
     let diagnosis = ctl.get(&of_client("", client))?;
     let (session, disconnects) = (&diagnosis["client"], items(&diagnosis["disconnects"]));
+    let elsewhere = tenant_hint(client, &diagnosis);
     ctl.show(&diagnosis, || {
-        for finding in items(&diagnosis["findings"]) {
+        // the findings are about a client without a tenant
+        let is_meant = elsewhere.is_none() || !disconnects.is_empty();
+        for finding in items(&diagnosis["findings"]).iter().filter(|_| is_meant) {
             print(&format!(
                 "{}: {}",
                 plain(&finding["severity"]),
@@ -98,8 +147,11 @@ pub(super) fn why(ctl: &Context, client: &str) -> anyhow::Result<()> {
             .into_iter()
             .all(has_none)
     {
-        Err(Exit::NotFound.because(format!("no node knows the client {client}")))
-    } else if diagnosis["verdict"] == "error" {
+        let unknown = || format!("no node knows the client {client}");
+        return Err(Exit::NotFound.because(elsewhere.unwrap_or_else(unknown)));
+    }
+    elsewhere.inspect(|hint| tell(hint));
+    if diagnosis["verdict"] == "error" {
         Err(Exit::Failed.because(format!("{client} has a problem")))
     } else {
         Ok(())

@@ -8,7 +8,7 @@ use super::args::RebalanceOrder;
 use super::context::{Context, Progress, part};
 use super::exit::{self, Exit};
 use super::output::{Column, items, plain, print, print_table};
-use super::status;
+use super::{login, status};
 
 const MEMBERS_ROUTE: &str = "/api/v1/cluster/nodes";
 const STORES_ROUTE: &str = "/api/v1/cluster/stores";
@@ -54,9 +54,9 @@ fn find<'a>(all: &'a Value, field: &str, name: &str) -> &'a Value {
 }
 
 /// The members by name, each with its clients and its store.
-fn members(ctl: &Context) -> anyhow::Result<Vec<Value>> {
+fn members(ctl: &Context, loads: &[Value]) -> anyhow::Result<Vec<Value>> {
     let mut members = items(&ctl.get(MEMBERS_ROUTE)?).to_vec();
-    let (stores, loads) = (ctl.get(STORES_ROUTE)?, status::nodes(ctl)?.into());
+    let (stores, loads) = (ctl.get(STORES_ROUTE)?, Value::from(loads));
     members.retain(Value::is_object);
     for member in &mut members {
         let name = plain(&member["name"]);
@@ -68,15 +68,20 @@ fn members(ctl: &Context) -> anyhow::Result<Vec<Value>> {
 }
 
 pub(super) fn nodes(ctl: &Context, expected: &[String]) -> anyhow::Result<()> {
-    let members = ctl.settled(|| {
-        let members = members(ctl)?;
+    let (members, loads) = ctl.settled(|| {
+        let loads = status::nodes(ctl)?;
+        let members = members(ctl, &loads)?;
         let pending = ctl
             .flags
             .wait
-            .then(|| unready(ctl, &members, expected))
+            .then(|| match status::restart_obstacle(&loads) {
+                None => unready(ctl, &members, expected),
+                obstacle => Ok(obstacle),
+            })
             .transpose()?;
-        Ok((members, pending.flatten()))
+        Ok(((members, loads), pending.flatten()))
     })?;
+    login::note_members(ctl, &loads);
     ctl.list(NODES, &members, 0)
 }
 
@@ -139,14 +144,11 @@ pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> anyhow::Result<(
 /// The text of the 409 with which the broker answers a request that needs `force`.
 fn consequence(ctl: &Context, method: Method, path: &str) -> anyhow::Result<String> {
     match ctl.ask(method, path, None) {
-        Err(error)
-            if exit::status(&error) == Some(409)
-                && exit::describe(&error).contains("?force=true") =>
-        {
-            let text = exit::describe(&error);
+        Err(error) if exit::conflict(&error).is_some_and(|text| text.contains("?force=true")) => {
+            let text = exit::conflict(&error).unwrap_or_default();
             Ok(text
                 .rsplit_once("; ")
-                .map_or(&*text, |(loss, _)| loss)
+                .map_or(text, |(loss, _)| loss)
                 .to_owned())
         }
         answer => answer
@@ -158,16 +160,22 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> anyhow:
     let path = format!("/api/v1/node/{}", part(node)?);
     let members = ctl.get(MEMBERS_ROUTE)?;
     let member = find(&members, "name", node);
-    // a node that has just failed still counts as alive
-    if member["state"] == "alive"
-        && find(&status::nodes(ctl)?.into(), "node", node)["state"] != "down"
-    {
+    let answers = || {
+        let state = plain(&find(&status::nodes(ctl)?.into(), "node", node)["state"]);
+        anyhow::Ok(!matches!(&*state, "down" | ""))
+    };
+    // a node that has just failed still counts as alive, and one that gossip does not reach is suspect although it works
+    if matches!(&*plain(&member["state"]), "alive" | "suspect") && answers()? {
         return leave(ctl, node, &path, member["self"] == true);
     }
     // `None`: nothing is lost
     let loss = ctl.until(|| {
         let state = plain(&find(&ctl.get(MEMBERS_ROUTE)?, "name", node)["state"]);
         if matches!(&*state, "alive" | "suspect") {
+            if answers()? {
+                return Err(Exit::Failed
+                    .because(format!("{node} answers again; repeat this to let it leave")));
+            }
             let why = format!("{node} does not answer, but is not declared dead yet");
             return if ctl.flags.wait {
                 Ok(Progress::Waiting(why))
@@ -202,7 +210,10 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> anyhow:
 }
 
 fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> anyhow::Result<()> {
-    if is_asked_node && ctl.flags.wait {
+    let is_still_asked =
+        || anyhow::Ok(find(&ctl.get(MEMBERS_ROUTE)?, "name", node)["self"] == true);
+    let has_other = is_asked_node && ctl.client.move_on() && !is_still_asked()?;
+    if is_asked_node && ctl.flags.wait && !has_other {
         return Err(Exit::Usage.because(format!(
             "{node} cannot tell when it has left; for --wait, log in at another node"
         )));

@@ -6,16 +6,15 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::args::Flags;
 use super::exit::{self, Exit};
-use super::login::{Login, Logins};
 use super::output::{self, Column, items, plain, tell};
-use crate::api_client::{Answer, ApiClient, DEFAULT_URL, ask_password, parse_url, read_token};
+use crate::api_client::{Answer, ApiClient, read_token};
+use crate::logins::{Login, Target};
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 /// A changed line of progress is shown no more often.
@@ -24,10 +23,10 @@ const PAGE_SIZE_MAX: usize = 100;
 
 pub(super) struct Context {
     pub(super) flags: Flags,
-    client: ApiClient,
-    url: String,
-    login: Login,
-    logins: Logins,
+    pub(super) client: ApiClient,
+    /// The URL that the login is saved under.
+    pub(super) key: String,
+    pub(super) login: Login,
     is_cluster: OnceCell<bool>,
     /// The nodes that the answers so far lack.
     missing: RefCell<BTreeSet<String>>,
@@ -64,18 +63,15 @@ pub(super) fn with_query(path: &str, query: &[(&str, Option<&str>)]) -> String {
 }
 
 impl Context {
-    pub(super) fn new(flags: Flags) -> anyhow::Result<Self> {
-        let logins = Logins::read()?;
-        let url = match &flags.url {
-            Some(url) => url.clone(),
-            None => parse_url(logins.current.as_deref().unwrap_or(DEFAULT_URL))
-                .map_err(|why| anyhow!(why))?,
-        };
-        if flags.ca_cert.is_some() && url.scheme() == "http" {
+    pub(super) fn new(flags: Flags, target: Target) -> anyhow::Result<Self> {
+        let Target {
+            key,
+            mut login,
+            urls,
+        } = target;
+        if flags.ca_cert.is_some() && urls[0].scheme() == "http" {
             return Err(Exit::Usage.because("--ca-cert needs a --url with https://"));
         }
-        let key = url.as_str().trim_end_matches('/').to_owned();
-        let mut login = logins.by_url.get(&key).cloned().unwrap_or_default();
         if let Some(path) = &flags.ca_cert {
             login.ca_cert = Some(std::path::absolute(path)?);
         }
@@ -83,59 +79,13 @@ impl Context {
             login.token = Some(read_token(path)?);
         }
         Ok(Self {
-            client: ApiClient::new(&url, login.ca_cert.as_deref())?,
-            url: key,
+            client: ApiClient::new(&urls, login.ca_cert.as_deref())?,
+            key,
             flags,
             login,
-            logins,
             is_cluster: OnceCell::new(),
             missing: RefCell::default(),
         })
-    }
-
-    /// With `--wait`, first waits until the node is ready, since a cluster that forms has yet to agree on the key for tokens.
-    pub(super) fn log_in(&mut self, user: &str) -> anyhow::Result<()> {
-        let password = self
-            .flags
-            .token_file
-            .is_none()
-            .then(ask_password)
-            .transpose()?;
-        let token = self.until(|| {
-            if self.flags.wait {
-                self.get("/readyz")?;
-            }
-            let token = password
-                .as_ref()
-                .map(|password| self.client.log_in(user, password));
-            Ok(Progress::Done(token.transpose()?))
-        })?;
-        self.login.token = token.or_else(|| self.login.token.take());
-        // fails for a token that is unknown, or whose password has to be changed first
-        self.until(|| self.get("/api/v1/mqtt/stat/online").map(Progress::Done))?;
-        self.logins
-            .by_url
-            .insert(self.url.clone(), self.login.clone());
-        self.logins.current = Some(self.url.clone());
-        let file = self.logins.write()?;
-        let text = format!("logged in at {}; saved in {}", self.url, file.display());
-        self.changed(&json!({"url": self.url, "file": file}), &text)
-    }
-
-    pub(super) fn log_out(&mut self) -> anyhow::Result<()> {
-        if let Some(login) = self.logins.by_url.get_mut(&self.url) {
-            login.token = None;
-            self.logins.write()?;
-        }
-        match self.ask(Method::POST, "/dashboard/logout", None) {
-            Err(error) if exit::status(&error) != Some(302) => {
-                Err(error).context("the saved login is deleted, but stays valid at the broker")
-            }
-            _ => self.changed(
-                &json!({"url": self.url}),
-                &format!("logged out at {}", self.url),
-            ),
-        }
     }
 
     fn answer(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Answer> {

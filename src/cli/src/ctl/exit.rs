@@ -4,6 +4,7 @@
 use std::fmt;
 
 use crate::api_client::{Refusal, Unreachable};
+use crate::hints::with_commands;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
@@ -47,12 +48,18 @@ pub(super) fn status(error: &anyhow::Error) -> Option<u16> {
     Some(error.downcast_ref::<Refusal>()?.status.as_u16())
 }
 
+/// The broker's own words, if it has answered 409.
+pub(super) fn conflict(error: &anyhow::Error) -> Option<&str> {
+    let refusal = error.downcast_ref::<Refusal>()?;
+    (refusal.status == 409).then_some(&refusal.detail)
+}
+
 pub(super) fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref::<Refusal>() {
         Some(refusal) if refusal.status == 401 => {
             format!("{refusal}; corqtt ctl login saves a login")
         }
-        Some(refusal) if refusal.status == 409 => refusal.detail.clone(),
+        Some(refusal) if refusal.status == 409 => with_commands(&refusal.detail),
         _ => format!("{error:#}"),
     }
 }

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `status`, `top` and `scrub`: how the nodes are doing.
+//! `status`, `reload`, `top` and `scrub`: how the nodes are doing.
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::clients;
 use super::context::{Context, with_query};
 use super::exit::Exit;
-use super::output::{Column, bytes, duration, items, plain, print, print_table};
+use super::output::{Column, bytes, duration, items, plain, print, print_table, tell};
+use super::{clients, login};
 
 const STATUS: &[Column] = &[
     ("NODE", "/node", plain),
@@ -27,6 +27,13 @@ const TOPICS: &[Column] = &[
     ("MESSAGES/S", "/message_rate", plain),
     ("BYTES/S", "/byte_rate", bytes),
     ("A PUBLISHER", "/client_id", plain),
+];
+const RELOADS: &[Column] = &[
+    ("NODE", "/node", plain),
+    ("WHAT", "/what", plain),
+    ("OF", "/of", plain),
+    ("RESULT", "/result", plain),
+    ("WHY", "/why", plain),
 ];
 const SCRUBS: &[Column] = &[
     ("NODE", "/node", plain),
@@ -77,10 +84,16 @@ fn summary(history: &Value) -> Value {
         _ if has_error => "error",
         _ => "warning",
     };
+    let text = |of: &Value| of["text"].clone();
+    let notes = items(&history["notes"]);
+    let obstacles = items(&history["findings"]).iter().chain(notes);
+    let obstacles = obstacles.filter(|of| of["blocks_restart"] == true);
     json!({
         "node": plain(&history["node"]),
         "state": state,
         "problems": problems,
+        "notes": Vec::from_iter(notes.iter().map(text)),
+        "blocks_restart": Vec::from_iter(obstacles.map(text)),
         "version": history["version"],
         "uptime": history["uptime"],
         "clients": current["total"]["clients"],
@@ -93,12 +106,13 @@ fn summary(history: &Value) -> Value {
     })
 }
 
-fn problems(nodes: &[Value]) -> Vec<String> {
+/// The texts in a list of each node, behind the node's name.
+fn listed(nodes: &[Value], list: &str) -> Vec<String> {
     let of_node = |node: &Value| {
         let name = Some(plain(&node["node"])).filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| "broker".to_owned());
         Vec::from_iter(
-            items(&node["problems"])
+            items(&node[list])
                 .iter()
                 .map(|text| format!("{name}: {}", plain(text))),
         )
@@ -106,22 +120,70 @@ fn problems(nodes: &[Value]) -> Vec<String> {
     nodes.iter().flat_map(of_node).collect()
 }
 
+/// Why one of these nodes must not be restarted.
+pub(super) fn restart_obstacle(nodes: &[Value]) -> Option<String> {
+    listed(nodes, "blocks_restart").into_iter().next()
+}
+
 pub(super) fn status(ctl: &Context) -> anyhow::Result<()> {
     let nodes = ctl.settled(|| {
         let nodes = nodes(ctl)?;
-        let first = problems(&nodes).into_iter().next();
+        let first = listed(&nodes, "problems").into_iter().next();
         Ok((nodes, first))
     })?;
-    let problems = problems(&nodes);
+    login::note_members(ctl, &nodes);
+    let problems = listed(&nodes, "problems");
     ctl.show(&json!({"ok": problems.is_empty(), "nodes": nodes}), || {
         print_table(STATUS, &nodes);
         for problem in &problems {
             print(problem);
         }
+        for note in listed(&nodes, "notes") {
+            print(&format!("note: {note}"));
+        }
     });
     match problems.len() {
         0 => Ok(()),
         count => Err(Exit::Failed.because(crate::outcome::counted(count as u64, "problem"))),
+    }
+}
+
+pub(super) fn reload(ctl: &Context) -> anyhow::Result<()> {
+    let answer = ctl.ask(Method::POST, "/api/v1/reload", None)?;
+    let mut rows = Vec::new();
+    for node in items(&answer) {
+        let name = &node["node"];
+        if node["err"] != "" {
+            rows.push(json!({"node": name, "result": "unknown", "why": node["err"]}));
+        }
+        for mut item in items(&node["items"]).iter().cloned() {
+            item["node"] = name.clone();
+            rows.push(item);
+        }
+    }
+    ctl.show(&answer, || print_table(RELOADS, &rows));
+    let nodes_with = |result: &str| {
+        let found = rows.iter().filter(|of| of["result"] == result);
+        let mut names = Vec::from_iter(found.map(|of| plain(&of["node"])));
+        names.dedup();
+        let names = (!names.is_empty()).then(|| names.join(", "))?;
+        Some(if names.is_empty() {
+            "the broker".to_owned()
+        } else {
+            names
+        })
+    };
+    if let Some(nodes) = nodes_with("needs-restart") {
+        tell(&format!(
+            "restart {nodes}, one at a time, to apply the rest"
+        ));
+    }
+    match (nodes_with("refused"), nodes_with("unknown")) {
+        (Some(nodes), _) => Err(Exit::Failed.because(format!(
+            "a file was refused at {nodes}, and its old version stays in force; mend it, and repeat this"
+        ))),
+        (_, Some(nodes)) => Err(Exit::Incomplete.because(format!("no report from {nodes}"))),
+        _ => Ok(()),
     }
 }
 

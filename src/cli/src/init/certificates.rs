@@ -4,11 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use corqtt_port::atomic_file::{self, Durability, Ownership};
-use corqtt_tls::issue::{self, Authority, Issued};
+use corqtt_tls::issue::{self, Authority, Issued, Key};
 use corqtt_tls::pem;
+use rsa::Generate;
+use rsa::pkcs8::EncodePrivateKey;
 use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
 
 use super::files::{Access, NewFiles};
 use super::record::Node;
@@ -35,10 +38,33 @@ pub(super) struct CertificateFlags {
     /// How long a new certificate is valid
     #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=7300))]
     days: u32,
+    /// The type of new keys. Choose rsa at the first run if a device offers only ECDHE-RSA ciphers, as older modems and PLCs
+    /// do; a handshake then costs more [default: ecdsa, or that of the earlier runs]
+    #[arg(long, value_name = "TYPE", conflicts_with = "cert")]
+    pub(super) key_type: Option<KeyType>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum KeyType {
+    Ecdsa,
+    Rsa,
+}
+
+impl KeyType {
+    fn generate(self) -> anyhow::Result<Key> {
+        match self {
+            Self::Ecdsa => Key::new_ecdsa(),
+            // ring signs with RSA keys, but makes none
+            Self::Rsa => {
+                Key::from_pkcs8(rsa::PrivateKey::try_generate()?.to_pkcs8_der()?.as_bytes())
+            }
+        }
+    }
 }
 
 pub(super) enum Source {
-    Authority(Box<Authority>, u32),
+    Authority(Box<Authority>, u32, KeyType),
     Given(Issued, CertificateDer<'static>),
 }
 
@@ -49,6 +75,7 @@ impl Source {
     /// The first run also writes the CA's certificate, and the key of a new CA.
     pub(super) fn choose(
         flags: &CertificateFlags,
+        key_type: KeyType,
         is_first: bool,
         files: &mut NewFiles,
     ) -> anyhow::Result<Self> {
@@ -61,7 +88,7 @@ impl Source {
             (Some(given), _) => {
                 let given = pem::certificates(given)?;
                 if !own_cert.exists() {
-                    files.create(CA_CERT, &issue::to_pem(&given), Access::Public)?;
+                    files.create(CA_CERT, issue::to_pem(&given), Access::Public)?;
                 }
                 let known = pem::certificates(&own_cert)?;
                 ensure!(
@@ -71,7 +98,7 @@ impl Source {
                 );
             }
             (None, _) if is_first && flags.cert.is_none() => {
-                let authority = issue::new_authority()?;
+                let authority = issue::new_authority(key_type.generate()?)?;
                 files.create(CA_CERT, &authority.certificate, Access::Public)?;
                 files.create(CA_KEY, &authority.key, Access::Private)?;
             }
@@ -90,22 +117,29 @@ impl Source {
             flags.ca_cert.as_ref().unwrap_or(&own_cert),
             flags.ca_key.as_ref().unwrap_or(&own_key),
         )?;
-        Ok(Self::Authority(Box::new(authority), flags.days))
+        Ok(Self::Authority(Box::new(authority), flags.days, key_type))
     }
 
     fn issue(&self, node: &Node, names: &[String], key: Option<&Path>) -> anyhow::Result<Issued> {
         let mut all = vec![node.address.clone()];
         all.extend(names.iter().filter(|name| **name != node.address).cloned());
         match self {
-            Self::Authority(authority, days) => {
+            Self::Authority(authority, days, key_type) => {
+                let kept = key.map(Key::read).transpose()?;
+                let kept = kept.filter(|key| key.is_rsa() == (*key_type == KeyType::Rsa));
+                let key = kept.map_or_else(|| key_type.generate(), Ok)?;
                 // for commands on the node itself, unless the CA restricts names
                 let local = ["localhost", "127.0.0.1"]
                     .map(str::to_owned)
                     .into_iter()
                     .filter(|name| !all.contains(name));
                 let with_local = Vec::from_iter(all.iter().cloned().chain(local));
-                let issue = |names| authority.issue(&node.name, names, *days, key);
-                issue(&with_local).or_else(|_| issue(&all))
+                let issue =
+                    |names, repeats| authority.issue(&node.name, names, repeats, *days, &key);
+                issue(&with_local, true)
+                    .or_else(|_| issue(&all, true))
+                    .or_else(|_| issue(&with_local, false))
+                    .or_else(|_| issue(&all, false))
             }
             Self::Given(issued, leaf) => {
                 ensure!(
@@ -135,14 +169,14 @@ impl Source {
         if authority.exists() {
             files.create(
                 folder.join(CA_CERT),
-                &issue::to_pem(&pem::certificates(&authority)?),
+                issue::to_pem(&pem::certificates(&authority)?),
                 Access::Public,
             )?;
         }
         Ok(())
     }
 
-    /// A node keeps its key, so that only one file changes. Without its old key, it gets a new one.
+    /// A node keeps its key, so that only one file changes. It gets a new one if the old one is gone, or of another type.
     pub(super) fn renewal(
         &self,
         directory: &Path,

@@ -50,7 +50,7 @@ impl NewFiles {
     pub(super) fn create(
         &mut self,
         name: impl AsRef<Path>,
-        text: &str,
+        content: impl AsRef<[u8]>,
         access: Access,
     ) -> anyhow::Result<()> {
         let path = self.directory.join(name);
@@ -63,7 +63,7 @@ impl NewFiles {
             self.created.push(path.clone());
             // whatever the umask is
             file.set_permissions(Permissions::from_mode(access as u32))?;
-            file.write_all(text.as_bytes())
+            file.write_all(content.as_ref())
         };
         write().map_err(|error| failure(&path, error))
     }

@@ -1,14 +1,37 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings file of one node.
+//! The texts of the settings files.
 
 use super::record::{Node, Record};
 
+pub(super) const NODE_FILE: &str = "corqtt.yml";
+pub(super) const CLUSTER_FILE: &str = "cluster.yml";
 /// The broker rewrites these, so they have a folder that the service may write to.
 pub(super) const MQTT_USERS: &str = "users/mqtt.yml";
 pub(super) const DASHBOARD_USERS: &str = "users/dashboard.json";
 
-pub(super) fn text(record: &Record, node: &Node) -> String {
-    let (Node { name, address }, ports) = (node, record.ports(node));
+const MQTT_DEFAULT: &str = ":8883";
+const HTTP_DEFAULT: &str = ":8080";
+const CLUSTER_KEYS: &str = "  secret-file: ${CORQTT_CONF_DIR}/cluster-secret
+  replicas: 3
+  bootstrap-majority: true
+  replace-dead: true
+";
+
+/// The settings that all nodes share.
+pub(super) fn of_cluster() -> String {
+    format!(
+        "# The settings of all nodes; SETTINGS.md has all keys. ${{CORQTT_CONF_DIR}} is a node's folder.
+# Edit the file beside init.json. `corqtt init DIR` then brings the copy in each node's folder up to date.
+
+{}cluster:
+{CLUSTER_KEYS}",
+        services(MQTT_DEFAULT, HTTP_DEFAULT)
+    )
+}
+
+/// A node's file. Without `includes`, it has all settings: on a single broker, and beside the folders of release 0.4.0.
+pub(super) fn of_node(record: &Record, node: &Node, includes: bool) -> String {
+    let (name, ports) = (&node.name, record.ports(node));
     // a node on loopback is for a trial, which other machines have no business with
     let listen = |port| {
         if node.is_loopback() {
@@ -18,11 +41,35 @@ pub(super) fn text(record: &Record, node: &Node) -> String {
         }
     };
     let (mqtt, http) = (listen(ports.mqtt), listen(ports.http));
-    let mut text = format!(
-        r#"# The settings of {name}; SETTINGS.md has all keys. ${{CORQTT_CONF_DIR}} is the folder of this file.
-# The node's data is in data/{name} below the broker's working directory, unless you set storage-path and cluster.raft-dir.
+    let data = format!(
+        "# The node's data is in data/{name} below the broker's working directory, unless you set storage-path and cluster.raft-dir."
+    );
+    if includes {
+        let listeners = match mqtt == MQTT_DEFAULT {
+            true => String::new(),
+            false => format!(
+                "mqtt:\n  http: \"{http}\"\n  listeners:\n    - kind: tls\n      address: \"{mqtt}\"\n\n"
+            ),
+        };
+        return format!(
+            "# What only {name} has. All other settings belong in {CLUSTER_FILE}.\n{data}\n\n\
+             include: {CLUSTER_FILE}\n\n{listeners}{}",
+            membership(record, node)
+        );
+    }
+    let end = match record.is_cluster() {
+        true => membership(record, node) + CLUSTER_KEYS,
+        false => format!("storage-path: data/{name}\n"),
+    };
+    format!(
+        "# The settings of {name}; SETTINGS.md has all keys. ${{CORQTT_CONF_DIR}} is the folder of this file.\n{data}\n\n{}{end}",
+        services(&mqtt, &http)
+    )
+}
 
-mqtt:
+fn services(mqtt: &str, http: &str) -> String {
+    format!(
+        r#"mqtt:
   tcp: "off"
   ws: "off"
   http: "{http}"
@@ -46,29 +93,25 @@ dashboard:
     server-key: ${{CORQTT_CONF_DIR}}/server.key
 
 "#
-    );
-    if !record.is_cluster() {
-        return text + &format!("storage-path: data/{name}\n");
-    }
+    )
+}
+
+fn membership(record: &Record, node: &Node) -> String {
+    let Node { name, address } = node;
     let members = record
         .nodes
         .iter()
         .map(|of| format!("\"{}\"", of.with_port(record.ports(of).gossip)));
-    text += &format!(
+    format!(
         r#"cluster:
   node-name: "{name}"
   bind-addr: "{address}"
   bind-port: {}
   members: [{}]
-  secret-file: ${{CORQTT_CONF_DIR}}/cluster-secret
-  replicas: 3
   raft-bootstrap: {}
-  bootstrap-majority: true
-  replace-dead: true
 "#,
-        ports.gossip,
+        record.ports(node).gossip,
         Vec::from_iter(members).join(", "),
         record.nodes[0].name == *name,
-    );
-    text
+    )
 }

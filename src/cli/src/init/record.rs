@@ -12,8 +12,9 @@ use corqtt_settings::side_file::read_text;
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
+use super::certificates::KeyType;
+
 pub(super) const ADMIN: &str = "admin";
-pub(super) const MQTT_USER: &str = "app";
 const FILE: &str = "init.json";
 const FORMAT: u32 = 1;
 
@@ -83,6 +84,9 @@ pub(super) struct Record {
     /// The first users files. A new node gets the same hashes, so that the cluster knows them as old.
     pub(super) mqtt_users: String,
     pub(super) dashboard_users: String,
+    /// The last `--key-type`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key_type: Option<KeyType>,
 }
 
 impl Record {
@@ -93,7 +97,12 @@ impl Record {
             names: Vec::new(),
             mqtt_users,
             dashboard_users,
+            key_type: None,
         }
+    }
+
+    pub(super) fn is_in(directory: &Path) -> bool {
+        directory.join(FILE).exists()
     }
 
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {

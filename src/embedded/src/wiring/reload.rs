@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 #[cfg(feature = "full")]
-use corqtt_admin::http::Login;
+use corqtt_admin::http::{Files, Login};
 use corqtt_auth::Authority;
 use corqtt_events as events;
 use corqtt_node::client_limits;
@@ -89,6 +89,13 @@ impl Broker {
         self.admin.as_ref()?.login()
     }
 
+    /// What operators are told about this broker's files; `None` in the small form.
+    #[cfg(feature = "full")]
+    #[doc(hidden)]
+    pub fn files(&self) -> Option<&Files> {
+        self.admin.as_ref().map(corqtt_admin::AdminThread::files)
+    }
+
     /// Takes over the settings that can change at SIGHUP.
     #[cfg(feature = "full")]
     #[doc(hidden)]
@@ -125,6 +132,9 @@ impl Broker {
         }
         if let Some(admin) = &self.admin {
             admin.show_reloaded(&applied);
+            admin
+                .agreement()
+                .take_reloaded(&settings.compared, &applied);
         }
         outcomes
     }
@@ -183,9 +193,22 @@ impl<'a> Watcher<'a> {
         }
     }
 
+    /// The files that are watched.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let parts = self.parts.iter();
+        parts.flat_map(|(part, _)| part.files()).collect()
+    }
+
     /// Reloads what has changed, and repeats the warnings about certificates. Call it at each `POLL_INTERVAL`.
     pub fn poll(&mut self) {
-        self.reload_changed().iter().for_each(Outcome::log);
+        let outcomes = self.reload_changed();
+        #[cfg(feature = "full")]
+        if let Some(files) = self.broker.files() {
+            files.note(&outcomes, false);
+        }
+        outcomes.iter().for_each(Outcome::log);
         if self.warned_at.elapsed() >= expiry::WARNING_INTERVAL {
             self.warned_at = Instant::now();
             expiry::log_warnings();

@@ -4,7 +4,7 @@
 use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
-use corqtt_admin::http::{ApiState, ListenerInfo, Maxima};
+use corqtt_admin::http::{Agreement, ApiState, ListenerInfo, Maxima};
 use corqtt_admin::shard_queries::Phase;
 use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
 use corqtt_auth::Authority;
@@ -16,7 +16,9 @@ use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
 use corqtt_node::{distinct, owner, spare_cpu};
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
-use corqtt_settings::{ExtendedSettings, StorageWay};
+use corqtt_settings::ListenerSocket::{Quic, Tcp, Tls, Ws, Wss};
+use corqtt_settings::compared::Compared;
+use corqtt_settings::{ExtendedSettings, StorageWay, side_file};
 use corqtt_shards::hooks::HookMonitor;
 use corqtt_shards::{Admission, Config};
 use corqtt_store::{self as store, StoreThread};
@@ -77,6 +79,30 @@ fn replace_damaged_raft(settings: &ExtendedSettings, may_replace: bool) -> anyho
         .context("the damaged files of the raft directory cannot be moved")?;
     log::warn!(damage:% = damage, files:% = aside.display(); "the raft directory is damaged: this node joins its cluster anew");
     Ok(())
+}
+
+/// What this node must agree on with the others, apart from the files of its auth sources.
+fn compared(settings: &ExtendedSettings) -> Compared {
+    let mut compared = settings.compared.clone();
+    // the engines may differ, but a node without a store loses what the others keep
+    let has_store = settings.storage.way != StorageWay::Memory;
+    compared.insert("storage-way".to_owned(), &has_store.to_string());
+    for listener in &settings.listeners {
+        if let Tcp(address) | Ws(address) | Tls(address, _) | Wss(address, _) | Quic(address, _) =
+            &listener.socket
+        {
+            let key = format!("mqtt.listeners.{}.loopback-only", listener.id);
+            compared.insert(key, &address.is_loopback().to_string());
+        }
+    }
+    // a pipe cannot be read twice
+    let of_kafka = settings.bridge.as_ref().filter(|of| of.file.is_file());
+    let text =
+        of_kafka.and_then(|of| side_file::read_commented(&of.file, side_file::Comments::Yaml).ok());
+    if let Some(tree) = text.as_deref().and_then(side_file::tree) {
+        compared.add_file("bridge-path", tree);
+    }
+    compared
 }
 
 impl From<&ClusterMailboxes> for ToCluster {
@@ -182,6 +208,7 @@ impl Node<'_> {
                 events.status(),
             )
             .with_drain_timeout(settings.limits.drain_timeout)
+            .with_agreement(Agreement::new(compared(settings)))
             .with_tenants(admission)
             .with_hooks(hooks),
             mqtt_bridges,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of cluster mode: addresses, seeds, timeouts and link certificates.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 #[cfg(feature = "full")]
 use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
@@ -10,10 +10,24 @@ use super::{Builder, seconds, to};
 use crate::choices::{MinorityPublish, OutboxFull, RaftBootstrap};
 use crate::error::Problem;
 use crate::value::Value;
-use crate::{ClusterSettings, LinkTlsSettings};
+use crate::{Address, ClusterSettings, Host, LinkTlsSettings, Notice};
 
 /// The default link port is this much above the gossip port.
 const PEER_PORT_ABOVE_GOSSIP: u16 = 10_000;
+
+/// The address from which this machine reaches `seed`, unless that is on loopback. Connecting a UDP socket sends nothing.
+fn source_address(seed: &Address) -> Option<IpAddr> {
+    let resolved = seed.resolve().ok()?.into_iter().map(|found| found.ip());
+    let remote = resolved.filter(|ip| !ip.is_loopback());
+    let remote = remote.min_by_key(IpAddr::is_ipv6)?;
+    let any = match remote {
+        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((remote, seed.port.max(1))).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
 
 impl Builder<'_> {
     /// `None` outside cluster mode. Seeds in `members`, a `raft-bootstrap` other than false, or a `cluster` block in
@@ -38,9 +52,10 @@ impl Builder<'_> {
             return None;
         }
         let port = |name: &str| values.number(name).map(to::<u16>);
-        let bind_ip = values
-            .ip("cluster.bind-addr")
+        let bind_ip = self
+            .own_ip("cluster.bind-addr", &mut members)
             .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let advertise_ip = self.own_ip("cluster.advertise-addr", &mut members);
         let gossip_port = port("cluster.bind-port").unwrap_or_default();
         for seed in members.iter_mut().filter(|seed| seed.port == 0) {
             seed.port = gossip_port;
@@ -85,7 +100,7 @@ impl Builder<'_> {
                     .to_owned(),
             );
         }
-        let advertise_ip = values.ip("cluster.advertise-addr").unwrap_or(bind_ip);
+        let advertise_ip = advertise_ip.unwrap_or(bind_ip);
         if advertise_ip.is_unspecified() {
             refuse(
                 "cluster.advertise-addr",
@@ -156,6 +171,38 @@ impl Builder<'_> {
             queue_depth: values.number("cluster.queue-depth").unwrap_or_default(),
             tags,
         })
+    }
+
+    /// The address that `key` names. Debian resolves a machine's own name to 127.0.1.1, which no other machine can dial. Such a
+    /// name then stands for the address from which a seed on another machine is reached, also among the `seeds`.
+    fn own_ip(&mut self, key: &str, seeds: &mut [Address]) -> Option<IpAddr> {
+        let (ip, named) = (self.values.ip(key)?, self.values.named(key));
+        let written = named.and_then(|named| Address::read(&format!("{}:0", named.shown.trim())));
+        let is_name = |of: &Address| matches!(of.host, Host::Name(_)) && !of.is_loopback();
+        let Some((written, named)) = written.filter(is_name).zip(named) else {
+            return Some(ip);
+        };
+        let is_other = |seed: &&Address| seed.host != written.host && !seed.is_loopback();
+        let others = Vec::from_iter(seeds.iter().filter(is_other).cloned());
+        let has_secret = self.values.named("cluster.secret-file").is_some();
+        if !ip.is_loopback() || others.is_empty() || !has_secret {
+            return Some(ip);
+        }
+        let (origin, name) = (&named.origin, &named.shown);
+        let Some(found) = others.iter().find_map(source_address) else {
+            self.warn(format!(
+                "{origin}: {name} is {ip} on this machine, so nodes on other machines cannot reach this one; correct /etc/hosts, or name an IP address"
+            ));
+            return Some(ip);
+        };
+        self.notices.push(Notice {
+            level: log::Level::Info,
+            text: format!("{origin}: {name} is {ip} on this machine, so {found} is used instead"),
+        });
+        for seed in seeds.iter_mut().filter(|seed| seed.host == written.host) {
+            seed.host = Host::Ip(found);
+        }
+        Some(found)
     }
 
     /// The port for links: `peer-port`, else comqtt's `grpc-port`, else 10000 above the gossip port.

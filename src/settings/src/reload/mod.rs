@@ -54,6 +54,21 @@ impl Outcome {
         self.unchanged_because.is_some()
     }
 
+    /// Tells this item from the others of a reload.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn item(&self) -> (&'static str, &str) {
+        (self.what, &self.of)
+    }
+
+    /// Why the old version stays in force, and whether a restart would apply the new one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cause(&self) -> Option<(&str, bool)> {
+        let (level, why) = self.unchanged_because.as_ref()?;
+        Some((why, *level == log::Level::Warn))
+    }
+
     /// Writes the result to the log.
     pub fn log(&self) {
         let Self { what, of, .. } = self;

@@ -50,6 +50,12 @@ impl FileSet {
         self.changed_at.take_if(at_rest).is_some()
     }
 
+    /// Whether the files have changed since they were read, without waiting for them to come to rest.
+    #[doc(hidden)]
+    pub fn take_change(&mut self) -> bool {
+        self.look() | self.changed_at.take().is_some()
+    }
+
     /// The caller is about to read the files anyway, so the changes up to now are not reported.
     pub fn forget_changes(&mut self) {
         self.look();

@@ -16,6 +16,12 @@ pub struct Manifest {
     pub cluster_bans: Option<Vec<String>>,
     /// The dashboard's users, as in their file.
     pub users: serde_json::Value,
+    /// The digests of the dashboard's replaced and deleted password hashes. Absent up to release 0.4.0.
+    #[serde(default)]
+    pub retired_hashes: Vec<String>,
+    /// The users of a users file, in a format with a version of its own. Null for other sources, and up to release 0.4.0.
+    #[serde(default)]
+    pub mqtt_users: serde_json::Value,
 }
 
 impl Manifest {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One client, on whichever node it is. The id is a query parameter, because browsers resolve `.` and `..` in a path.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use crate::http::sources::Sources;
 
 /// The most filters of a client that are checked for typing errors.
 const FILTERS_MAX: usize = 16;
+const TENANTS_MAX: usize = 20;
 const DISCONNECTS_MAX: usize = 20;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -55,6 +57,10 @@ struct Diagnosis {
     /// The bans that keep the client out.
     bans: Vec<BanRecord>,
     missing_nodes: Vec<String>,
+    /// The first tenants that have a client with this id. Only if the request names no tenant, and finds no session.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    in_tenants: Vec<String>,
 }
 
 /// What all nodes know of a client id, and what is wrong with it. An unknown id is no error.
@@ -112,12 +118,18 @@ async fn diagnose(
         now_ms: wall_ms(),
     };
     let findings = case.findings();
+    let mut in_tenants = BTreeSet::new();
+    if sources.scope.namespace().is_none() && client.is_none() {
+        let request = NodeRequest::TenantsOf(id.clone());
+        in_tenants.extend(gather::<Vec<String>>(&sources, &request).await.items());
+    }
     Ok(Json(Diagnosis {
         verdict: findings[0].severity,
         findings,
         evidence,
         bans,
         missing_nodes: gathered.missing,
+        in_tenants: in_tenants.into_iter().take(TENANTS_MAX).collect(),
     }))
 }
 

@@ -131,6 +131,13 @@ pub(crate) enum NodeRequest {
     ConfirmTenant(String),
     /// A round of the node with this Raft id: what it wants, by namespace.
     Quotas(u64, Vec<(String, Wants)>),
+    Reload,
+    /// The node's settings for the comparison; null if they have this digest.
+    Profile {
+        unless: String,
+    },
+    /// The tenants in which a client id is known.
+    TenantsOf(String),
 }
 
 impl NodeRequest {
@@ -161,6 +168,8 @@ impl NodeRequest {
                 | Self::Rebalance { .. }
                 | Self::Quotas(..)
                 | Self::ConfirmTenant(_)
+                | Self::Profile { .. }
+                | Self::TenantsOf(_)
         )
     }
 
@@ -287,6 +296,11 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::TenantUsage(name) => json!(tenants::usage(sources, name.as_deref()).await),
         NodeRequest::Quotas(node, wants) => json!(tenants::give_way(sources, *node, wants)?),
         NodeRequest::ConfirmTenant(entry) => json!(tenants::confirm(sources, entry).await?),
+        NodeRequest::Reload => json!(sources.api.files.reload().await?),
+        NodeRequest::Profile { unless } => {
+            json!(Some(sources.profile()).filter(|own| own.digest() != *unless))
+        }
+        NodeRequest::TenantsOf(id) => json!(tenants::of_client(sources, id).await?),
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

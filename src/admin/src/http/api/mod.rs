@@ -14,6 +14,7 @@ mod blacklist;
 mod bridges;
 mod client;
 mod clients;
+pub(crate) mod comparison;
 mod dead_letters;
 mod diagnosis;
 mod drain;
@@ -28,6 +29,7 @@ mod publish;
 mod publishers;
 pub(crate) mod quota_rounds;
 mod rebalance;
+mod reload;
 mod resend;
 mod retained;
 mod scrub;
@@ -61,6 +63,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(topics::routes())
         .merge(traces::routes())
         .merge(system::routes())
+        .merge(reload::routes())
         .merge(subscriptions::routes())
         .merge(retained::routes())
         .merge(publish::routes())

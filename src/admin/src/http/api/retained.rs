@@ -32,7 +32,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .routes(routes!(cluster_list))
 }
 
-/// The retained messages of this node in topic order, without `$SYS`. `search` looks at the topic.
+/// The retained messages of this node in topic order, without `$SYS`. `search` is a part of the topic, or a topic filter.
 #[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Page<Retained>)))]
 async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<Retained>>, Failure> {
     let found = answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;

@@ -28,7 +28,6 @@ const FILES: &[(&str, &str)] = files![
     "lib/payload.js",
     "lib/poll.js",
     "lib/queue.js",
-    "lib/reasons.js",
     "lib/table.js",
     "lib/traces.js",
     "lib/widgets.js",

@@ -164,7 +164,7 @@ pub(super) fn system(context: &Context) -> Page {
         @if context.is_admin {
             (table("users", "Dashboard users", &users))
             p class="hint" { code { "corqtt dashboard passwd" } " adds a user or sets a password." }
-            p { a href="/api/v1/backup" { "Download a backup" } " of all sessions, retained messages, bans and dashboard users." }
+            p { a href="/api/v1/backup" { "Download a backup" } " of all sessions, retained messages, bans and users." }
         }
     };
     Page::new("system", "System", content)

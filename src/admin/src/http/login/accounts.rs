@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What all nodes must agree on about logins: the users, the logouts and the signing key. This file does no IO.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -63,8 +63,9 @@ impl Accounts {
     }
 
     /// Accounts with the users of a backup. A new `stamp` ends their earlier logins even if a `dashboard.secret-file` stays.
-    pub(super) fn restored(key: String, stamp: &str, users: &[User]) -> Self {
+    pub(super) fn restored(key: String, stamp: &str, users: &[User], retired: &[String]) -> Self {
         let mut accounts = Self::new(key);
+        accounts.deleted = retired.iter().take(DELETED_MAX).cloned().collect();
         for user in users {
             stamp.clone_into(&mut accounts.put(user.clone()).stamp);
         }
@@ -84,6 +85,21 @@ impl Accounts {
             .values()
             .map(|account| account.user.clone())
             .collect()
+    }
+
+    pub(super) fn names(&self) -> BTreeSet<&str> {
+        self.users.keys().map(String::as_str).collect()
+    }
+
+    pub(super) fn retired(&self) -> Vec<String> {
+        self.deleted.iter().cloned().collect()
+    }
+
+    /// Whether the user has this password, or had it once.
+    pub(super) fn knows(&self, user: &User) -> bool {
+        let account = self.get(&user.username);
+        account.is_some_and(|of| of.user.hash == user.hash)
+            || self.deleted.contains(&sha256(&user.hash))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -11,7 +11,7 @@ use argh::FromArgs;
 use corqtt_auth::passwd::{read_password, split_flags};
 
 use super::tokens::{ApiTokens, random, read_text, sha256};
-use super::users::{self, Role, User};
+use super::users::{self, Mark, Role, User};
 
 const HELP: &str = "\
 corqtt dashboard, for the users and tokens of the HTTP API and the dashboard
@@ -103,7 +103,7 @@ pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
 pub fn first_admin_file(name: &str, password: &str) -> anyhow::Result<String> {
     let mut user = User::new(name, Role::Admin);
     user.set_password(users::hash(password)?, false);
-    Ok(serde_json::to_string_pretty(&[user])? + "\n")
+    Ok(users::text(&[user], Mark::Unedited))
 }
 
 fn warn(text: &str) {
@@ -134,7 +134,7 @@ impl Command {
             users::check_new_password(&password).map_err(anyhow::Error::msg)?;
             Some(users::hash(&password)?)
         };
-        let mut all = users::read(&self.file)?.unwrap_or_default();
+        let (mut all, mark) = users::read(&self.file)?.unwrap_or_default();
         let index = all.iter().position(|user| user.username == *name);
         ensure!(
             index.is_some() || hash.is_some(),
@@ -153,7 +153,8 @@ impl Command {
             all.insert(index.unwrap_or(all.len()), user);
         }
         let is_new = !self.file.exists();
-        users::write(&self.file, &all).with_context(|| format!("cannot write {file}"))?;
+        users::write(&self.file, &all, mark.edited())
+            .with_context(|| format!("cannot write {file}"))?;
         // A broker keeps its state beside its default users file.
         let is_stray = self.file.ends_with("dashboard/users.json")
             && !self.file.with_file_name("state.json").exists();

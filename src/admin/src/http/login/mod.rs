@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use corqtt_auth::OldFile;
 use corqtt_cluster::Proposer;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -172,6 +173,10 @@ impl Login {
     pub fn reload(&self) -> Vec<Outcome> {
         let of_users = self.read_users().map(|read| outcome("users", read));
         self.reload_secrets().into_iter().chain(of_users).collect()
+    }
+
+    pub(super) fn old_file(&self) -> Option<OldFile> {
+        self.view.borrow().old_file.clone()
     }
 
     pub fn users_file(&self) -> &Path {

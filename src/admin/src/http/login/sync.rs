@@ -11,9 +11,10 @@ use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use corqtt_auth::{OldFile, log_users};
 use corqtt_cluster::Proposer;
 use corqtt_platform::blocking::blocking;
 use corqtt_port::integrity::{matches_checksum, with_checksum};
@@ -23,7 +24,7 @@ use tokio::time::sleep;
 
 use super::accounts::{Accounts, Change};
 use super::tokens::random;
-use super::users::{self, Role, User};
+use super::users::{self, Mark, Role, User};
 
 /// The key of the accounts among the cluster's records.
 pub(super) const RECORD: &str = "dashboard";
@@ -44,6 +45,7 @@ pub(super) struct View {
     pub(super) accounts: Accounts,
     /// The version of the cluster's record that this includes.
     pub(super) version: u64,
+    pub(super) old_file: Option<OldFile>,
 }
 
 pub(super) enum Command {
@@ -69,6 +71,9 @@ pub(super) struct AccountSync {
     users_file: PathBuf,
     /// The users file as it was last read; `None` if it is missing.
     file: Option<Vec<User>>,
+    mark: Mark,
+    /// Set once the users file was found to be an old copy.
+    old_file: Option<OldFile>,
     /// The users file has an error, and must not be overwritten.
     is_file_bad: bool,
     state: State,
@@ -99,6 +104,7 @@ impl AccountSync {
                 None
             }),
         };
+        let (file, mark) = file.unzip();
         let saved = read_state(&directory.join(STATE_FILE)).unwrap_or_else(|error| {
             log::warn!("earlier HTTP logins have ended: {error:#}");
             None
@@ -113,6 +119,8 @@ impl AccountSync {
             directory: directory.to_owned(),
             users_file: users_file.map_or(own_file, Path::to_owned),
             file,
+            mark: mark.unwrap_or_default(),
+            old_file: None,
             is_file_bad,
             state,
             saved,
@@ -128,6 +136,7 @@ impl AccountSync {
         {
             account_sync.file = Some(Vec::new());
         }
+        account_sync.ignore_if_old();
         account_sync.publish();
         Ok(account_sync)
     }
@@ -147,6 +156,9 @@ impl AccountSync {
     ) {
         let mut records = cluster.as_ref().map(Proposer::watch_records);
         self.cluster = cluster;
+        if self.state.imported.is_some() {
+            self.log_changes(&self.state.accounts);
+        }
         loop {
             let is_settled = self.settle().await.is_ok();
             let record_changed = async {
@@ -183,14 +195,59 @@ impl AccountSync {
         self.view.send_replace(Arc::new(View {
             accounts: self.current(),
             version,
+            old_file: self.old_file.clone(),
         }));
+    }
+
+    /// Takes a newly read file that nobody has edited as imported already, so that the users stay as they are. A file of another
+    /// broker, none of whose passwords is known here, is no old copy.
+    fn ignore_if_old(&mut self) {
+        let State {
+            accounts, imported, ..
+        } = &mut self.state;
+        let Some((file, imported)) = self.file.as_ref().zip(imported.as_mut()) else {
+            return;
+        };
+        if file == imported {
+            return;
+        }
+        self.old_file.take_if(|of| of.rewritten_at.is_none());
+        if self.mark == Mark::Unedited && file.iter().any(|user| accounts.knows(user)) {
+            imported.clone_from(file);
+            if *file != accounts.users() {
+                let (path, rewritten_at) = (self.users_file.clone(), None);
+                self.old_file = Some(OldFile { path, rewritten_at });
+            }
+        }
+    }
+
+    /// Logs what the users file does to the accounts `before`.
+    fn log_changes(&self, before: &Accounts) {
+        let (now, file) = (self.current(), &self.users_file);
+        let (before, now) = (before.names(), now.names());
+        log_users(file, "adds", now.difference(&before).copied());
+        log_users(file, "deletes", before.difference(&now).copied());
+        if self
+            .old_file
+            .as_ref()
+            .is_some_and(|of| of.rewritten_at.is_none())
+        {
+            log::warn!(file:% = file.display(); "the users file is an old copy and is ignored; change users with corqtt dashboard passwd");
+        }
     }
 
     async fn read_file(&mut self) -> anyhow::Result<bool> {
         let path = self.users_file.clone();
         let read = blocking(move || users::read(&path)).await;
         let was_bad = std::mem::replace(&mut self.is_file_bad, read.is_err());
-        let before = std::mem::replace(&mut self.file, read?);
+        let (file, mark) = read?.unzip();
+        let accounts = self.current();
+        let before = std::mem::replace(&mut self.file, file);
+        self.mark = mark.unwrap_or_default();
+        if before != self.file {
+            self.ignore_if_old();
+            self.log_changes(&accounts);
+        }
         self.publish();
         Ok(was_bad || before != self.file)
     }
@@ -325,23 +382,34 @@ impl AccountSync {
         let wanted = self.state.accounts.users();
         let mut listed = self.file.clone().unwrap_or_default();
         listed.sort_by(|a, b| a.username.cmp(&b.username));
-        if listed == wanted {
+        if listed == wanted && self.mark != Mark::Edited {
             return true;
         }
         let (path, known, users) = (self.users_file.clone(), self.file.clone(), wanted.clone());
+        let mark = match self.cluster.is_some() || self.mark != Mark::None {
+            true => Mark::Unedited,
+            false => Mark::None,
+        };
         let written = blocking(move || {
-            let now = users::read(&path)?;
+            let now = users::read(&path)?.map(|(users, _)| users);
             ensure!(
                 now.is_none() || now == known,
                 "it has an edit that is not read yet"
             );
-            Ok(users::write(&path, &users)?)
+            Ok(users::write(&path, &users, mark)?)
         });
         match written.await {
-            Ok(()) => (self.file, self.state.imported) = (Some(wanted.clone()), Some(wanted)),
+            Ok(()) => {
+                (self.file, self.state.imported) = (Some(wanted.clone()), Some(wanted));
+                self.mark = mark;
+                if let Some(old_file) = &mut self.old_file {
+                    old_file.rewritten_at.get_or_insert_with(Instant::now);
+                    self.publish();
+                }
+            }
             Err(error) => {
                 log::info!(file:% = self.users_file.display(); "the users file is not rewritten: {error:#}");
-                return false;
+                return listed == wanted;
             }
         }
         true
@@ -393,7 +461,7 @@ pub(super) fn create_files(
 ) -> io::Result<()> {
     let imported = has_own_file.then(|| accounts.users());
     if let Some(users) = &imported {
-        users::write(&directory.join(USERS_FILE), users)?;
+        users::write(&directory.join(USERS_FILE), users, Mark::None)?;
     }
     let state = State {
         format: STATE_FORMAT,

@@ -12,7 +12,10 @@ use anyhow::{Context, ensure};
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_settings::side_file::read_text;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
+
+use super::tokens::sha256;
 
 /// As comqtt hashes passwords.
 const BCRYPT_COST: u32 = 10;
@@ -22,6 +25,9 @@ const PASSWORD_BYTES_MAX: usize = 72;
 pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 /// The password of comqtt's sample file.
 pub(super) const SAMPLE_PASSWORD: &str = "admin";
+const CHECKSUM_CHARS: usize = 16;
+/// Where `init` puts the file in a node's folder.
+const INIT_PATH: &str = "users/dashboard.json";
 
 /// What a caller may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -112,8 +118,63 @@ pub(super) fn hash(password: &str) -> bcrypt::BcryptResult<String> {
     bcrypt::hash(password, BCRYPT_COST)
 }
 
+/// What the field `checksum` of its entries says about a file. The users alone cannot tell an old copy from an edit, because
+/// deleting the user who was added last also gives an earlier state.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// The file is the operator's own.
+    #[default]
+    None,
+    /// The users are as `init` or the broker has written them.
+    Unedited,
+    Edited,
+}
+
+#[derive(Serialize)]
+struct Marked<'a> {
+    #[serde(flatten)]
+    user: &'a User,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checksum: Option<&'a str>,
+}
+
+fn checksum(users: &[User]) -> String {
+    sha256(&serde_json::to_string(users).expect("it has no map"))[..CHECKSUM_CHARS].to_owned()
+}
+
+impl Mark {
+    fn of(path: &Path, text: &str, users: &[User]) -> Self {
+        let entries: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
+        let written = Vec::from_iter(entries.iter().filter_map(|entry| entry.get("checksum")));
+        let is_unedited = match (written.is_empty(), users) {
+            (false, _) => written.contains(&&checksum(users).into()),
+            _ if !path.ends_with(INIT_PATH) => return Self::None,
+            // `init` of release 0.4.0 wrote no checksum
+            (_, [user]) => {
+                let is_first = user.role == Role::Admin.name() && !user.must_change;
+                is_first && user.locked_until == 0 && self::text(users, Self::None) == text
+            }
+            _ => false,
+        };
+        if is_unedited {
+            Self::Unedited
+        } else {
+            Self::Edited
+        }
+    }
+
+    /// The mark after an operator's change.
+    pub(super) fn edited(self) -> Self {
+        if self == Self::None {
+            self
+        } else {
+            Self::Edited
+        }
+    }
+}
+
 /// The users of a file; `None` if it is missing or empty.
-pub(super) fn read(path: &Path) -> anyhow::Result<Option<Vec<User>>> {
+pub(super) fn read(path: &Path) -> anyhow::Result<Option<(Vec<User>, Mark)>> {
     let shown = path.display();
     let text = match read_text(path) {
         Ok(text) if !text.trim().is_empty() => text,
@@ -140,7 +201,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Option<Vec<User>>> {
             "{shown}: {username:?} is listed twice"
         );
     }
-    Ok(Some(users))
+    let mark = Mark::of(path, &text, &users);
+    Ok(Some((users, mark)))
 }
 
 pub(super) fn is_missing(error: &io::Error) -> bool {
@@ -148,9 +210,19 @@ pub(super) fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory)
 }
 
-pub(super) fn write(path: &Path, users: &[User]) -> io::Result<()> {
-    let text = serde_json::to_string_pretty(users)? + "\n";
-    write_private(path, text.as_bytes())
+pub(super) fn text(users: &[User], mark: Mark) -> String {
+    let sum = checksum(users);
+    let checksum = match mark {
+        Mark::None => None,
+        Mark::Unedited => Some(&*sum),
+        Mark::Edited => Some("edited"),
+    };
+    let entries = Vec::from_iter(users.iter().map(|user| Marked { user, checksum }));
+    serde_json::to_string_pretty(&entries).expect("its keys are strings") + "\n"
+}
+
+pub(super) fn write(path: &Path, users: &[User], mark: Mark) -> io::Result<()> {
+    write_private(path, text(users, mark).as_bytes())
 }
 
 /// Replaces a file in one step, with mode 0600. The file keeps its owner, and a link keeps pointing at it.

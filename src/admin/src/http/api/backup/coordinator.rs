@@ -106,12 +106,19 @@ impl Coordinator {
             });
         }
         let (login, cluster) = (&self.sources.login, &self.sources.cluster);
+        let (users, retired_hashes) = login.back_up_users(cluster.as_ref()).await;
+        let mqtt_users = match &self.sources.auth_admin {
+            Some(auth) => auth.back_up(cluster.as_ref()).await,
+            None => Ok(serde_json::Value::Null),
+        };
         Ok(Manifest {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             taken_at_ms,
             stores,
             cluster_bans,
-            users: login.back_up_users(cluster.as_ref()).await,
+            users,
+            retired_hashes,
+            mqtt_users: mqtt_users.map_err(|error| failed(error.to_string()).transient(true))?,
         })
     }
 

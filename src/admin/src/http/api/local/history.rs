@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::http::error::Failure;
 use crate::http::history::{Reading, SPAN_SECS, Sample};
-use crate::http::problems::{self, NodeProblem};
+use crate::http::problems::{self, LOSS_SHOWN, NodeProblem};
 use crate::http::sources::Sources;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
@@ -33,6 +33,8 @@ pub(crate) struct NodeHistory {
     problems: Vec<String>,
     /// The same, with their subjects.
     findings: Vec<NodeProblem>,
+    /// What an operator may want to know, although it is no fault of the node.
+    notes: Vec<NodeProblem>,
     /// The unfinished interval.
     current: Sample,
     /// One for every 5 s, oldest first.
@@ -47,7 +49,11 @@ pub(crate) async fn report(sources: &Sources, query: HistoryQuery) -> Result<Nod
         .time
         .saturating_sub(query.seconds.unwrap_or(SPAN_SECS));
     let with_shards = query.shards.unwrap_or_default();
-    let findings = problems::collect(sources).await;
+    let current = sources.history.current(&now, with_shards);
+    let recent = sources.history.recent(&current, LOSS_SHOWN);
+    let samples = sources.history.since(from, with_shards);
+    let all = problems::collect(sources, recent).await.into_iter();
+    let (notes, findings): (Vec<_>, Vec<_>) = all.partition(NodeProblem::is_note);
     Ok(NodeHistory {
         time: overall.time,
         version: overall.version.to_owned(),
@@ -56,7 +62,8 @@ pub(crate) async fn report(sources: &Sources, query: HistoryQuery) -> Result<Nod
         connections_max: sources.maxima.connections,
         problems: findings.iter().map(|of| of.text.clone()).collect(),
         findings,
-        current: sources.history.current(&now, with_shards),
-        samples: sources.history.since(from, with_shards),
+        notes,
+        current,
+        samples,
     })
 }

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use corqtt_codec::{TopicFilter, TopicName};
 use corqtt_port::inspect::{Request, Response, RetainedMessage, Search};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -53,6 +54,8 @@ struct Source {
 #[derive(Debug)]
 pub(crate) struct Merge {
     search: Search,
+    /// A search with a wildcard, which no topic contains.
+    filter: Option<String>,
     shards: Vec<Source>,
 }
 
@@ -63,8 +66,12 @@ impl Merge {
             next: Some(Box::default()),
             total: 0,
         };
+        let is_filter = search.contains(['+', '#']) && TopicFilter::parse(search).is_ok();
+        let levels = search.split(['+', '#']).map(|part| part.trim_matches('/'));
+        let literal = levels.max_by_key(|part| part.len()).filter(|_| is_filter);
         Self {
-            search: sources.scope.search(search),
+            search: sources.scope.search(literal.unwrap_or(search)),
+            filter: is_filter.then(|| search.to_owned()),
             shards: (0..sources.queries.requests().shards())
                 .map(unread)
                 .collect(),
@@ -89,8 +96,16 @@ impl Merge {
                     total,
                 } = sources.queries.requests().inspect(shard, request).await?
                 {
+                    let filter = self.filter.as_deref().map(TopicFilter::parse);
+                    let is_wanted = |(message, _): &RetainedMessage| match &filter {
+                        Some(Ok(filter)) => {
+                            let topic = sources.scope.written(&message.topic);
+                            filter.matches(TopicName::trusted(&topic))
+                        }
+                        _ => true,
+                    };
                     *source = Source {
-                        messages: messages.into(),
+                        messages: messages.into_iter().filter(is_wanted).collect(),
                         next,
                         total,
                     };
@@ -109,8 +124,11 @@ impl Merge {
     /// The number of all retained messages, if counting them would take further requests.
     fn known_total(&self) -> Option<u64> {
         let has_more = self.shards.iter().any(|source| source.next.is_some());
-        (has_more && self.search.is_empty() && self.search.namespace().is_none())
-            .then(|| self.shards.iter().map(|source| source.total).sum())
+        (has_more
+            && self.search.is_empty()
+            && self.filter.is_none()
+            && self.search.namespace().is_none())
+        .then(|| self.shards.iter().map(|source| source.total).sum())
     }
 }
 

@@ -2,9 +2,12 @@
 //! What this node's clients use of their tenants' quotas.
 
 use std::array;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_codec::namespace;
+use corqtt_shards::Probe;
 use corqtt_shards::tenants::{Holding, Quota, Tenant, TenantRecord, TenantState, Wants};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +19,8 @@ use crate::shard_requests::REPLY_MAX;
 /// The rates are measured on request, so that an idle tenant costs no time.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 const CONFIRM_PERIOD: Duration = Duration::from_millis(2);
+/// Tenants that a shard searches in one turn.
+const SEARCHED_AT_ONCE: usize = 1024;
 const RATES: [Quota; 2] = [Quota::MessageRate, Quota::ByteRate];
 
 pub(crate) type ByQuota = [u64; Quota::COUNT];
@@ -76,6 +81,23 @@ pub(super) async fn usage(sources: &Sources, only: Option<&str>) -> BTreeMap<Box
     }
     all.retain(|_, usage| *usage != Usage::default());
     all
+}
+
+/// The tenants in which `id` has a session or a recent disconnect.
+pub(super) async fn of_client(sources: &Sources, id: &str) -> Result<BTreeSet<String>, Failure> {
+    let mut namespaces = Vec::<Box<str>>::new();
+    if let Some(tenants) = sources.api.tenants() {
+        tenants
+            .for_each(|_, tenant| namespaces.extend(tenant.map(|of| Box::from(&**of.namespace()))));
+    }
+    let mut found = BTreeSet::new();
+    for some in namespaces.chunks(SEARCHED_AT_ONCE).map(Arc::from) {
+        let probe = |to| Probe::Namespaces(id.into(), Arc::clone(&some), to);
+        let answers = sources.api.probes.ask_each(probe).await?;
+        let names = answers.iter().flatten().map(|of| namespace::tenant(of));
+        found.extend(names.map(str::to_owned));
+    }
+    Ok(found)
 }
 
 pub(super) async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {

@@ -38,6 +38,7 @@ import { context, getFromNodes } from './api.js';
  * @property {number} connections_max
  * @property {string[]} problems
  * @property {Problem[]} [findings]
+ * @property {Problem[]} [notes]
  * @property {Sample} current
  * @property {Sample[]} samples
  */

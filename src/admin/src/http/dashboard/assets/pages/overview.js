@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // Is the broker healthy? Shows the cluster by node, a node by shard, or one shard.
 
-import { context, get } from '../lib/api.js';
+import { context } from '../lib/api.js';
 import { Chart } from '../lib/chart.js';
 import { find, h, render } from '../lib/dom.js';
-import { bytes, count, duration, latency, plural, rate, short, sum } from '../lib/format.js';
+import { bytes, count, duration, latency, rate, short, sum } from '../lib/format.js';
 import { field, parameter, setParameters } from '../lib/forms.js';
 import { Histories, SPAN_SECONDS } from '../lib/history.js';
 import { Poller } from '../lib/poll.js';
-import { dropMeaning } from '../lib/reasons.js';
 import { fillTable } from '../lib/table.js';
 import { finding, findingList, link, literal, muted, status } from '../lib/widgets.js';
 
@@ -18,9 +17,6 @@ import { finding, findingList, link, literal, muted, status } from '../lib/widge
 /** @typedef {import('../lib/chart.js').Series} Series */
 /** @typedef {{name: string, node: NodeHistory, shard?: number}} Part A node, or one of its shards. */
 
-const RECENT_SECONDS = 60;
-/** The share of a limit from which the page warns. */
-const NEAR_LIMIT = 0.85;
 
 const chosenNode = context.isCluster ? parameter('node') : '';
 const showsShards = !context.isCluster || chosenNode !== '';
@@ -139,10 +135,13 @@ function reading(part) {
  * A node of an older release has only the texts.
  * @param {import('../lib/history.js').History} history
  */
-const problemsOf = ({ findings, problems }) => findings ?? problems.map((text) => ({ severity: 'error', subject: '', text, page: 'nodes' }));
+const problemsOf = ({ findings, problems, notes = [] }) => [
+  ...(findings ?? problems.map((text) => ({ severity: 'error', subject: '', text, page: 'nodes' }))),
+  ...notes,
+];
 
 /** @param {{severity: string}} problem */
-const toneOf = ({ severity }) => (severity === 'error' ? 'bad' : 'warn');
+const toneOf = ({ severity }) => (severity === 'error' ? 'bad' : severity === 'note' ? 'idle' : 'warn');
 
 /** One finding for what several nodes say of the same bridge, webhook or other subject. */
 function subjectFindings() {
@@ -168,40 +167,12 @@ function nodeFindings({ name, error, latest }) {
   const label = () => (name ? link('nodes', {}, name) : 'The broker');
   if (!latest) return [finding('bad', label(), ` does not answer: ${error}.`)];
   const own = problemsOf(latest).filter(({ subject }) => !subject);
-  const findings = own.map((problem) => finding(toneOf(problem), label(), `: ${problem.text}.`));
-  const { held_bytes: held, clients } = latest.current.total;
-  if (latest.memory_max_bytes > 0 && held > NEAR_LIMIT * latest.memory_max_bytes) {
-    findings.push(finding('warn', label(), ` holds ${bytes(held)} of its memory-max of ${bytes(latest.memory_max_bytes)}.`));
-  }
-  if (latest.connections_max > 0 && clients > NEAR_LIMIT * latest.connections_max) {
-    findings.push(finding('warn', label(), ` has ${count(clients)} of at most ${count(latest.connections_max)} connections.`));
-  }
-  return findings;
+  return own.map((problem) => finding(toneOf(problem), label(), ': ', literal(`${problem.text}.`, 2000)));
 }
 
-function lossFindings() {
-  const recent = histories.times(RECENT_SECONDS).slice(1);
-  const drops = byReason(recent, 'dropped').map(({ name, values }) => {
-    const meaning = dropMeaning(name);
-    // MQTT allows dropping QoS 0 messages for a client that is offline, so that is no fault of the broker.
-    const text = `${plural(sum(values), 'message')} dropped in the last minute (${name})${meaning ? `: ${meaning}` : ''}.`;
-    return finding(name === 'offline' ? 'idle' : 'warn', text);
-  });
-  const refused = sum(byReason(recent, 'refused').flatMap(({ values }) => values));
-  const refusals = link('clients', {}, `${plural(refused, 'connection')} refused`);
-  return refused > 0 ? [...drops, finding('idle', refusals, ' in the last minute.')] : drops;
-}
-
-/** @param {{name: string, draining?: boolean}[]} members */
-function showHealth(members) {
+function showHealth() {
   const { nodes } = histories;
-  const drained = members.filter(({ name, draining }) => draining && nodes.some((node) => node.name === name));
-  const findings = [
-    ...nodes.flatMap(nodeFindings),
-    ...subjectFindings(),
-    ...drained.map(({ name }) => finding('warn', link('nodes', {}, name), ' is drained and takes no clients.')),
-    ...lossFindings(),
-  ];
+  const findings = [...nodes.flatMap(nodeFindings), ...subjectFindings()];
   if (findings.every(({ tone }) => tone === 'idle')) {
     const only = nodes.length === 1 ? nodes[0].latest : undefined;
     const detail = only ? `Version ${only.version}, up for ${duration(only.uptime)}.` : `All ${nodes.length} nodes answer.`;
@@ -287,7 +258,7 @@ range.onchange = () => {
 };
 showScope();
 new Poller(find('#overview'), 2000, async (signal) => {
-  const [members] = await Promise.all([context.isCluster ? get('/api/v1/cluster/nodes', {}, signal) : [], histories.update(signal)]);
-  showHealth(members);
+  await histories.update(signal);
+  showHealth();
   draw();
 });

@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Compares the settings that must be the same on all nodes.
+//!
+//! Values travel between nodes as digests. Only keys and node names leave this file for a caller of the API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use corqtt_settings::compared::{Compared, is_within};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const DIGEST_BYTES: usize = 12;
+
+/// One node's side of the comparison.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    /// Releases have different keys and defaults, so only nodes of one release compare.
+    release: String,
+    digests: BTreeMap<String, String>,
+    /// `cluster.may-differ`.
+    may_differ: Vec<String>,
+}
+
+fn digest_of(bytes: &[u8]) -> String {
+    hex::encode(&digest(&SHA256, bytes).as_ref()[..DIGEST_BYTES])
+}
+
+impl Profile {
+    pub(super) fn digest(&self) -> String {
+        digest_of(&serde_json::to_vec(self).expect("its keys are strings"))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Lacks,
+    Alone,
+    Differs,
+}
+
+/// A key in which this node is outnumbered, or tied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Difference {
+    pub(super) key: String,
+    pub(super) kind: Kind,
+    /// The largest group of nodes that agree on another value.
+    pub(super) others: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct Agreement(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    own: Compared,
+    /// The nodes that have answered the last round.
+    peers: BTreeMap<String, Profile>,
+    /// For each key that differs: the nodes' digests, and since when they are so. A rollout keeps changing them.
+    unchanged: BTreeMap<String, (String, Instant)>,
+}
+
+impl Agreement {
+    pub fn new(own: Compared) -> Self {
+        Self(Mutex::new(State {
+            own,
+            ..State::default()
+        }))
+    }
+
+    /// Takes over what SIGHUP has applied.
+    pub fn take_reloaded(&self, newer: &Compared, applied: &Value) {
+        self.lock().own.take_reloaded(newer, applied);
+    }
+
+    /// `settings` are those in force.
+    pub(super) fn profile(&self, auth: Option<&corqtt_auth::Admin>, settings: &Value) -> Profile {
+        let mut own = self.lock().own.clone();
+        auth.inspect(|auth| auth.add_compared(&mut own));
+        let digests = own
+            .iter()
+            .map(|(key, value)| (key.to_owned(), digest_of(value.expose().as_bytes())));
+        let may_differ = Vec::deserialize(&settings["cluster"]["may-differ"]);
+        Profile {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            digests: digests.collect(),
+            may_differ: may_differ.unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn set_peers(&self, peers: BTreeMap<String, Profile>) {
+        self.lock().peers = peers;
+    }
+
+    /// Each with the time for which no node has changed that key, started or stopped.
+    pub(super) fn differences(&self, own: &Profile) -> Vec<(Difference, Duration)> {
+        let State {
+            peers, unchanged, ..
+        } = &mut *self.lock();
+        let differences = compare(own, peers);
+        unchanged.retain(|key, _| differences.iter().any(|of| of.key == *key));
+        let aged = |difference: Difference| {
+            let key = &difference.key;
+            let of_peers = peers.iter().map(|(name, of)| (name, of.digests.get(key)));
+            let state = format!("{:?}", (own.digests.get(key), Vec::from_iter(of_peers)));
+            let known = unchanged.entry(key.clone());
+            let known = known.or_insert_with(|| (state.clone(), Instant::now()));
+            if known.0 != state {
+                *known = (state, Instant::now());
+            }
+            (difference, known.1.elapsed())
+        };
+        differences.into_iter().map(aged).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Agreement {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Agreement").finish_non_exhaustive()
+    }
+}
+
+fn compare(own: &Profile, peers: &BTreeMap<String, Profile>) -> Vec<Difference> {
+    let peers = Vec::from_iter(peers.iter().filter(|(_, of)| of.release == own.release));
+    let all = || peers.iter().map(|(_, of)| *of).chain([own]);
+    let keys: BTreeSet<&String> = all().flat_map(|of| of.digests.keys()).collect();
+    // a missing sink is named once, and not with each of its keys
+    let mut left_out: BTreeSet<&String> = all().flat_map(|of| &of.may_differ).collect();
+    let mut differences = Vec::new();
+    for key in keys {
+        let mut groups: BTreeMap<Option<&String>, Vec<String>> = BTreeMap::new();
+        for (name, of) in &peers {
+            let group = groups.entry(of.digests.get(key)).or_default();
+            group.push((*name).clone());
+        }
+        let value = own.digests.get(key);
+        let agreeing = 1 + groups.remove(&value).map_or(0, |names| names.len());
+        let largest = groups.into_iter().max_by_key(|(_, names)| names.len());
+        let Some((theirs, others)) = largest.filter(|(_, names)| names.len() >= agreeing) else {
+            continue;
+        };
+        if left_out.iter().any(|block| is_within(key, block)) {
+            continue;
+        }
+        let kind = match (value, theirs) {
+            (None, _) => Kind::Lacks,
+            (_, None) => Kind::Alone,
+            _ => Kind::Differs,
+        };
+        if kind != Kind::Differs {
+            left_out.insert(key);
+        }
+        let key = key.clone();
+        differences.push(Difference { key, kind, others });
+    }
+    differences
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn profile(pairs: &str) -> Profile {
+        let pairs = pairs.split(' ').filter_map(|pair| pair.split_once('='));
+        Profile {
+            release: String::new(),
+            digests: pairs.map(|(key, of)| (key.into(), of.into())).collect(),
+            may_differ: Vec::new(),
+        }
+    }
+
+    fn found(own: &Profile, peers: &[&Profile]) -> Vec<(String, Kind)> {
+        let named = ["a", "b"].into_iter().zip(peers);
+        let peers = named.map(|(name, of)| (name.to_owned(), (*of).clone()));
+        let differences = compare(own, &peers.collect()).into_iter();
+        differences.map(|of| (of.key, of.kind)).collect()
+    }
+
+    #[test]
+    fn only_the_node_that_is_outnumbered_reports_and_names_a_block_once() {
+        let (usual, odd) = (
+            profile("limit=1 sinks.x= sinks.x.url=u"),
+            profile("limit=2"),
+        );
+        let wanted = [
+            ("limit".into(), Kind::Differs),
+            ("sinks.x".into(), Kind::Lacks),
+        ];
+        assert_eq!(found(&odd, &[&usual, &usual]), wanted);
+        assert_eq!(found(&usual, &[&usual, &odd]), []);
+        assert_eq!(found(&usual, &[&odd])[1], ("sinks.x".into(), Kind::Alone));
+    }
+
+    #[test]
+    fn another_release_and_what_may_differ_are_not_compared() {
+        let (own, mut other) = (
+            profile("sinks.x=1 sinks.xy=1"),
+            profile("sinks.x=2 sinks.xy=2"),
+        );
+        other.may_differ = vec!["sinks.x".to_owned()];
+        assert_eq!(found(&own, &[&other]), [("sinks.xy".into(), Kind::Differs)]);
+        other.release = "next".to_owned();
+        assert_eq!(found(&own, &[&other]), []);
+    }
+}

@@ -1,0 +1,247 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Whether clients get in, and whether their messages get through.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use corqtt_shards::tenants::Quota;
+use corqtt_shards::{Attempts, Probe};
+use tokio::time::timeout;
+
+use super::report::{Part, Report};
+use crate::http::history::Recent;
+use crate::http::metrics::Maxima;
+use crate::http::sources::Sources;
+
+/// Fewer failures in a minute are a scanner's, or somebody's attempts by hand.
+const FAILURES_MIN: u64 = 5;
+/// Fewer clients that are refused or cut off are wrong themselves, and say nothing about the broker.
+const CLIENTS_MIN: usize = 3;
+/// A listener has recovered once it has accepted a connection, and none has failed for this long.
+const RECOVERED_AFTER_MS: u64 = 5000;
+const SAME_SILENCE_MS: u64 = 1000;
+const PROBE_MAX: Duration = Duration::from_millis(700);
+/// The share of a limit, in per cent, from which a node warns.
+const NEAR_LIMIT: u64 = 85;
+const TENANTS_SHOWN_MAX: usize = 5;
+
+/// Each reason for a drop, what it means, and whether it is a fault. The others are what MQTT or an operator has asked for.
+#[rustfmt::skip]
+const DROPS: [(&str, &str, bool); 20] = [
+    ("expired", "their expiry interval passed before delivery", false),
+    ("too-large", "they exceed the subscriber's Maximum Packet Size", true),
+    ("offline", "they have QoS 0 and the subscriber is not connected", false),
+    ("out-buffer", "they have QoS 0 and the subscriber reads too slowly", true),
+    ("writes-pending", "they have QoS 0 and the subscriber reads too slowly", true),
+    ("queue-full-oldest", "a session's queue was full", true),
+    ("queue-full-new", "a session's queue was full", true),
+    ("queue-full-rejected", "a session's queue was full", true),
+    ("memory-max", "the broker reached its memory limit", true),
+    ("session-ended", "a session ended with messages queued or in flight", false),
+    ("refused-by-client", "the subscriber answered with an error code", false),
+    ("store-full", "the store had no room", true),
+    ("lane-full", "the backlog to another shard or node was full", true),
+    ("not-authorized", "the subscriber's rules forbid it to read the topic", false),
+    ("outbox-full", "the outbox for the subscriber's node was full", true),
+    ("outbox-refused", "they came from an outbox, and the peer's queue or store was full", true),
+    ("node-removed", "they were in the outbox for a node that was removed", true),
+    ("purged", "an operator purged a queue", false),
+    ("stranded", "their session was replaced while its node was unreachable", true),
+    ("will-superseded", "they are wills whose clients had connected again", false),
+];
+/// The limits at which a message or a subscription is lost.
+const LOSING_LIMITS: [&str; 7] = [
+    "retained-messages",
+    "retained-bytes",
+    "memory-max-retained",
+    "memory-max-subscription",
+    "subscriptions",
+    "topic-levels",
+    "maximum-packet-size",
+];
+
+pub(super) struct Clients {
+    /// By listener, from each shard.
+    attempts: BTreeMap<String, Vec<Attempts>>,
+    recent: Recent,
+    maxima: Maxima,
+}
+
+impl Clients {
+    pub(super) async fn of(sources: &Sources, recent: Recent) -> Self {
+        // a shard that does not answer fails the node's statistics, and is named there
+        let answers = timeout(PROBE_MAX, sources.api.probes.ask_each(Probe::Attempts)).await;
+        let mut attempts: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for of in answers.into_iter().flatten().flatten().flatten() {
+            attempts.entry(of.listener.clone()).or_default().push(of);
+        }
+        Self {
+            attempts,
+            recent,
+            maxima: sources.maxima,
+        }
+    }
+
+    fn report_limits(&self, to: &mut Report<'_>) {
+        let Self { recent, maxima, .. } = self;
+        let is_near = |used: u64, max: u64| max > 0 && used.saturating_mul(100) / max > NEAR_LIMIT;
+        let (held, max) = (recent.held_bytes >> 20, maxima.memory_bytes >> 20);
+        to.warning(
+            is_near(recent.held_bytes, maxima.memory_bytes),
+            &format!("it holds {held} MiB of its memory-max of {max} MiB; raise that, or find the longest queues with corqtt ctl clients --sort queue"),
+        );
+        let (clients, max) = (recent.clients, maxima.connections);
+        to.warning(
+            is_near(clients, max),
+            &format!("it has {clients} of at most {max} connections; raise mqtt.limits.connections, or the limit of open files"),
+        );
+        for (limit, count) in &recent.limited {
+            let times = counted(*count, "time");
+            to.warning(
+                LOSING_LIMITS.contains(&limit.as_str()),
+                &format!("it has refused a packet {times} in the last minute at the limit {limit}; the log names the clients"),
+            );
+        }
+    }
+
+    /// `is_tenant_full`: a tenant's quota may be the cause of what a full queue has refused.
+    fn report_messages(&self, to: &mut Report<'_>, is_tenant_full: bool) {
+        let recent = &self.recent;
+        for (reason, count) in &recent.dropped {
+            let known = DROPS.iter().find(|(name, ..)| name == reason);
+            let meaning = known.map_or(String::new(), |(_, meaning, _)| format!(": {meaning}"));
+            let is_of_tenant = is_tenant_full && reason == "queue-full-rejected";
+            to.warning_or_note(
+                known.is_none_or(|(.., is_fault)| *is_fault) && !is_of_tenant,
+                &format!(
+                    "{} dropped in the last minute ({reason}){meaning}",
+                    counted(*count, "message")
+                ),
+            );
+        }
+        let refusals = [
+            (&recent.publishes_refused, "message", recent.received),
+            (
+                &recent.subscriptions_refused,
+                "subscription",
+                recent.clients,
+            ),
+        ];
+        for (by_reason, noun, total) in refusals {
+            for (reason, &count) in by_reason {
+                let is_of_tenant = is_tenant_full && reason == "quota-exceeded";
+                to.warning_or_note(
+                    count >= FAILURES_MIN && count * 10 > total && !is_of_tenant,
+                    &format!("{} refused in the last minute ({reason}); corqtt ctl clients --sort refused names the clients", counted(count, noun)),
+                );
+            }
+        }
+    }
+}
+
+impl Part for (&Clients, &Quotas) {
+    fn report(&self, to: &mut Report<'_>) {
+        let (clients, quotas) = *self;
+        let is_tenant_full = quotas.report_reached(to);
+        to.about("", "clients");
+        clients.report_limits(to);
+        clients.report_messages(to, is_tenant_full);
+        let refused = clients.recent.refused;
+        to.note(
+            refused > 0,
+            &format!(
+                "{} refused in the last minute",
+                counted(refused, "connection")
+            ),
+        );
+        for (listener, attempts) in &clients.attempts {
+            to.about(format!("the listener {listener}"), "clients");
+            report_listener(attempts, to);
+            report_idle_cuts(attempts, to);
+        }
+    }
+}
+
+fn report_listener(of_shards: &[Attempts], to: &mut Report<'_>) {
+    let sum = |count: fn(&Attempts) -> u64| of_shards.iter().map(count).sum::<u64>();
+    let last = |of: fn(&Attempts) -> &Option<(u64, String)>| of_shards.iter().flat_map(of).min();
+    let denied_clients: BTreeSet<_> = of_shards.iter().flat_map(|of| &of.denied_clients).collect();
+    let is_fleet = denied_clients.len() >= CLIENTS_MIN;
+    let (accepted, failed) = (sum(|of| of.accepted), sum(|of| of.failed));
+    let denied = if is_fleet { sum(|of| of.denied) } else { 0 };
+    let cause = match denied > failed {
+        true => last(|of| &of.last_denial),
+        false => last(|of| &of.last_failure),
+    };
+    let Some((failed_ms_ago, cause)) = cause else {
+        return;
+    };
+    let accepted_ms_ago = of_shards.iter().filter_map(|of| of.accepted_ms_ago).min();
+    let has_recovered = *failed_ms_ago >= RECOVERED_AFTER_MS
+        && accepted_ms_ago.is_some_and(|ago| ago < *failed_ms_ago);
+    let step = match denied > failed {
+        true => "check the users with corqtt ctl users, and a client with corqtt ctl why",
+        false => "check that listener's settings and certificate; the log names each caller",
+    };
+    let (lost, all) = (failed + denied, failed + denied + accepted);
+    to.error(
+        lost >= FAILURES_MIN && lost > accepted && !has_recovered,
+        &format!("has failed {lost} of its last {all} connections ({cause}); {step}"),
+    );
+}
+
+fn report_idle_cuts(of_shards: &[Attempts], to: &mut Report<'_>) {
+    let mut silences = Vec::from_iter(of_shards.iter().flat_map(|of| &of.idle_cuts_ms).copied());
+    silences.sort_unstable();
+    let mut groups = silences.windows(CLIENTS_MIN);
+    if let Some(same) = groups.find(|of| of[of.len() - 1] - of[0] <= SAME_SILENCE_MS) {
+        let secs = (same[0] + 500) / 1000;
+        to.warning(true, &format!("keeps losing clients that have been idle for {secs} s, which is below their keep-alive; raise the idle timeout of the load balancer or firewall"));
+    }
+}
+
+/// How often each tenant has reached each of its quotas.
+pub(super) struct Quotas(Vec<(Box<str>, Quota, u64)>);
+
+impl Quotas {
+    pub(super) fn of(sources: &Sources) -> Self {
+        let mut all = Vec::new();
+        if let Some(tenants) = sources.api.tenants() {
+            tenants.for_each(|_, tenant| {
+                let counts = tenant.into_iter().flat_map(|tenant| {
+                    Quota::ALL.map(|quota| (tenant.name(), quota, tenant.reached(quota)))
+                });
+                let reached = counts.filter(|(.., count)| *count > 0);
+                all.extend(reached.map(|(name, quota, count)| (name.into(), quota, count)));
+            });
+        }
+        Self(all)
+    }
+
+    /// Returns whether any tenant has reached a quota lately.
+    fn report_reached(&self, to: &mut Report<'_>) -> bool {
+        let mut shown = 0;
+        for (name, quota, count) in &self.0 {
+            to.about(format!("the tenant {name}"), "tenants");
+            if to.has_risen(*count, quota.name()) {
+                shown += 1;
+                let text = format!(
+                    "has reached its quota {}; corqtt ctl tenants set changes that",
+                    quota.name()
+                );
+                to.note(shown <= TENANTS_SHOWN_MAX, &text);
+            }
+        }
+        shown > 0
+    }
+}
+
+impl Part for Quotas {
+    fn report(&self, to: &mut Report<'_>) {
+        self.report_reached(to);
+    }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

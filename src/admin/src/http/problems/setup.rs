@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The problems of a node's files and settings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corqtt_auth::OldFile;
+
+use super::report::{LOSS_SHOWN, Part, Report};
+use crate::http::agreement::{Difference, Kind};
+use crate::http::files::Reloaded;
+use crate::http::sources::Sources;
+
+/// A rollout changes or restarts another node more often than this.
+const ROLLOUT_STEP_MAX: Duration = Duration::from_secs(20);
+/// A younger difference may only be a change that is on its way.
+const DIFFERENCE_SHOWN_AFTER: Duration = Duration::from_secs(2);
+const OLD_FILE_SHOWN: Duration = Duration::from_secs(24 * 3600);
+const KEYS_SHOWN_MAX: usize = 6;
+
+pub(super) struct Setup {
+    /// `None` while the files are being checked.
+    start_problems: Option<Vec<String>>,
+    not_applied: Vec<Reloaded>,
+    old_files: Vec<OldFile>,
+    differences: Vec<(Difference, Duration)>,
+}
+
+impl Setup {
+    pub(super) async fn of(sources: &Sources) -> Self {
+        let (files, agreement) = (&sources.api.files, &sources.api.agreement);
+        let of_mqtt = sources.auth_admin.as_ref().and_then(|auth| auth.old_file());
+        Self {
+            start_problems: files.start_problems().await,
+            not_applied: files.not_applied(),
+            old_files: of_mqtt
+                .into_iter()
+                .chain(sources.login.old_file())
+                .collect(),
+            differences: agreement.differences(&sources.profile()),
+        }
+    }
+
+    fn report_files(&self, to: &mut Report<'_>) {
+        to.about("", "system");
+        for of in self.not_applied.iter().filter(|of| !of.is_refused()) {
+            to.note(true, &of.why);
+        }
+        to.block_restart();
+        to.note(
+            self.start_problems.is_none(),
+            "its changed files are being checked",
+        );
+        let start_problems = self.start_problems.as_deref().unwrap_or_default();
+        for why in start_problems {
+            to.error(
+                true,
+                &format!("it would not start again; mend that, and run corqtt ctl reload: {why}"),
+            );
+        }
+        // the check finds the same errors, and also notices when a settings file is mended
+        let is_told = |of: &&Reloaded| {
+            of.of == "broker" || start_problems.iter().any(|why| why.contains(&of.why))
+        };
+        let refused = self.not_applied.iter().filter(|of| of.is_refused());
+        for Reloaded { what, of, why, .. } in refused.filter(|of| !is_told(of)) {
+            to.error(true, &format!("its reload was refused, so {what} ({of}) stay as they were; mend that, and run corqtt ctl reload: {why}"));
+        }
+    }
+
+    fn report_differences(&self, to: &mut Report<'_>) {
+        to.about("", "system");
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for (of, age) in &self.differences {
+            if *age >= DIFFERENCE_SHOWN_AFTER {
+                let group = (*age >= ROLLOUT_STEP_MAX, of.kind, &of.others);
+                groups.entry(group).or_default().push(&of.key);
+            }
+        }
+        for ((has_lasted, kind, others), keys) in groups {
+            let mut shown = keys[..keys.len().min(KEYS_SHOWN_MAX)].join(", ");
+            if keys.len() > KEYS_SHOWN_MAX {
+                shown += &format!(" and {} more keys", keys.len() - KEYS_SHOWN_MAX);
+            }
+            let others = others.join(", ");
+            let difference = match kind {
+                Kind::Lacks => format!("it lacks {shown}, unlike {others}"),
+                Kind::Alone => format!("it has {shown}, unlike {others}"),
+                Kind::Differs => format!("it differs from {others} in {shown}"),
+            };
+            let step = match has_lasted {
+                true => {
+                    "give all nodes the same files, and run corqtt ctl reload; cluster.may-differ lists what is meant to differ"
+                }
+                false => "a rollout may be under way",
+            };
+            to.warning_or_note(has_lasted, &format!("{difference}; {step}"));
+        }
+    }
+}
+
+impl Part for Setup {
+    fn report(&self, to: &mut Report<'_>) {
+        self.report_files(to);
+        self.report_differences(to);
+        for OldFile { path, rewritten_at } in &self.old_files {
+            to.about(format!("the users file {}", path.display()), "auth");
+            match rewritten_at.map(|at| at.elapsed()) {
+                None => to.warning(true, "is an old copy, and is ignored; replace it with the file of another node, or let the broker write to it"),
+                Some(age) if age < OLD_FILE_SHOWN => to.warning_or_note(
+                    age < LOSS_SHOWN,
+                    "was replaced by an old copy, which is ignored and has changed no user; deliver settings without the users files",
+                ),
+                Some(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The way of a users file's users into a backup, and out of it. The names of the fields are part of the format.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use corqtt_settings::side_file::{self, Comments};
+use corqtt_settings::{AuthSource, ExtendedSettings};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::passwd::document::Document;
+use super::passwd::edit::Entries;
+use super::passwd::{self, replace};
+use super::shared_users::{Change, retired_key, user_key};
+
+const FORMAT: u32 = 1;
+
+/// Not `Debug`, because it has password hashes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Backup {
+    format: u32,
+    /// The text of the users file.
+    file: String,
+    /// The entries that count instead of the file's, and those of the users that a cluster has deleted.
+    changes: Entries,
+    /// The digests of each user's retired passwords, in hex.
+    retired: BTreeMap<String, String>,
+}
+
+/// The users of a backup, before they are written.
+pub struct Restoration {
+    path: PathBuf,
+    /// The file as it is, if it exists.
+    former: Option<Document>,
+    restored: Document,
+    has_other_keys: bool,
+    records: Vec<(String, Vec<u8>)>,
+}
+
+impl Backup {
+    pub(crate) const fn new(
+        file: String,
+        changes: Entries,
+        retired: BTreeMap<String, String>,
+    ) -> Self {
+        Self {
+            format: FORMAT,
+            file,
+            changes,
+            retired,
+        }
+    }
+}
+
+impl Restoration {
+    /// Changes nothing yet.
+    ///
+    /// # Errors
+    /// Why the users are left out.
+    pub fn prepare(settings: &ExtendedSettings, backup: &Value) -> anyhow::Result<Self> {
+        ensure!(
+            !backup.is_null(),
+            "the backup has none; it is of release 0.4.0 or earlier, or the broker did not manage its users"
+        );
+        // serde's own message may quote a hash
+        let backup = Backup::deserialize(backup).ok();
+        let backup = backup.filter(|of| of.format == FORMAT);
+        let backup = backup.context("they are in the format of a later release")?;
+        let source = settings.sources.sources.get(settings.sources.primary);
+        let source = source.filter(|(_, of)| of.source == AuthSource::File);
+        let path = source.and_then(|(_, of)| of.source_file.clone());
+        let path = path.context("these settings name no users file")?;
+        let name = path.display().to_string();
+
+        let saved = Document::parse("the backup's users file", backup.file)?;
+        let mut users: Entries = saved.entries().collect();
+        users.extend(backup.changes);
+        let former = match side_file::read_commented(&path, Comments::Yaml) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            read => Some(read.with_context(|| format!("cannot read {name}"))?),
+        };
+        let former = former
+            .map(|text| Document::parse(&name, text))
+            .transpose()?;
+        let base = former.as_ref().filter(|of| !of.text().trim().is_empty());
+        let base = base.unwrap_or(&saved);
+        for (user, _) in base.users() {
+            users.entry(user.to_owned()).or_default();
+        }
+        let mut changes = users.clone();
+        changes.retain(|user, entry| base.user(user) != entry.as_ref());
+        let text = match changes.is_empty() {
+            true => base.text().to_owned(),
+            false => base.marked_as_edited(base.with_users(&changes)?),
+        };
+        if former.as_ref().is_none_or(|of| of.text() != text) {
+            passwd::check_folder(&path)?;
+        }
+        let of_user =
+            |(user, entry): (String, _)| (user_key(&user), Change::File(user, entry).encode());
+        let of_retired = |(user, digests): (String, String)| {
+            Some((retired_key(&user), hex::decode(digests).ok()?))
+        };
+        let records = users.into_iter().map(of_user);
+        Ok(Self {
+            has_other_keys: other_keys(base) != other_keys(&saved),
+            records: records
+                .chain(backup.retired.into_iter().filter_map(of_retired))
+                .collect(),
+            restored: Document::parse(&name, text)?,
+            path,
+            former,
+        })
+    }
+
+    /// The first records of a new cluster. They outweigh the files with which the other nodes join.
+    pub fn take_records(&mut self) -> Vec<(String, Vec<u8>)> {
+        std::mem::take(&mut self.records)
+    }
+
+    /// Writes the users file. Returns the number of users, and what else the operator should know.
+    pub fn write(self) -> anyhow::Result<(usize, Vec<String>)> {
+        let (path, mut notes) = (self.path.display(), Vec::new());
+        let write = |to: &Path, of: &Document| {
+            let written = replace(to, of.text());
+            written.with_context(|| format!("cannot write {}", to.display()))
+        };
+        match &self.former {
+            Some(former) if former.text() == self.restored.text() => {}
+            Some(former) => {
+                let mut copy = self.path.clone().into_os_string();
+                copy.push(".before-restore");
+                write(copy.as_ref(), former)?;
+                write(&self.path, &self.restored)?;
+                notes.push(format!("the former users are in {}", copy.display()));
+            }
+            None => {
+                write(&self.path, &self.restored)?;
+                notes.extend(passwd::make_readable(&self.path, true));
+            }
+        }
+        if self.has_other_keys {
+            notes.push(format!(
+                "the keys beside users in {path}, such as acl and password-hash, differ from those at the backup, and stay as they are"
+            ));
+        }
+        let users = self.restored.users().filter(|(_, user)| !user.is_empty());
+        Ok((users.count(), notes))
+    }
+}
+
+fn other_keys(document: &Document) -> Option<Value> {
+    let mut tree = side_file::tree(document.text())?;
+    tree.as_object_mut()?.remove("users");
+    Some(tree)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_restored_into_a_file_that_has_other_users() {
+        const FORMAT_1: &str = r##"{"format":1,"file":"users:\n  ann:\n    password: a\n  old:\n    password: o\n","changes":{"bob":{"password":"b","allow":null,"acl":[["b/#",3]]},"old":null},"retired":{"old":"000102030405060708090a0b0c0d0e0f"}}"##;
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("users.yml");
+        std::fs::write(&path, "users:\n  app:\n    password: x\n").expect("written");
+        let flags = [
+            "--auth-way=1",
+            "--auth-ds=file",
+            &format!("--auth-path={}", path.display()),
+        ];
+        let args = corqtt_settings::args::parse(flags.map(Into::into)).expect("flags");
+        let settings = ExtendedSettings::load(&args, []).expect("settings");
+        let backup = serde_json::from_str(FORMAT_1).expect("JSON");
+
+        let mut restoration = Restoration::prepare(&settings, &backup).expect("prepared");
+        let keys = Vec::from_iter(restoration.take_records().into_iter().map(|(key, _)| key));
+        let users = ["ann", "app", "bob", "old"].map(user_key);
+        assert_eq!(keys, [&users[..], &[retired_key("old")]].concat());
+        assert_eq!(restoration.write().expect("written").0, 2);
+        assert_eq!(
+            std::fs::read_to_string(&path).expect("read"),
+            "users:\n  \"ann\":\n    password: \"a\"\n  \"bob\":\n    password: \"b\"\n    acl:\n      \"b/#\": 3\n"
+        );
+    }
+}

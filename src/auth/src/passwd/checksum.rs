@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells a copy of a users file that `init` or the broker has written from an operator's edit.
+//!
+//! Such a file has a comment with the checksum of its users. The users alone would not do: deleting the user who was added last
+//! also gives an earlier state. Every edit therefore gets a new checksum, or marks the comment as edited.
+
+use ring::digest::{SHA256, digest};
+
+use super::document::{Document, User};
+
+const PREFIX: &str = "# corqtt checksum: ";
+const EDITED: &str = " edited";
+const CHECKSUM_BYTES: usize = 8;
+/// The first line that `init` writes. In a file of release 0.4.0, it is the only sign.
+const INIT_HEADING: &str = "# The users of MQTT clients. `corqtt ctl users` changes them, and so does `corqtt passwd` with this file.";
+/// The user that `init` creates.
+pub const FIRST_USER: &str = "app";
+
+fn init_text(stored: &str) -> String {
+    format!(
+        "{INIT_HEADING}\n# Access: 0 deny, 1 read, 2 write, 3 both.\n\
+         users:\n  {FIRST_USER}:\n    password: \"{stored}\"\n    acl:\n      \"#\": 3\n"
+    )
+}
+
+/// The users file of `init`, whose only user has the password `stored`.
+pub fn first_file(stored: &str) -> anyhow::Result<String> {
+    Ok(Document::parse("the first users", init_text(stored))?.with_checksum())
+}
+
+impl Document {
+    /// Whether this is a file of `init` or the broker, edited or not.
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.comment().is_some() || self.text().starts_with(INIT_HEADING)
+    }
+
+    /// Whether the users are as `init` or the broker has written them, and the operator has not asked to restore them.
+    pub(crate) fn is_unedited(&self) -> bool {
+        let is_of_init = |user: &User| {
+            let text = init_text(user.password.as_deref().unwrap_or_default());
+            text.lines().eq(self.text().lines())
+        };
+        !self.restores_users()
+            && match self.comment() {
+                Some(comment) => comment == self.checksum(),
+                None => self.user(FIRST_USER).is_some_and(is_of_init),
+            }
+    }
+
+    /// The checksum that the users had before they were edited.
+    pub(crate) fn former_checksum(&self) -> String {
+        let written = self.comment().map(|it| it.trim_end_matches(EDITED));
+        written.map_or_else(|| self.checksum(), str::to_owned)
+    }
+
+    pub(crate) fn with_checksum(&self) -> String {
+        with_comment(self.text(), &self.checksum())
+    }
+
+    /// `text`, which is an edit of this file, in a form that never passes for unedited.
+    pub(crate) fn marked_as_edited(&self, text: String) -> String {
+        match self.is_tracked() {
+            true => with_comment(&text, &(self.former_checksum() + EDITED)),
+            false => text,
+        }
+    }
+
+    /// The text after an operator's change of one user.
+    pub(super) fn with_user(&self, name: &str, user: Option<&User>) -> anyhow::Result<String> {
+        let text = self.with_users(&[(name.to_owned(), user.cloned())].into())?;
+        Ok(self.marked_as_edited(text))
+    }
+
+    fn checksum(&self) -> String {
+        let users = Vec::from_iter(self.users().filter(|(_, user)| !user.is_empty()));
+        let json = serde_json::to_vec(&users).expect("it has no map");
+        hex::encode(&digest(&SHA256, &json).as_ref()[..CHECKSUM_BYTES])
+    }
+
+    fn comment(&self) -> Option<&str> {
+        let mut lines = self.text().lines();
+        lines.find_map(|line| Some(line.strip_prefix(PREFIX)?.trim_end()))
+    }
+}
+
+fn with_comment(text: &str, value: &str) -> String {
+    let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let others = text.split_inclusive('\n');
+    let others: String = others.filter(|line| !line.starts_with(PREFIX)).collect();
+    format!("{PREFIX}{value}{line_end}{others}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Document {
+        Document::parse("users.yml", text.to_owned()).expect(text)
+    }
+
+    #[test]
+    fn the_files_of_init_are_unedited_in_both_releases() {
+        let released = "# The users of MQTT clients. `corqtt ctl users` changes them, and so does `corqtt passwd` with this file.\n# Access: 0 deny, 1 read, 2 write, 3 both.\nusers:\n  app:\n    password: \"a\"\n    acl:\n      \"#\": 3\n";
+        for text in [released, &first_file("a").expect("a file")] {
+            assert!(parsed(text).is_unedited());
+            assert!(parsed(&text.replace('\n', "\r\n")).is_unedited());
+            assert!(!parsed(&text.replace(": 3\n", ": 1\n")).is_unedited());
+        }
+    }
+
+    #[test]
+    fn adding_a_user_and_deleting_it_is_an_edit() {
+        let user = User {
+            password: Some("b".to_owned()),
+            ..User::default()
+        };
+        for text in [init_text("a"), first_file("a").expect("a file")] {
+            let added = parsed(&text).with_user("bob", Some(&user)).expect("added");
+            let deleted = parsed(&added).with_user("bob", None).expect("deleted");
+            assert!(!parsed(&deleted).is_unedited());
+            assert!(parsed(&parsed(&deleted).with_checksum()).is_unedited());
+        }
+    }
+}

@@ -1,0 +1,19 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logs the users that a file adds or deletes.
+
+use std::path::Path;
+
+/// The log cuts a longer value, and would drop lines if each of many users had its own.
+const LINE_BYTES: usize = 1500;
+
+/// `change` is "adds" or "deletes".
+pub fn log_users<'a>(file: &Path, change: &str, names: impl IntoIterator<Item = &'a str>) {
+    let mut names = names.into_iter().peekable();
+    while let Some(first) = names.next() {
+        let mut line = first.to_owned();
+        while let Some(name) = names.next_if(|name| line.len() + name.len() < LINE_BYTES) {
+            line = line + ", " + name;
+        }
+        log::info!(file:% = file.display(), users = line.as_str(); "the users file {change} users");
+    }
+}

@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Does what `--check` does within a running broker, whenever one of its files has changed.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::anyhow;
+use corqtt_node::cluster::secrets;
+use corqtt_settings::ListenerSocket::{Quic, Tcp, Tls, Unix, Ws, Wss};
+use corqtt_settings::args::Args;
+use corqtt_settings::reload::Outcome;
+use corqtt_settings::reload::watch::FileSet;
+use corqtt_settings::{Address, ExtendedSettings, Program, StorageWay};
+
+use super::check::read_files;
+
+/// A check that has failed is repeated after this time, since its cause may be no file, such as a host name.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+pub struct StartCheck {
+    program: Program,
+    args: Args,
+    /// The files that the broker has started with.
+    first_paths: Vec<PathBuf>,
+    /// The directories with the broker's data, each with its key.
+    data: Vec<(&'static str, PathBuf)>,
+    /// The sockets that the broker has bound.
+    sockets: Vec<Socket>,
+    secrets: Arc<SecretsInForce>,
+    files: FileSet,
+    problems: Vec<String>,
+    checked_at: Instant,
+}
+
+/// The cluster secrets as of the start or the last reload.
+pub struct SecretsInForce {
+    file: Option<PathBuf>,
+    secrets: Mutex<Vec<String>>,
+}
+
+impl SecretsInForce {
+    pub fn note_reload(&self, outcomes: &[Outcome]) {
+        let is_refused = |of: &Outcome| of.item().1 == "cluster" && of.is_refused();
+        let file = self.file.as_deref().filter(|file| file.is_file());
+        if !outcomes.iter().any(is_refused)
+            && let Some(Ok(read)) = file.map(secrets::read)
+        {
+            *self.secrets.lock().unwrap_or_else(PoisonError::into_inner) = read;
+        }
+    }
+
+    /// A node that starts with this file must be accepted by nodes that have the secrets in force.
+    fn check(&self, file: &Path) -> anyhow::Result<()> {
+        let read = secrets::read(file)?;
+        let in_force = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        anyhow::ensure!(
+            in_force.is_empty() || read.iter().any(|secret| in_force.contains(secret)),
+            "{} has none of the secrets that are in force, so the other nodes would refuse this one",
+            file.display()
+        );
+        Ok(())
+    }
+}
+
+impl StartCheck {
+    /// The broker has read `settings` and the files in `paths` at `started` or later.
+    pub fn new(
+        program: Program,
+        args: Args,
+        settings: &ExtendedSettings,
+        paths: Vec<PathBuf>,
+        started: SystemTime,
+    ) -> Self {
+        let secrets = SecretsInForce {
+            file: settings
+                .cluster
+                .as_ref()
+                .and_then(|of| of.secret_file.clone()),
+            secrets: Mutex::default(),
+        };
+        secrets.note_reload(&[]);
+        let mut check = Self {
+            program,
+            args,
+            first_paths: [paths, settings.paths.clone()].concat(),
+            data: data_directories(settings),
+            sockets: sockets(settings),
+            secrets: Arc::new(secrets),
+            files: FileSet::default(),
+            problems: Vec::new(),
+            checked_at: Instant::now(),
+        };
+        check.follow(&[], started);
+        check
+    }
+
+    pub fn secrets(&self) -> Arc<SecretsInForce> {
+        self.secrets.clone()
+    }
+
+    /// Why the broker would not start with its files as they are now.
+    pub fn problems(&mut self) -> Vec<String> {
+        let is_due = !self.problems.is_empty() && self.checked_at.elapsed() >= REPEAT_AFTER;
+        // a pipe cannot be read twice
+        if (self.files.take_change() || is_due) && self.files.pipe().is_none() {
+            self.problems = corqtt_tls::expiry::on_trial(|| self.check());
+            self.checked_at = Instant::now();
+        }
+        self.problems.clone()
+    }
+
+    fn check(&mut self) -> Vec<String> {
+        let began = SystemTime::now();
+        let loaded = ExtendedSettings::load_for(&self.program, &self.args, std::env::vars_os());
+        let settings = match loaded {
+            Ok(settings) => settings,
+            Err(error) => return error.problems().iter().map(ToString::to_string).collect(),
+        };
+        self.follow(&settings.paths, began);
+        if self.files.pipe().is_some() {
+            return Vec::new();
+        }
+        let secret_file = settings
+            .cluster
+            .as_ref()
+            .and_then(|of| of.secret_file.as_deref());
+        let mut errors =
+            Vec::from_iter(secret_file.and_then(|file| self.secrets.check(file).err()));
+        let now = data_directories(&settings);
+        for (key, path) in self.data.iter().filter(|of| !now.contains(of)) {
+            let moved = now.iter().find(|(other, _)| other == key);
+            // an operator who moves the data on purpose has made the new directory
+            if moved.is_none_or(|(_, new)| !new.exists()) {
+                errors.push(anyhow!(
+                    "the settings no longer lead to the data in {}; check {key}, storage-way and cluster.node-name",
+                    path.display()
+                ));
+            }
+        }
+        let new = sockets(&settings)
+            .into_iter()
+            .filter(|of| !self.sockets.contains(of));
+        errors.extend(new.filter_map(|of| of.try_binding(&self.sockets).err()));
+        read_files(&settings, errors).err().unwrap_or_default()
+    }
+
+    fn follow(&mut self, named: &[PathBuf], read_from: SystemTime) {
+        let all = self.first_paths.iter().chain(named);
+        let files = all.filter(|path| !path.is_dir());
+        self.files.follow(files.cloned().collect(), read_from);
+    }
+}
+
+#[derive(PartialEq, Eq)]
+struct Socket {
+    address: Address,
+    is_udp: bool,
+}
+
+impl Socket {
+    /// A port among `held` is free after a restart, so then only the host is tried.
+    fn try_binding(&self, held: &[Self]) -> anyhow::Result<()> {
+        let is_held = |of: &Self| (of.address.port, of.is_udp) == (self.address.port, self.is_udp);
+        let port = if held.iter().any(is_held) {
+            0
+        } else {
+            self.address.port
+        };
+        let bound = self.address.resolve().and_then(|all| {
+            let all = Vec::from_iter(all.iter().map(|of| SocketAddr::new(of.ip(), port)));
+            match self.is_udp {
+                true => UdpSocket::bind(&*all).map(drop),
+                false => TcpListener::bind(&*all).map(drop),
+            }
+        });
+        bound.map_err(|error| anyhow!("it cannot listen on {}: {error}", self.address))
+    }
+}
+
+fn sockets(settings: &ExtendedSettings) -> Vec<Socket> {
+    let mut all = Vec::new();
+    for listener in &settings.listeners {
+        match &listener.socket {
+            Tcp(address) | Ws(address) | Tls(address, _) | Wss(address, _) => {
+                all.push((address.clone(), false))
+            }
+            Quic(address, _) => all.push((address.clone(), true)),
+            Unix(_) => {}
+        }
+    }
+    all.extend(
+        settings
+            .http
+            .iter()
+            .map(|http| (http.address.clone(), false)),
+    );
+    if let Some(of) = &settings.cluster {
+        let at = |port| Address::from(SocketAddr::new(of.bind_ip, port));
+        all.extend([
+            (at(of.gossip_port), false),
+            (at(of.gossip_port), true),
+            (at(of.peer_port), true),
+        ]);
+    }
+    let all = all.into_iter();
+    all.map(|(address, is_udp)| Socket { address, is_udp })
+        .collect()
+}
+
+fn data_directories(settings: &ExtendedSettings) -> Vec<(&'static str, PathBuf)> {
+    let is_embedded = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
+    let of_store = is_embedded.then(|| ("storage-path", settings.storage.path.clone()));
+    let of_raft = settings.cluster.as_ref();
+    let of_raft = of_raft.map(|_| ("cluster.raft-dir", settings.raft_dir.clone()));
+    of_store.into_iter().chain(of_raft).collect()
+}

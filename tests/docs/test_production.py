@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One cluster goes through "Go to production", and then through each page that it leads to, as written."""
+
+import json
+import shutil
+
+import pytest
+
+from docs.pages import Page
+from docs.site import OPERATIONS
+from harness import DEADLINE, Deadline
+from harness.broker import ROOT
+
+BALANCER, MONITORING, BACKUP, LOGIN = (
+    Page(ROOT / f"docs/{name}.md").code_by_heading() for name in ("load-balancer", "monitoring", "backup", "login")
+)
+DELIVER, RESTART = OPERATIONS["Change the settings of all nodes"], OPERATIONS["Restart all nodes"]
+
+
+def add_user(site, name):
+    site.run(f"corqtt ctl users add {name} --generate --acl 'plant/{name}/#=readwrite' > {name}.password")
+
+
+def add_load_balancer(site):
+    settings, *commands = BALANCER["Set up HAProxy"]
+    site.install_haproxy(5, "10.0.0.10")
+    shutil.copy(ROOT / "configs/haproxy.cfg", site.home)
+    site.edit("site/cluster.yml", settings)
+    site.follow(commands)
+    site.client(10, "balanced")
+    assert site.ctl("clients balanced")[0]["ip"].startswith("10.0.0.6")
+
+
+def add_alerts(site):
+    assert "$SYS/broker/" in site.run(*MONITORING["Monitoring"])
+    token, settings, prometheus = MONITORING["Prometheus and Grafana"]
+    site.run(token)
+    site.edit("site/cluster.yml", settings)
+    site.follow(DELIVER + RESTART)
+    (site.home / "prometheus.yml").write_text("global: {scrape_interval: 1s, evaluation_interval: 1s}\n" + prometheus)
+    for file in (site.home / "site/ca.pem", ROOT / "configs/prometheus-alerts.yml"):
+        shutil.copy(file, site.home)
+    site.start("prometheus", "--config.file=prometheus.yml", "--web.listen-address=127.0.0.1:9090", "--log.level=warn")
+    await_series(site, "corqtt_connections_max", 3)
+
+
+def await_series(site, query, count):
+    deadline = Deadline(f"Prometheus has {count} of {query}")
+    ask = f"curl -fs 127.0.0.1:9090/api/v1/query --data-urlencode 'query={query}' || echo '{{}}'"
+    while len(json.loads(site.run(ask)).get("data", {}).get("result", [])) != count:
+        deadline.pause()
+
+
+def reset_password(site):
+    site.run_on(2, f"echo a new password | {LOGIN['Users and roles'][0]}")
+    (site.home / "site/admin.password").write_text("a new password\n")
+    deadline = Deadline("the old login ends")
+    while site.run("corqtt ctl nodes > /dev/null || echo $?") != "4\n":
+        deadline.pause()
+    site.run("corqtt ctl login < site/admin.password")
+
+
+@pytest.mark.servers(5)
+@pytest.mark.timeout(DEADLINE * 20)
+def test_users_that_were_added_on_the_way_log_in_after_the_loss_of_all_servers(site):
+    add_user(site, "early")
+    add_load_balancer(site)
+    add_alerts(site)
+    add_user(site, "monitored")
+
+    token, job, _ = BACKUP["Take a backup"]
+    site.follow([token, *DELIVER, job])
+    reset_password(site)
+
+    site.edit("site/cluster.yml", "mqtt: {options: {capabilities: {maximum-packet-size: 64KiB}}}")
+    site.follow(DELIVER)
+    site.add(4)
+    assert {site.client(host, "limits").connack.properties["maximum_packet_size"] for host in (1, 2, 3, 4)} == {64 << 10}
+    add_user(site, "late")
+    site.run("corqtt ctl users acl app --delete '#' --acl 'readings=readwrite'; corqtt ctl users delete sensor-1 --yes")
+    site.queue_messages(4)
+    assert site.problems() == []
+    site.run(BACKUP["Backup and restore"][0].splitlines()[0])
+    assert (site.home / "monday.backup").stat().st_mode & 0o777 == 0o600
+
+    for number in (1, 2, 3, 4):
+        site.kill(number)
+    await_series(site, 'ALERTS{alertname="CorqttNodeDown"}', 3)
+    for number in (1, 2, 3):
+        site.install(number)
+    assert "restored 4 MQTT users" in "".join(map(site.run, BACKUP["Restore a cluster"]))
+
+    for host in (1, 2, 3, 10):
+        assert [site.logs_in(host, user) for user in ("early", "monitored", "late", "sensor-1")] == [True, True, True, False]
+    assert site.ctl("users acl app") == [{"topic": "readings", "access": 3}]
+    site.expect_messages(10)
+    await_series(site, 'ALERTS{alertname="CorqttNodeDown"}', 0)
