@@ -70,7 +70,7 @@ def test_an_unnamed_listener_leaves_loopback_only_if_logins_are_checked(check, k
         ("http", "auth-url: https://a\ntls-ca: absent.pem", "absent.pem"),
         ("jwt", "issuer: a", "exactly one of secret-file"),
         ("jwt", "secret-file: top-secret", "source.yml:1: secret-file: cannot use"),
-        ("file", "users: {ann: {acl: {a: read}}}", "users.ann.acl.a: expected 0 (deny)"),
+        ("file", "users: {ann: {acl: {a: reed}}}", "users.ann.acl.a: expected 0 (deny)"),
         ("file", "mosquitto-passwords: absent", "cannot read absent"),
         ("file", "mosquitto-acl: corqtt.yml", "corqtt.yml:1: expected a line that begins with user"),
     ],

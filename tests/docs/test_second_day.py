@@ -47,6 +47,22 @@ def test_a_folder_that_is_copied_again_changes_no_user(site):
     assert not site.logs_in(1, "sensor-1")
     added, deleted = ([line for line in site.log(2).splitlines() if f"file {verb} users" in line] for verb in ("adds", "deletes"))
     assert "robot" in added[-1] and "app" in deleted[-1] and "sensor-1" in deleted[-1]
+    site.run_on(2, f"echo users: > {USERS}; systemctl reload corqtt")
+    site.await_problem("c01: the users file has no users")
+
+
+@pytest.mark.full
+def test_an_old_copy_leaves_the_rules_of_all_users_as_they_are(site):
+    def may_publish(host):
+        return site.client(host, "sensor", user="sensor-1", password="sensor-1.password").publish("all", qos=1).reason < 0x80
+
+    site.run("cp site/c03/users/mqtt.yml first.yml; echo 'acl: {all: write}' | tee -a site/*/users/mqtt.yml")
+    site.run(PRODUCTION[1].replace(" && sudo systemctl restart --no-block corqtt", "") + "corqtt ctl reload")
+    assert all(map(may_publish, (1, 2, 3)))
+    site.run("corqtt ctl users add pump --generate; cp first.yml site/c03/users/mqtt.yml")
+    for copy in (COPY_C03.replace(" && sudo systemctl restart --no-block corqtt", ""), COPY_C03.replace(" --no-block", "")):
+        site.run(copy + "corqtt ctl nodes --wait; corqtt ctl reload")
+        assert may_publish(3)
 
 
 def test_a_broken_file_is_named_and_stops_a_rolling_restart(site):
@@ -70,7 +86,9 @@ def test_a_broken_file_is_named_and_stops_a_rolling_restart(site):
 
     site.edit(folder / "corqtt.yml", "mqtt: {listeners: [{kind: tls, address: '10.0.0.22:8883'}]}")
     site.await_problem("c02: it would not start.*10.0.0.22:8883")
-    site.edit(folder / "corqtt.yml", "mqtt: {listeners: [{kind: tls, address: '10.0.0.2:8883'}]}")
+    site.edit(folder / "corqtt.yml", "{mqtt: {listeners: [{kind: tls, address: '10.0.0.2:8883'}]}, log: {filename: /etc/log}}")
+    site.await_problem("c02: it would not start.*log file /etc/log")
+    site.edit(folder / "corqtt.yml", "log: {filename: corqtt.log}")
     await_health(site)
     (folder / "users/mqtt.yml").write_text("")
     site.run("corqtt ctl reload", status=1)
@@ -123,6 +141,15 @@ def test_a_listener_that_does_not_expect_the_proxy_header_is_named(site):
 
     site.await_problem("c02: the listener .*PROXY protocol header.*proxy-protocol-from", connect)
     assert "PROXY protocol header" in site.log(2)
+
+
+@pytest.mark.full
+def test_a_fleet_without_client_ids_that_is_locked_out_is_named(site):
+    def connect():
+        for number in range(4):
+            assert site.client(3, "", user=f"fleet-{number}").connack.reason == 0x86
+
+    site.await_problem("c03: the listener tls has failed.*corqtt ctl users", connect)
 
 
 @pytest.mark.full

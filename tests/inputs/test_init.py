@@ -186,9 +186,10 @@ def test_the_operators_certificate_must_name_the_node(tmp_path):
 @contextlib.contextmanager
 def single_broker(folder, *flags):
     """Runs a copy of the folder. Gives a `ctl` that is logged in, and the address."""
-    address, site = "127." + ".".join(str(random.randrange(1, 255)) for _ in range(3)), folder / "site"
-    init(site, f"only={address}", *flags)
-    shutil.copytree(site / "only", folder / "etc")
+    if not (site := folder / "site").exists():
+        init(site, "only=127." + ".".join(str(random.randrange(1, 255)) for _ in range(3)), *flags)
+    address = json.loads((site / "init.json").read_text())["nodes"][0]["address"]
+    shutil.copytree(site / "only", folder / "etc", dirs_exist_ok=True)
     with subprocess.Popen([binary(), "--conf=etc/corqtt.yml", "--shards=1"], cwd=folder, env={}) as broker:
         try:
             login = (f"--url=https://{address}:8080", "--ca-cert", site / "ca.pem", "--wait", "--timeout=25s")
@@ -212,19 +213,29 @@ def test_a_device_that_offers_only_ecdhe_rsa_connects_with_rsa_keys(tmp_path):
 
 
 def test_a_single_broker_keeps_its_users_through_an_old_folder_and_a_restore(tmp_path):
+    users = tmp_path / "etc/users/mqtt.yml"
     with single_broker(tmp_path) as (ctl, _):
         ctl.run("users", "add", "pump", "--generate", "--acl", "pump/#=write")
+        users.write_text(users.read_text() + "acl: {all: read}\n")
+        ctl.run("reload")
         shutil.copytree(tmp_path / "site/only", tmp_path / "etc", dirs_exist_ok=True)
         ctl.run("reload")
         assert [user["username"] for user in ctl.json("users")] == ["app", "pump"]
         assert "old copy" in ctl.run("status", status=1).stdout
         subprocess.run([binary(), "backup", tmp_path / "backup"], env=ctl.env, check=True)
-    users = tmp_path / "site/only/users/mqtt.yml"
-    restore = ("restore", tmp_path / "backup", "--storage-way=fjall", f"--conf={tmp_path}/site/only/corqtt.yml")
+    shutil.rmtree(tmp_path / "data")
+    shutil.copytree(tmp_path / "site/only", tmp_path / "etc", dirs_exist_ok=True)
+    restore = ("restore", tmp_path / "backup", "--storage-way=fjall", f"--conf={tmp_path}/etc/corqtt.yml")
     assert b"left out the MQTT users" in corqtt(*restore, f"--storage-path={tmp_path}/kept", "--keep-users")
     assert "pump" not in users.read_text()
-    assert b"restored 2 MQTT users" in corqtt(*restore, f"--storage-path={tmp_path}/restored")
-    assert yaml.safe_load(users.read_text())["users"]["pump"]["acl"] == {"pump/#": 2}
+    assert b"restored 2 MQTT users" in corqtt(*restore, f"--storage-path={tmp_path}/data/only")
+    users.write_text("users: {}\n")
+    corqtt(*restore, f"--storage-path={tmp_path}/again")
+    assert "app:" in users.with_name("mqtt.yml.before-restore").read_text()
+    # the folder is delivered once more before the first start
+    with single_broker(tmp_path) as (ctl, _):
+        assert ctl.json("users", "acl", "pump") == [{"topic": "pump/#", "access": 2}]
+        assert yaml.safe_load(users.read_text())["acl"] == {"all": "read"}
 
 
 def test_a_single_broker_runs_from_a_copied_folder_and_warns_of_its_certificate(tmp_path):

@@ -20,7 +20,7 @@ pub struct Attempts {
     pub accepted: u64,
     /// Refused logins.
     pub denied: u64,
-    /// The hashes of the first few client ids whose logins were refused.
+    /// The hashes of the first few clients whose logins were refused.
     pub denied_clients: Vec<u64>,
     /// Failures of any other kind.
     pub failed: u64,
@@ -81,7 +81,7 @@ impl AttemptLog {
         &mut self.of(listener).idle_cuts
     }
 
-    /// `client` is the hash of the client id.
+    /// `client` is a hash that tells clients apart.
     pub(crate) fn failed(&mut self, listener: u16, why: Why, client: u64, now_ms: u64) {
         let of = self.of(listener);
         let period = of.period(now_ms);

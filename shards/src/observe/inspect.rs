@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Carries out the admin API's requests.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter, namespace};
@@ -167,8 +168,13 @@ impl Shard {
     /// Records that the connection in `slot` ends before its client is admitted, unless that is no fault.
     pub(crate) fn record_refusal(&mut self, slot: ConnectionSlot, close: &Close) {
         if is_fault(close) {
-            let client = self.client_hash(slot);
-            let (listener, why) = (self.connections[slot].listener, close.why.clone());
+            let connection = &self.connections[slot];
+            let of = subject(connection, &self.sessions);
+            // clients without an id differ only in their user or address
+            let address = connection.peer.ip().filter(|_| of.id.is_empty());
+            let client =
+                BuildHasherDefault::<DefaultHasher>::new().hash_one((of.id, of.username, address));
+            let (listener, why) = (connection.listener, close.why.clone());
             let attempts = self.operators.attempts_mut();
             attempts.failed(listener, why, client, self.now.mono_ms);
         }

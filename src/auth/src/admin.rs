@@ -71,6 +71,13 @@ impl Admin {
         self.loader.settings().source
     }
 
+    /// Whether no login can succeed, since every source is a file without users.
+    pub fn admits_nobody(&self) -> bool {
+        self.loaders
+            .iter()
+            .all(|(_, loader)| loader.admits_nobody())
+    }
+
     /// Adds what the sources' files must agree on with those of the other nodes.
     pub fn add_compared(&self, to: &mut Compared) {
         for (key, loader) in &self.loaders {
@@ -193,7 +200,7 @@ impl Admin {
                             loader.reload(None).map_err(EditError::Failed)?;
                         }
                         file::edit(&path, &key, edit)?;
-                        loader.reload(None).map_err(EditError::Failed)
+                        loader.reload_changed(&key).map_err(EditError::Failed)
                     })
                     .await?;
                     None

@@ -10,6 +10,7 @@ use corqtt_settings::{AuthSource, ExtendedSettings};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::last_users::LastUsers;
 use super::passwd::document::Document;
 use super::passwd::edit::Entries;
 use super::passwd::{self, replace};
@@ -35,7 +36,9 @@ pub struct Restoration {
     /// The file as it is, if it exists.
     former: Option<Document>,
     restored: Document,
-    has_other_keys: bool,
+    /// What the operator should know of the keys beside `users`.
+    keys_note: Option<&'static str>,
+    last_users: LastUsers,
     records: Vec<(String, Vec<u8>)>,
 }
 
@@ -84,16 +87,22 @@ impl Restoration {
         let former = former
             .map(|text| Document::parse(&name, text))
             .transpose()?;
-        let base = former.as_ref().filter(|of| !of.text().trim().is_empty());
-        let base = base.unwrap_or(&saved);
-        for (user, _) in base.users() {
+        let present = former.as_ref().filter(|of| !of.text().trim().is_empty());
+        let present = present.unwrap_or(&saved);
+        let has_other_keys = present.keys_checksum() != saved.keys_checksum();
+        // a file as `init` has written it holds no choice of the operator
+        let takes_keys =
+            has_other_keys && present.is_unedited() && present.keys_checksum().is_none();
+        let base = if takes_keys { &saved } else { present };
+        for (user, _) in present.users() {
             users.entry(user.to_owned()).or_default();
         }
         let mut changes = users.clone();
         changes.retain(|user, entry| base.user(user) != entry.as_ref());
         let text = match changes.is_empty() {
-            true => base.text().to_owned(),
-            false => base.marked_as_edited(base.with_users(&changes)?),
+            true if !takes_keys => base.text().to_owned(),
+            true => present.marked_as_edited(base.text().to_owned()),
+            false => present.marked_as_edited(base.with_users(&changes)?),
         };
         if former.as_ref().is_none_or(|of| of.text() != text) {
             passwd::check_folder(&path)?;
@@ -105,7 +114,15 @@ impl Restoration {
         };
         let records = users.into_iter().map(of_user);
         Ok(Self {
-            has_other_keys: other_keys(base) != other_keys(&saved),
+            keys_note: match takes_keys {
+                true => settings
+                    .cluster
+                    .as_ref()
+                    .map(|_| "are restored on this node only; copy the file to the other nodes"),
+                false => has_other_keys
+                    .then_some("differ from those at the backup, and stay as they are"),
+            },
+            last_users: LastUsers::new(settings),
             records: records
                 .chain(backup.retired.into_iter().filter_map(of_retired))
                 .collect(),
@@ -130,9 +147,15 @@ impl Restoration {
         match &self.former {
             Some(former) if former.text() == self.restored.text() => {}
             Some(former) => {
-                let mut copy = self.path.clone().into_os_string();
-                copy.push(".before-restore");
-                write(copy.as_ref(), former)?;
+                // an earlier restore may have kept the only copy of some users
+                let mut copy = self.path.with_added_extension("before-restore");
+                for number in 2_u32.. {
+                    if !copy.exists() {
+                        break;
+                    }
+                    copy.set_extension(format!("before-restore-{number}"));
+                }
+                write(&copy, former)?;
                 write(&self.path, &self.restored)?;
                 notes.push(format!("the former users are in {}", copy.display()));
             }
@@ -141,20 +164,15 @@ impl Restoration {
                 notes.extend(passwd::make_readable(&self.path, true));
             }
         }
-        if self.has_other_keys {
+        self.last_users.note(self.restored.text());
+        if let Some(note) = self.keys_note {
             notes.push(format!(
-                "the keys beside users in {path}, such as acl and password-hash, differ from those at the backup, and stay as they are"
+                "the keys beside users in {path}, such as acl and password-hash, {note}"
             ));
         }
         let users = self.restored.users().filter(|(_, user)| !user.is_empty());
         Ok((users.count(), notes))
     }
-}
-
-fn other_keys(document: &Document) -> Option<Value> {
-    let mut tree = side_file::tree(document.text())?;
-    tree.as_object_mut()?.remove("users");
-    Some(tree)
 }
 
 #[cfg(test)]
@@ -171,6 +189,7 @@ mod tests {
             "--auth-way=1",
             "--auth-ds=file",
             &format!("--auth-path={}", path.display()),
+            &format!("--storage-path={}", folder.path().display()),
         ];
         let args = corqtt_settings::args::parse(flags.map(Into::into)).expect("flags");
         let settings = ExtendedSettings::load(&args, []).expect("settings");

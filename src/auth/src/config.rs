@@ -200,7 +200,8 @@ impl SourceFile {
                 "acl-mode": file.acl_mode.name(),
                 "allow-anonymous": file.allows_anonymous,
                 "anonymous-acl": file.anonymous_rules.as_deref().map(sorted),
-                "users": users.digest(),
+                "users": users.digests().0,
+                "acl": users.digests().1,
             }),
             None => side_file::tree(&text).unwrap_or_default(),
         };

@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A single broker's copy of a users file from `init`. Without it, delivering the folder again would delete every added user.
+//! The broker's own copy of a users file from `init`, for when the folder is delivered again.
+//!
+//! A single broker needs it for its users. A cluster has records of those, and needs it for the keys beside `users`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use corqtt_settings::ExtendedSettings;
 use corqtt_settings::side_file::read_text;
 
 use super::passwd::checksum::FIRST_USER;
@@ -11,35 +14,81 @@ use super::passwd::document::Document;
 use super::passwd::edit::{self as file, Entries};
 use super::passwd::replace;
 
-/// Below `storage-path`.
 const FILE_NAME: &str = "last-users.yml";
 
 pub(super) struct LastUsers(PathBuf);
 
+fn parse(path: &Path, text: String) -> Option<Document> {
+    Document::parse(&path.display().to_string(), text).ok()
+}
+
+/// If `document` is an old copy of `last`, the entries that it has missed.
+fn missed(document: &Document, last: Option<&Document>) -> Entries {
+    let is_origin = |last: &&Document| {
+        let password = |of: &Document| of.user(FIRST_USER)?.password.clone();
+        last.former_checksum() == document.former_checksum()
+            || password(last).is_some() && password(last) == password(document)
+    };
+    match last.filter(is_origin) {
+        Some(last) if document.is_unedited() => document.changes_to(last),
+        _ => Entries::new(),
+    }
+}
+
 impl LastUsers {
-    pub(super) fn new(storage: &Path) -> Self {
-        Self(storage.join(FILE_NAME))
+    pub(super) fn new(settings: &ExtendedSettings) -> Self {
+        let folder = match settings.cluster {
+            Some(_) => &settings.raft_dir,
+            None => &settings.storage.path,
+        };
+        Self(folder.join(FILE_NAME))
     }
 
-    /// Notes `text`, the users file at `path`. If that is an old copy, returns the entries that count instead of its own, and
-    /// whether they could be put back into the file.
+    fn read(&self) -> Option<Document> {
+        parse(&self.0, read_text(&self.0).ok()?)
+    }
+
+    /// For a single broker: whether `text`, the users file, is an old copy.
+    pub(super) fn is_old(&self, text: &str) -> bool {
+        let document = parse(&self.0, text.to_owned());
+        document.is_some_and(|of| of.is_unedited() && !missed(&of, self.read().as_ref()).is_empty())
+    }
+
+    /// Replaces `old`, an old copy at `path`, by the last file if it would also take back keys beside `users`. Returns the new text.
+    pub(super) fn put_back(&self, path: &Path, old: &str) -> Option<String> {
+        let (document, last) = (parse(path, old.to_owned())?, self.read()?);
+        let is_needed =
+            document.has_unedited_keys() && document.keys_checksum() != last.keys_checksum();
+        let is_written = is_needed && file::replace_if_unchanged(path, old, last.text()).ok()?;
+        is_written.then(|| last.text().to_owned())
+    }
+
+    /// Notes the users file of a cluster's node, or one that was restored.
+    #[cfg(feature = "full")]
+    pub(super) fn note(&self, text: &str) {
+        if read_text(&self.0).is_ok_and(|last| last == text) {
+            return;
+        }
+        if parse(&self.0, text.to_owned()).is_some_and(|of| of.is_tracked()) {
+            self.keep(text, None);
+            // root may have run `corqtt restore`
+            super::passwd::make_readable(&self.0, true);
+        } else {
+            // there usually is none
+            let _ = fs::remove_file(&self.0);
+        }
+    }
+
+    /// Notes `text`, a single broker's users file at `path`. If that is an old copy, returns the entries that count instead of
+    /// its own, and whether they could be put back into the file.
     pub(super) fn take(&self, path: &Path, text: &str) -> (Entries, bool) {
-        let parse = |text: String| Document::parse(&path.display().to_string(), text).ok();
-        let Some(document) = parse(text.to_owned()).filter(Document::is_tracked) else {
+        let Some(document) = parse(path, text.to_owned()).filter(Document::is_tracked) else {
             // there usually is none
             let _ = fs::remove_file(&self.0);
             return (Entries::new(), false);
         };
-        let last = read_text(&self.0).ok().and_then(parse);
-        let is_origin = |last: &&Document| {
-            let password = |of: &Document| of.user(FIRST_USER)?.password.clone();
-            last.former_checksum() == document.former_checksum()
-                || password(last).is_some() && password(last) == password(&document)
-        };
-        let overrides = match last.as_ref().filter(is_origin) {
-            Some(last) if document.is_unedited() => document.changes_to(last),
-            _ => Entries::new(),
-        };
+        let last = self.read();
+        let overrides = missed(&document, last.as_ref());
         if document.is_unedited() && overrides.is_empty() {
             self.keep(text, last.as_ref());
             return (overrides, false);

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Instant;
 
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::{AuthSettings, ExtendedSettings};
+use corqtt_settings::{AuthSettings, CertificateUser, ExtendedSettings};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
@@ -43,7 +44,8 @@ pub(super) struct Loader {
     /// [`SourceFile::compared`] of the version in force. As `old_file`, it can be read during a reload.
     compared: watch::Sender<Value>,
     old_file: watch::Sender<Option<OldFile>>,
-    /// For the users file of a single broker.
+    admits_nobody: AtomicBool,
+    /// For the users file that the API changes.
     last_users: Option<LastUsers>,
     reloaded: Notify,
     /// False while the file may have users whom the cluster has changed; logins wait meanwhile.
@@ -58,6 +60,7 @@ struct InForce {
     text: Option<String>,
     /// The names of its users, if they are in files.
     names: BTreeSet<String>,
+    changed_by_api: Option<String>,
     /// The disk has a version that was refused.
     is_refused: bool,
     /// The users for which another entry counts than the file's.
@@ -92,6 +95,7 @@ impl Loader {
                 paths: source.paths.clone(),
                 text: None,
                 names: BTreeSet::new(),
+                changed_by_api: None,
                 is_refused: false,
                 overrides: Entries::new(),
                 #[cfg(feature = "full")]
@@ -101,8 +105,8 @@ impl Loader {
             }),
             compared: watch::Sender::default(),
             old_file: watch::Sender::default(),
-            last_users: (is_primary && !is_clustered)
-                .then(|| LastUsers::new(&settings.storage.path)),
+            admits_nobody: AtomicBool::new(false),
+            last_users: is_primary.then(|| LastUsers::new(settings)),
             reloaded: Notify::new(),
         };
         let mut in_force = loader.lock();
@@ -120,6 +124,11 @@ impl Loader {
 
     pub(super) fn old_file(&self) -> Option<OldFile> {
         self.old_file.borrow().clone()
+    }
+
+    /// Whether this source is a file without users, and has no other way in.
+    pub(super) fn admits_nobody(&self) -> bool {
+        self.admits_nobody.load(Ordering::Relaxed) && *self.has_users.borrow()
     }
 
     /// The text of the users file that is in force, and the entries that count instead of its own.
@@ -186,6 +195,13 @@ impl Loader {
         result
     }
 
+    /// As `reload`, after the API has changed `user` in the file. The log then does not blame the file.
+    #[cfg(feature = "full")]
+    pub(super) fn reload_changed(&self, user: &str) -> Result<Vec<String>, String> {
+        self.lock().changed_by_api = Some(user.to_owned());
+        self.reload(None)
+    }
+
     /// Completes after a reload.
     pub(super) async fn reloaded(&self) {
         self.reloaded.notified().await;
@@ -202,13 +218,17 @@ impl Loader {
     #[cfg(feature = "full")]
     pub(super) fn merge(&self) -> Result<Outstanding, String> {
         let in_force = &mut *self.lock();
-        let (Some(text), Some(shared)) = (&in_force.text, &mut in_force.shared) else {
+        let (Some(text), Some(shared)) = (&mut in_force.text, &mut in_force.shared) else {
             return Ok(Outstanding::default());
         };
         let mut merged = shared.merge(self.path(), text)?;
+        let is_put_back = merged.is_old && self.put_back(text);
+        if is_put_back {
+            merged = shared.merge(self.path(), text)?;
+        }
         let outstanding = shared.outstanding(&mut merged);
         self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
-        if merged.overrides != in_force.overrides {
+        if is_put_back || merged.overrides != in_force.overrides {
             let source = SourceFile::parse(&self.settings, text.clone(), &merged.overrides)?;
             self.note(in_force, &source);
             self.send(Some(source), None);
@@ -232,6 +252,7 @@ impl Loader {
             shared.settle(self.path(), text, &merged, is_up_to_date)?;
             if is_up_to_date {
                 self.note_old(None);
+                self.last_users.iter().for_each(|last| last.note(text));
             }
         }
         written.map(|()| outstanding)
@@ -253,7 +274,8 @@ impl Loader {
                 Ok(edited.with_checksum())
             }),
         };
-        let is_needed = !overrides.is_empty() || !document.is_unedited();
+        let is_needed =
+            !overrides.is_empty() || !document.is_unedited() || !document.has_unedited_keys();
         let written = renewed.and_then(|new| {
             let is_written =
                 is_needed && new != *text && file::replace_if_unchanged(path, text, &new)?;
@@ -297,12 +319,17 @@ impl Loader {
                     .into(),
             );
         }
-        let is_primary = in_force.is_clustered || self.last_users.is_some();
-        let text = source.take_users_text().filter(|_| is_primary);
+        let text = source
+            .take_users_text()
+            .filter(|_| self.last_users.is_some());
         self.take_text(in_force, &mut source, text)?;
         in_force.judges_rules = source.judges_rules();
         in_force.paths.clone_from(&source.paths);
-        let before = self.note(in_force, &source);
+        let mut before = self.note(in_force, &source);
+        if let Some(user) = in_force.changed_by_api.take() {
+            before.remove(&user);
+            before.extend(in_force.names.get(&user).cloned());
+        }
         if *self.has_users.borrow() {
             let now = &in_force.names;
             log_users(
@@ -324,10 +351,12 @@ impl Loader {
         &self,
         in_force: &mut InForce,
         source: &mut SourceFile,
-        text: Option<String>,
+        mut text: Option<String>,
     ) -> Result<(), String> {
-        let mut overrides = Entries::new();
-        if let (Some(text), Some(last_users)) = (&text, &self.last_users) {
+        let (mut overrides, mut is_put_back) = (Entries::new(), false);
+        let of_single_broker = self.last_users.as_ref().filter(|_| !in_force.is_clustered);
+        if let (Some(text), Some(last_users)) = (&mut text, of_single_broker) {
+            is_put_back = last_users.is_old(text) && self.put_back(text);
             let is_rewritten;
             (overrides, is_rewritten) = last_users.take(self.path(), text);
             self.note_old((!overrides.is_empty()).then_some(text));
@@ -336,12 +365,19 @@ impl Loader {
             }
         }
         #[cfg(feature = "full")]
-        if let (Some(text), Some(shared)) = (&text, &mut in_force.shared) {
-            let merged = shared.merge(self.path(), text)?;
+        if let (Some(text), Some(shared)) = (&mut text, &mut in_force.shared) {
+            let mut merged = shared.merge(self.path(), text)?;
+            is_put_back = merged.is_old && self.put_back(text);
+            if is_put_back {
+                merged = shared.merge(self.path(), text)?;
+            }
             self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
             overrides = merged.overrides;
         }
-        if let Some(text) = text.as_ref().filter(|_| !overrides.is_empty()) {
+        if let Some(text) = text
+            .as_ref()
+            .filter(|_| is_put_back || !overrides.is_empty())
+        {
             *source = SourceFile::parse(&self.settings, text.clone(), &overrides)?;
             source.take_users_text();
         }
@@ -349,9 +385,31 @@ impl Loader {
         Ok(())
     }
 
+    /// Replaces `text`, an old copy, if its keys beside `users` are old too. Returns whether it has.
+    fn put_back(&self, text: &mut String) -> bool {
+        let last = self.last_users.as_ref();
+        let Some(last) = last.and_then(|last| last.put_back(self.path(), text)) else {
+            return false;
+        };
+        self.note_old(Some(text));
+        self.note_old(None);
+        *text = last;
+        true
+    }
+
     /// Notes that `source` comes into force. Returns the names of the users until now.
     fn note(&self, in_force: &mut InForce, source: &SourceFile) -> BTreeSet<String> {
         self.compared.send_replace(source.compared.clone());
+        let is_empty = source
+            .source
+            .files()
+            .is_some_and(|of| of.names().next().is_none());
+        let needs_account = source.checks_logins()
+            && !source.allows_anonymous
+            && self.settings.blacklist_file.is_none()
+            && self.settings.certificate_user == CertificateUser::Off;
+        self.admits_nobody
+            .store(is_empty && needs_account, Ordering::Relaxed);
         let names = source.source.files().into_iter().flat_map(|of| of.names());
         std::mem::replace(&mut in_force.names, names.map(str::to_owned).collect())
     }

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use log::Level;
+
 /// The log cuts a longer value, and would drop lines if each of many users had its own.
 const LINE_BYTES: usize = 1500;
 
@@ -14,6 +16,11 @@ pub fn log_users<'a>(file: &Path, change: &str, names: impl IntoIterator<Item = 
         while let Some(name) = names.next_if(|name| line.len() + name.len() < LINE_BYTES) {
             line = line + ", " + name;
         }
-        log::info!(file:% = file.display(), users = line.as_str(); "the users file {change} users");
+        let level = if change == "deletes" {
+            Level::Warn
+        } else {
+            Level::Info
+        };
+        log::log!(level, file:% = file.display(), users = line.as_str(); "the users file {change} users");
     }
 }

@@ -104,21 +104,15 @@ impl Init {
         let (old, new) = record.nodes.split_at(known);
         cluster_file::check(directory, old)?;
         if new.is_empty() && !self.renew {
-            return Ok(match &cluster_file::link(directory, old)?[..] {
-                [] => format!(
-                    "{shown} has these nodes already, and stays as it is; --renew renews their certificates"
-                ),
-                updated => format!(
-                    "Updated {CLUSTER_FILE} in the folders of {}. Copy it to the nodes, and run corqtt ctl reload.",
-                    Vec::from_iter(updated.iter().map(|node| &*node.name)).join(", ")
-                ),
-            });
+            return Ok(cluster_file::link(directory, old)?.unwrap_or_else(|| {
+                format!("{shown} has these nodes already, and stays as it is; --renew renews their certificates")
+            }));
         }
         let key_type = record.key_type.unwrap_or(KeyType::Ecdsa);
         let source = Source::choose(&self.certificates, key_type, is_first, &mut files)?;
         let mut edits = Edits::read(directory, &record, if new.is_empty() { &[] } else { old })?;
         for node in new {
-            write_node(&mut files, &record, node, &edits.settings(&record, node))?;
+            write_node(&mut files, &record, node, &mut edits)?;
             source.write(&mut files, node, &record.names)?;
             edits.copy_files(&mut files, node, Path::new(""))?;
         }
@@ -131,9 +125,10 @@ impl Init {
         }
         record.write(directory)?;
         files.keep()?;
-        cluster_file::link(directory, &record.nodes)?;
-        let steps = next_steps(directory, &record, renewed, new);
-        Ok(Vec::from_iter([steps].into_iter().chain(edits.warning())).join("\n\n"))
+        let updated = cluster_file::link(directory, old)?;
+        cluster_file::link(directory, new)?;
+        let steps = Some(next_steps(directory, &record, renewed, new));
+        Ok(Vec::from_iter([steps, updated, edits.warning()].into_iter().flatten()).join("\n\n"))
     }
 
     /// Adds the nodes and names of the command line that the record lacks.
@@ -209,15 +204,19 @@ fn write_node(
     files: &mut NewFiles,
     record: &Record,
     node: &Node,
-    settings: &str,
+    edits: &mut Edits,
 ) -> anyhow::Result<()> {
     let path = |name: &str| Path::new(&node.name).join(name);
     files.create_folder(&node.name)?;
     files.create_folder(path("users"))?;
-    files.create(path(NODE_FILE), settings, Access::Public)?;
+    files.create(
+        path(NODE_FILE),
+        edits.settings(record, node),
+        Access::Public,
+    )?;
     files.create(
         path(node_settings::MQTT_USERS),
-        &record.mqtt_users,
+        edits.mqtt_users().as_ref().unwrap_or(&record.mqtt_users),
         Access::Private,
     )?;
     files.create(

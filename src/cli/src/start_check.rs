@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Does what `--check` does within a running broker, whenever one of its files has changed.
 
+use std::fs::OpenOptions;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -143,6 +144,18 @@ impl StartCheck {
             .into_iter()
             .filter(|of| !self.sockets.contains(of));
         errors.extend(new.filter_map(|of| of.try_binding(&self.sockets).err()));
+        let log = &settings.log;
+        for path in [&log.file, &log.info_file, &log.error_file]
+            .into_iter()
+            .flatten()
+        {
+            let tried = try_writing(path);
+            errors.extend(
+                tried
+                    .err()
+                    .map(|error| anyhow!("cannot open the log file {}: {error}", path.display())),
+            );
+        }
         read_files(&settings, errors).err().unwrap_or_default()
     }
 
@@ -150,6 +163,19 @@ impl StartCheck {
         let all = self.first_paths.iter().chain(named);
         let files = all.filter(|path| !path.is_dir());
         self.files.follow(files.cloned().collect(), read_from);
+    }
+}
+
+/// Leaves nothing behind.
+fn try_writing(path: &Path) -> std::io::Result<()> {
+    let path = std::path::absolute(path)?;
+    match path.ancestors().find(|of| of.exists()) {
+        Some(folder) if folder != path => tempfile::tempfile_in(folder).map(drop),
+        // opening a pipe may block
+        _ if path.is_file() || path.is_dir() => {
+            OpenOptions::new().append(true).open(&path).map(drop)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -4,11 +4,14 @@
 //! Such a file has a comment with the checksum of its users. The users alone would not do: deleting the user who was added last
 //! also gives an earlier state. Every edit therefore gets a new checksum, or marks the comment as edited.
 
+use corqtt_settings::side_file;
 use ring::digest::{SHA256, digest};
 
 use super::document::{Document, User};
 
 const PREFIX: &str = "# corqtt checksum: ";
+/// Only a file with other keys than `users` has this line.
+const KEYS_PREFIX: &str = "# corqtt checksum of the other keys: ";
 const EDITED: &str = " edited";
 const CHECKSUM_BYTES: usize = 8;
 /// The first line that `init` writes. In a file of release 0.4.0, it is the only sign.
@@ -54,13 +57,27 @@ impl Document {
     }
 
     pub(crate) fn with_checksum(&self) -> String {
-        with_comment(self.text(), &self.checksum())
+        let text = with_comment(self.text(), KEYS_PREFIX, self.keys_checksum().as_deref());
+        with_comment(&text, PREFIX, Some(&self.checksum()))
+    }
+
+    /// Of the keys beside `users`, such as the top-level `acl`. `None`: there are none.
+    pub(crate) fn keys_checksum(&self) -> Option<String> {
+        let mut tree = side_file::tree(self.text())?;
+        let keys = tree.as_object_mut()?;
+        keys.remove("users");
+        (!keys.is_empty()).then(|| checksum_of(tree.to_string().as_bytes()))
+    }
+
+    /// Whether the keys beside `users` are as `init` or the broker has written them.
+    pub(crate) fn has_unedited_keys(&self) -> bool {
+        self.keys_checksum().as_deref() == self.line(KEYS_PREFIX)
     }
 
     /// `text`, which is an edit of this file, in a form that never passes for unedited.
     pub(crate) fn marked_as_edited(&self, text: String) -> String {
         match self.is_tracked() {
-            true => with_comment(&text, &(self.former_checksum() + EDITED)),
+            true => with_comment(&text, PREFIX, Some(&(self.former_checksum() + EDITED))),
             false => text,
         }
     }
@@ -73,21 +90,28 @@ impl Document {
 
     fn checksum(&self) -> String {
         let users = Vec::from_iter(self.users().filter(|(_, user)| !user.is_empty()));
-        let json = serde_json::to_vec(&users).expect("it has no map");
-        hex::encode(&digest(&SHA256, &json).as_ref()[..CHECKSUM_BYTES])
+        checksum_of(&serde_json::to_vec(&users).expect("it has no map"))
     }
 
     fn comment(&self) -> Option<&str> {
+        self.line(PREFIX)
+    }
+
+    fn line(&self, prefix: &str) -> Option<&str> {
         let mut lines = self.text().lines();
-        lines.find_map(|line| Some(line.strip_prefix(PREFIX)?.trim_end()))
+        lines.find_map(|line| Some(line.strip_prefix(prefix)?.trim_end()))
     }
 }
 
-fn with_comment(text: &str, value: &str) -> String {
+fn checksum_of(bytes: &[u8]) -> String {
+    hex::encode(&digest(&SHA256, bytes).as_ref()[..CHECKSUM_BYTES])
+}
+
+fn with_comment(text: &str, prefix: &str, value: Option<&str>) -> String {
     let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let others = text.split_inclusive('\n');
-    let others: String = others.filter(|line| !line.starts_with(PREFIX)).collect();
-    format!("{PREFIX}{value}{line_end}{others}")
+    let others: String = others.filter(|line| !line.starts_with(prefix)).collect();
+    value.map_or(String::new(), |value| format!("{prefix}{value}{line_end}")) + &others
 }
 
 #[cfg(test)]

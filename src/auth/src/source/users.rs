@@ -26,7 +26,7 @@ pub(crate) struct Users {
     common: Arc<Rules>,
     /// The rules of the empty key, without the top-level `acl`.
     anonymous: Arc<Rules>,
-    digest: u64,
+    digests: (u64, u64),
 }
 
 impl Users {
@@ -90,13 +90,14 @@ impl Users {
         self.accounts.keys().map(|name| &**name)
     }
 
-    /// Equal for equal users and rules. It leaves out the passwords, whose salts may differ between nodes.
-    pub(crate) const fn digest(&self) -> u64 {
-        self.digest
+    /// Of the users with their rules, and of the rules of all users. They leave out the passwords, whose salts may differ
+    /// between nodes.
+    pub(crate) const fn digests(&self) -> (u64, u64) {
+        self.digests
     }
 
     fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
-        let digest = digest(&contents);
+        let digests = digests(&contents);
         let mut interner = Interner::<Rules>::default();
         let mut join = |own: Vec<Rule>| {
             interner.intern(Rules::new(
@@ -118,14 +119,14 @@ impl Users {
                 .map(|(name, own)| (name, join(own)))
                 .collect(),
             accounts: contents.accounts,
-            digest,
+            digests,
             scheme,
         }
     }
 }
 
-/// A sum, so that the order does not matter.
-fn digest(contents: &Contents) -> u64 {
+/// Sums, so that the order does not matter.
+fn digests(contents: &Contents) -> (u64, u64) {
     let hash =
         |parts: [&str; 3], number: u64| xxh3_64_with_seed(parts.join("\0").as_bytes(), number);
     let accounts = contents
@@ -146,12 +147,14 @@ fn digest(contents: &Contents) -> u64 {
         ("common", "", &contents.common),
         ("patterns", "", &contents.patterns),
     ];
-    let rules = own.chain(shared).flat_map(|(kind, name, rules)| {
-        let of_rule =
-            move |rule: &Rule| hash([kind, name, rule.filter()], rule.permission() as u64);
-        rules.iter().map(of_rule)
-    });
-    accounts.chain(rules).fold(0, u64::wrapping_add)
+    let of_rules = |(kind, name, rules): (&str, &str, &Vec<Rule>)| {
+        let of_rule = |rule: &Rule| hash([kind, name, rule.filter()], rule.permission() as u64);
+        rules.iter().map(of_rule).fold(0, u64::wrapping_add)
+    };
+    (
+        accounts.chain(own.map(of_rules)).fold(0, u64::wrapping_add),
+        shared.map(of_rules).into_iter().fold(0, u64::wrapping_add),
+    )
 }
 
 impl Source for Users {

@@ -123,6 +123,11 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             delete,
         } => {
             let route = route(&user)?;
+            if exists(ctl, &user).is_ok_and(|exists| !exists) {
+                tell(&format!(
+                    "warning: there is no user {user}; such rules apply only to a client that logs in with a certificate"
+                ));
+            }
             set_rules(ctl, &route, &rules)?;
             for filter in delete {
                 ctl.ask(

@@ -56,7 +56,7 @@ pub(super) fn conflict(error: &anyhow::Error) -> Option<&str> {
 
 pub(super) fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref::<Refusal>() {
-        Some(refusal) if refusal.status == 401 => {
+        Some(refusal) if refusal.status == 401 && !refusal.detail.contains("password") => {
             format!("{refusal}; corqtt ctl login saves a login")
         }
         Some(refusal) if refusal.status == 409 => with_commands(&refusal.detail),

@@ -30,19 +30,21 @@ pub(super) fn check(directory: &Path, nodes: &[Node]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the nodes whose copy was missing or had another text.
-pub(super) fn link<'a>(directory: &Path, nodes: &'a [Node]) -> anyhow::Result<Vec<&'a Node>> {
+/// Returns a line for the operator, if a copy was missing or had another text.
+pub(super) fn link(directory: &Path, nodes: &[Node]) -> anyhow::Result<Option<String>> {
     let (shared, mut updated) = (directory.join(CLUSTER_FILE), Vec::new());
     let inode = |path: &Path| fs::metadata(path).map(|of| (of.dev(), of.ino())).ok();
     for node in nodes {
         let folder = directory.join(&node.name);
         let copy = folder.join(CLUSTER_FILE);
         if shared.exists() && folder.exists() && inode(&copy) != inode(&shared) {
-            updated.extend((fs::read(&copy).ok() != fs::read(&shared).ok()).then_some(node));
+            updated.extend((fs::read(&copy).ok() != fs::read(&shared).ok()).then_some(&*node.name));
             replace(&shared, &copy).with_context(|| format!("cannot write {}", copy.display()))?;
         }
     }
-    Ok(updated)
+    Ok((!updated.is_empty()).then(|| {
+        format!("Updated {CLUSTER_FILE} in the folders of {}. Copy it to those nodes, and run corqtt ctl reload.", updated.join(", "))
+    }))
 }
 
 fn replace(shared: &Path, copy: &Path) -> io::Result<()> {

@@ -13,7 +13,7 @@ use corqtt_settings::side_file::{read_text, tree};
 use serde_json::Value;
 
 use super::files::{Access, NewFiles};
-use super::node_settings::{self, CLUSTER_FILE, NODE_FILE};
+use super::node_settings::{self, CLUSTER_FILE, MQTT_USERS, NODE_FILE};
 use super::record::{Node, Record};
 
 /// These name a node, or change with each node that is added.
@@ -86,6 +86,18 @@ impl Edits {
         );
         write_yaml(&merged, "", &mut text);
         text + "\n"
+    }
+
+    /// The users file, if all present folders have the same. It may have edits, such as a top-level `acl`.
+    pub(super) fn mqtt_users(&self) -> Option<String> {
+        let mut texts = self
+            .folders
+            .iter()
+            .map(|of| read_text(&of.join(MQTT_USERS)).ok());
+        let first = texts.next()??;
+        texts
+            .all(|text| text.as_ref() == Some(&first))
+            .then_some(first)
     }
 
     /// Copies the files in `subfolder` that are the same on all present nodes, and that the new node lacks.

@@ -150,7 +150,7 @@ impl Part for (&Clients, &Quotas) {
         to.note(
             refused > 0,
             &format!(
-                "{} refused in the last minute",
+                "{} refused in the last minute; corqtt ctl why CLIENT gives the cause",
                 counted(refused, "connection")
             ),
         );

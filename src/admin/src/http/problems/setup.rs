@@ -23,6 +23,7 @@ pub(super) struct Setup {
     start_problems: Option<Vec<String>>,
     not_applied: Vec<Reloaded>,
     old_files: Vec<OldFile>,
+    admits_nobody: bool,
     differences: Vec<(Difference, Duration)>,
 }
 
@@ -37,6 +38,10 @@ impl Setup {
                 .into_iter()
                 .chain(sources.login.old_file())
                 .collect(),
+            admits_nobody: sources
+                .auth_admin
+                .as_ref()
+                .is_some_and(|auth| auth.admits_nobody()),
             differences: agreement.differences(&sources.profile()),
         }
     }
@@ -89,6 +94,9 @@ impl Setup {
                 Kind::Differs => format!("it differs from {others} in {shown}"),
             };
             let step = match has_lasted {
+                true if keys.iter().all(|key| key.ends_with("conf-path.users")) => {
+                    "compare corqtt ctl users at these nodes with --url, and delete or add again each user that differs"
+                }
                 true => {
                     "give all nodes the same files, and run corqtt ctl reload; cluster.may-differ lists what is meant to differ"
                 }
@@ -103,6 +111,8 @@ impl Part for Setup {
     fn report(&self, to: &mut Report<'_>) {
         self.report_files(to);
         self.report_differences(to);
+        to.about("the users file", "auth");
+        to.error(self.admits_nobody, "has no users, so no client can log in; add one with corqtt ctl users add, or put back a copy of the file with restore-users: true");
         for OldFile { path, rewritten_at } in &self.old_files {
             to.about(format!("the users file {}", path.display()), "auth");
             match rewritten_at.map(|at| at.elapsed()) {
