@@ -11,7 +11,9 @@ from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, User, eventuall
 from auth.sources import BOTH, READ, SOURCES, each, peppered
 from cluster.sessions import admitted
 from harness import V5, unique
+from harness.backup import url
 from harness.cluster import Cluster
+from harness.ctl import Ctl
 from harness.http import part
 from harness.login import bearer, dashboard_command
 
@@ -70,6 +72,18 @@ def test_a_change_takes_effect_at_once(sources, open_api, name):
     client.await_closed()
     assert api.get(f"{own}/acl") == []
     assert ann.name not in [user["username"] for user in api.get(USERS)]
+
+
+def test_ctl_takes_a_new_user_back_if_its_rules_cannot_be_stored(sources, open_api, tmp_path):
+    site, api = open_api(sources("redis"))
+    site.source.server.command("SET", f"comqtt:acl:{(name := unique('pump'))}", "not a hash")
+    (tmp_path / "token").write_text(dashboard_command("token", tmp_path / "tokens", "ctl", "--role=admin"))
+    site.broker.reload()
+    ctl = Ctl(tmp_path, url(site.broker), "--token-file", tmp_path / "token")
+    eventually(lambda: ctl.run("users", status=None).returncode == 0, "the token is known")
+    done = ctl.run("users", "add", name, "--generate", "--acl", "pump/#=write", status=1)
+    assert (done.stdout, f"{name} was not added" in done.stderr) == ("", True)
+    assert name not in [user["username"] for user in api.get(USERS)]
 
 
 @pytest.mark.parametrize("name", each("http", "mosquitto"))

@@ -35,6 +35,14 @@ def logins_of_strangers(site, threads=3):
         thread.result()
 
 
+def test_a_source_that_is_back_counts_as_up_although_no_client_asks_it(open_site, sources):
+    site = open_site(sources("redis"))
+    with killed(site.source.server):
+        assert site.login((unique("stranger"), "guess")) == UNAVAILABLE
+        assert site.broker.metric("corqtt_auth_source_up") == 0
+    eventually(lambda: site.broker.metric("corqtt_auth_source_up") == 1, "the source is probed")
+
+
 @servers
 @pytest.mark.parametrize("seconds", [0.5, pytest.param(30, marks=pytest.mark.full)])
 def test_a_source_is_killed_under_load(open_site, sources, name, seconds):

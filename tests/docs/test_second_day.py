@@ -2,6 +2,7 @@
 """What goes wrong in a cluster from `init` once it runs, and what `corqtt ctl` says of it."""
 
 import contextlib
+import re
 import socket
 
 import pytest
@@ -86,6 +87,7 @@ def test_a_broken_file_is_named_and_stops_a_rolling_restart(site):
 
     site.edit(folder / "corqtt.yml", "mqtt: {listeners: [{kind: tls, address: '10.0.0.22:8883'}]}")
     site.await_problem("c02: it would not start.*10.0.0.22:8883")
+    site.run("corqtt ctl reload", status=1)
     site.edit(folder / "corqtt.yml", "{mqtt: {listeners: [{kind: tls, address: '10.0.0.2:8883'}]}, log: {filename: /etc/log}}")
     site.await_problem("c02: it would not start.*log file /etc/log")
     site.edit(folder / "corqtt.yml", "log: {filename: corqtt.log}")
@@ -126,6 +128,9 @@ def test_a_node_that_lacks_the_sink_of_the_others_is_named(site):
         site.edit(f"site/c0{number}/corqtt.yml", f"sinks: [{{name: archive, topics: ['plant/#'], influxdb: {database}}}]")
     site.follow(DELIVER)
     site.await_problem(r"c03: it lacks sinks\.archive, unlike c01, c02")
+    ask = "curl -fsS --cacert site/ca.pem -H \"Authorization: Bearer $(grep -oP '(?<=token.: .)[^\"]+' .config/corqtt/ctl.json)\""
+    for route in ("cluster/stat/history", "system"):
+        assert not re.search("the token|[0-9a-f]{24}", site.run(f"{ask} https://10.0.0.3:8080/api/v1/{route}"))
     site.edit("site/cluster.yml", "cluster: {may-differ: [sinks.archive]}")
     site.follow(DELIVER)
     assert not any("lacks" in line for line in site.problems())

@@ -106,7 +106,7 @@ def test_a_new_node_has_the_edits_and_files_that_all_folders_have(tmp_path):
             file.write(yaml.safe_dump(edits))
         (tmp_path / node / "tokens.txt").write_text("the same")
         (tmp_path / node / "own.txt").write_text(node)
-    assert "differ in log.filename" in init(tmp_path, "d=10.0.0.4")
+    assert "differ in log.filename, the file own.txt" in init(tmp_path, "d=10.0.0.4")
     settings = yaml.safe_load((tmp_path / "d/corqtt.yml").read_text())
     assert settings["mqtt"] == {"listeners": [listener], "limits": {"subscriptions": "7"}}
     assert (settings["cluster"]["node-name"], settings["cluster"]["bind-addr"]) == ("d", "10.0.0.4")

@@ -7,6 +7,7 @@ import shutil
 import signal
 
 import pytest
+import yaml
 
 from auth.databases import PgBouncer, Postgres
 from auth.relay import Relay
@@ -146,6 +147,31 @@ def test_another_node_goes_on(table, tmp_path, fault):
                 runner.process.send_signal(signal.SIGCONT)
                 traffic.await_rows()
             traffic.verify(Site(others[0]), once=[("plant/qos0", number) for number in range(100)])
+
+
+def test_the_queue_stays_until_every_node_has_removed_the_sink(table, tmp_path):
+    def change(node, **settings):
+        node.conf.write_text(yaml.safe_dump(yaml.safe_load(node.conf.read_text()) | settings))
+        mark = node.log_mark()
+        node.reload()
+        node.await_line("limits and log level", since=mark)
+
+    absent = table.sink(SOURCES, port=free_ports(1)[0])
+    with running(tmp_path, store="fjall", more={"sinks": [absent], **operator().settings}) as cluster:
+        site = Site(cluster.nodes[0])
+        flood(cluster.nodes[0], [b"%d" % number for number in range(5)])
+        runner = cluster.nodes[int(until(site.report, lambda report: report["queued"] == 5, "all is queued")["node"][-1]) - 1]
+        # a difference shows that the nodes have compared their settings
+        change(runner, sinks=[{**absent, "topics": ["plant/#", "other"]}])
+        until(lambda: str(Site(runner).api.get("/api/v1/mqtt/stat/history")["notes"]), lambda text: "differs" in text, "a note")
+        change(runner, sinks=[])
+        runner.await_line("keeps running until the other nodes have removed it")
+        for node in cluster.nodes:
+            change(node, sinks=[table.sink(SOURCES)])
+        until(lambda: sorted(row["value"] for row in table.rows()), list(range(5)).__eq__, "the queued rows")
+        for node in cluster.nodes:
+            change(node, sinks=[])
+        until(lambda: site.api.get("/api/v1/bridges"), [].__eq__, "the sink has ended")
 
 
 def test_a_former_owner_cannot_commit_what_its_successor_has_written(start, table, tmp_path):

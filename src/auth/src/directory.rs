@@ -56,6 +56,11 @@ impl Directory {
         self.index
     }
 
+    /// Whether the latest lookup has failed.
+    pub(super) fn is_down(&self) -> bool {
+        self.metrics.source_is_down[self.index].load(Relaxed)
+    }
+
     pub(super) fn new(index: usize, file: Rc<SourceFile>, metrics: Arc<Metrics>) -> Self {
         metrics.cache_entries[index].store(0, Relaxed);
         Self {

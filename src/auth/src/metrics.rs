@@ -26,7 +26,7 @@ pub struct Metrics {
     pub(super) cache_entries: [AtomicUsize; SOURCES_MAX],
     source_failures: AtomicU64,
     /// By source: the latest lookup failed.
-    source_is_down: [AtomicBool; SOURCES_MAX],
+    pub(super) source_is_down: [AtomicBool; SOURCES_MAX],
     source_latency: Mutex<Histogram>,
 }
 

@@ -149,8 +149,12 @@ impl Policy {
         if let Logins::Stored(accounts) = self.file.source.logins()
             && self.file.auth_mode != AuthWay::Anonymous
         {
-            let _ = self.directory.account(accounts, "", Purpose::Login).await;
+            let _ = self.directory.account(accounts, "", Purpose::Owner).await;
         }
+    }
+
+    pub(super) fn is_source_down(&self) -> bool {
+        self.directory.is_down()
     }
 
     /// Bounds the wait of a login.

@@ -173,7 +173,7 @@ impl Service {
         loop {
             tokio::select! {
                 biased;
-                _ = sweeps.tick() => self.chain().policies().for_each(|policy| policy.sweep()),
+                _ = sweeps.tick() => self.sweep(),
                 () = self.has_answers.notified() => {}
                 () = commands.wait() => {}
             }
@@ -228,6 +228,17 @@ impl Service {
     /// The policy of the source that the HTTP API changes.
     fn policy(&self) -> Rc<Policy> {
         self.chain().primary().clone()
+    }
+
+    fn sweep(&self) {
+        for policy in self.chain().policies() {
+            policy.sweep();
+            // without a client that asks it, a source would count as down for ever
+            if policy.is_source_down() {
+                let policy = policy.clone();
+                spawn_local(async move { policy.probe().await });
+            }
+        }
     }
 
     /// Has the log name a source that is down before the first client comes.

@@ -28,6 +28,7 @@ mod proxy;
 mod relay;
 mod releases;
 mod remote;
+mod removal;
 mod repeats;
 mod requests;
 mod retained;
@@ -55,6 +56,8 @@ pub use self::client::{ClientError, LocalClient};
 pub use self::host::Host;
 use self::letters::Resend;
 use self::order::Order;
+pub use self::removal::IsElsewhere;
+use self::removal::Wanted;
 use self::status::Status;
 pub use self::status::{BridgeKind, BridgeReport, BridgeState, BridgeTraffic};
 use self::task::Task;
@@ -90,6 +93,7 @@ pub struct MqttBridges {
     thread: OnceLock<(Handle, oneshot::Sender<()>)>,
     /// By the client id of the local session.
     by_id: Mutex<BTreeMap<Arc<str>, Bridge>>,
+    wanted: Mutex<Wanted>,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -100,9 +104,10 @@ impl MqttBridges {
             host: Arc::new(host),
             thread: OnceLock::new(),
             by_id: Mutex::default(),
+            wanted: Mutex::new(Wanted::new(settings)),
             is_stopping: watch::Sender::new(false),
         };
-        bridges.apply(settings)?;
+        bridges.apply(&bridges.wanted())?;
         Ok(bridges)
     }
 
@@ -134,17 +139,41 @@ impl MqttBridges {
     }
 
     /// Adds, changes and removes bridges and sinks. `None`: there neither were nor are any.
-    pub fn reload(&self, settings: &ExtendedSettings) -> Option<Outcome> {
-        let captures: Arc<[_]> = SinkSettings::captures(&settings.sinks).into();
+    pub fn reload(
+        &self,
+        settings: &ExtendedSettings,
+        is_elsewhere: IsElsewhere<'_>,
+    ) -> Option<Outcome> {
+        let mut wanted = self.wanted();
+        wanted.replace(settings, is_elsewhere);
+        self.run(&wanted)
+    }
+
+    /// Ends the bridges and sinks that this node has kept running only for other nodes, once those have removed them too.
+    pub fn finish_removals(&self, is_elsewhere: IsElsewhere<'_>) -> Option<Outcome> {
+        let mut wanted = self.wanted();
+        wanted.release(is_elsewhere).then(|| self.run(&wanted))?
+    }
+
+    fn wanted(&self) -> MutexGuard<'_, Wanted> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self, wanted: &Wanted) -> Option<Outcome> {
+        let captures: Arc<[_]> = SinkSettings::captures(wanted.sinks()).into();
         for shard in &self.host.probes {
             shard.push(Probe::Bridge(BridgeRequest::Sinks(captures.clone())));
         }
-        match self.apply(settings) {
+        match self.apply(wanted) {
             Ok(ordered) => {
                 self.settle(&ordered);
-                (!ordered.is_empty()).then(|| Outcome::taken_over("bridges", "broker"))
+                (!ordered.is_empty()).then(|| Outcome::taken_over("bridges and sinks", "broker"))
             }
-            Err(error) => Some(Outcome::kept("bridges", "broker", format!("{error:#}"))),
+            Err(error) => Some(Outcome::kept(
+                "bridges and sinks",
+                "broker",
+                format!("{error:#}"),
+            )),
         }
     }
 
@@ -221,13 +250,13 @@ impl MqttBridges {
     }
 
     /// Returns the bridges that have got an order.
-    fn apply(&self, settings: &ExtendedSettings) -> anyhow::Result<Vec<Bridge>> {
-        let bridges = settings
-            .mqtt_bridges
+    fn apply(&self, wanted: &Wanted) -> anyhow::Result<Vec<Bridge>> {
+        let bridges = wanted
+            .bridges()
             .iter()
             .map(|of| (of.local_id(), Order::Run(of.clone().into())));
-        let sinks = settings
-            .sinks
+        let sinks = wanted
+            .sinks()
             .iter()
             .map(|of| (of.local_id(), Order::RunSink(of.clone().into())));
         let (wanted, mut by_id): (BTreeMap<_, _>, _) =

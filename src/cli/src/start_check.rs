@@ -13,7 +13,7 @@ use corqtt_settings::ListenerSocket::{Quic, Tcp, Tls, Unix, Ws, Wss};
 use corqtt_settings::args::Args;
 use corqtt_settings::reload::Outcome;
 use corqtt_settings::reload::watch::FileSet;
-use corqtt_settings::{Address, ExtendedSettings, Program, StorageWay};
+use corqtt_settings::{Address, ExtendedSettings, Host, Program, StorageWay};
 
 use super::check::read_files;
 
@@ -186,9 +186,16 @@ struct Socket {
 }
 
 impl Socket {
-    /// A port among `held` is free after a restart, so then only the host is tried.
+    /// An address among `held` is free after a restart, so then only the host is tried.
     fn try_binding(&self, held: &[Self]) -> anyhow::Result<()> {
-        let is_held = |of: &Self| (of.address.port, of.is_udp) == (self.address.port, self.is_udp);
+        let is_held = |of: &Self| {
+            let has_name = [of, self]
+                .iter()
+                .any(|of| matches!(of.address.host, Host::Name(_)));
+            let may_overlap = of.address.overlaps(&self.address)
+                || has_name && of.address.port == self.address.port;
+            of.is_udp == self.is_udp && may_overlap
+        };
         let port = if held.iter().any(is_held) {
             0
         } else {

@@ -101,7 +101,9 @@ impl Walk<'_> {
                     Some(path) => format!("the nearest known key is {}", path.replace("[]", "")),
                     None => "configs/SETTINGS.md lists the keys".to_owned(),
                 };
-                let key = key.replace("[]", "");
+                let mut key = key.replace("[]", "");
+                // in `password:a: b` a part of the secret is read as a key
+                key.truncate(key.find(':').map_or(key.len(), |at| at + 1));
                 self.refuse(
                     node.line,
                     format!("unknown key {}; {near}", printable(&key)),

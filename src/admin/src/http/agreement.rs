@@ -58,6 +58,8 @@ struct State {
     own: Compared,
     /// The nodes that have answered the last round.
     peers: BTreeMap<String, Profile>,
+    /// `cluster.may-differ` of all nodes, as of that round.
+    may_differ: Vec<String>,
     /// For each key that differs: the nodes' digests, and since when they are so. A rollout keeps changing them.
     unchanged: BTreeMap<String, (String, Instant)>,
 }
@@ -90,8 +92,23 @@ impl Agreement {
         }
     }
 
-    pub(super) fn set_peers(&self, peers: BTreeMap<String, Profile>) {
-        self.lock().peers = peers;
+    /// Whether a node that has answered the last round has this key, and the key is not meant to differ.
+    pub fn has_peer_with(&self, key: &str) -> bool {
+        let State {
+            peers, may_differ, ..
+        } = &*self.lock();
+        peers.values().any(|of| of.digests.contains_key(key))
+            && !may_differ.iter().any(|block| is_within(key, block))
+    }
+
+    pub(super) fn set_peers(&self, own: &Profile, peers: BTreeMap<String, Profile>) {
+        let mut state = self.lock();
+        state.may_differ = peers
+            .values()
+            .chain([own])
+            .flat_map(|of| of.may_differ.clone())
+            .collect();
+        state.peers = peers;
     }
 
     /// Each with the time for which no node has changed that key, started or stopped.

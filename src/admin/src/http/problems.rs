@@ -231,7 +231,7 @@ impl Part for corqtt_auth::Metrics {
     fn report(&self, to: &mut Report<'_>) {
         to.error(
             self.is_source_down(),
-            "its auth source fails, so only cached users can log in",
+            "its auth source fails, so of its users only cached ones can log in; the log names the source and the cause",
         );
     }
 }

@@ -180,10 +180,17 @@ pub(super) fn reload(ctl: &Context) -> anyhow::Result<()> {
     }
     match (nodes_with("refused"), nodes_with("unknown")) {
         (Some(nodes), _) => Err(Exit::Failed.because(format!(
-            "a file was refused at {nodes}, and its old version stays in force; mend it, and repeat this"
+            "the refused items stay as they were at {nodes}; mend their files, and repeat this"
         ))),
         (_, Some(nodes)) => Err(Exit::Incomplete.because(format!("no report from {nodes}"))),
-        _ => Ok(()),
+        _ => {
+            // a sink reads its token only when it connects, and a new address is bound only at a start
+            let problems = listed(&nodes(ctl)?, "problems");
+            let obstacle = problems
+                .into_iter()
+                .find(|text| text.contains("would not start again"));
+            obstacle.map_or(Ok(()), |text| Err(Exit::Failed.because(text)))
+        }
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Edits {
     includes: bool,
     folders: Vec<PathBuf>,
     files: Vec<(Value, Value)>,
-    /// The keys in which the present nodes differ.
+    /// The keys and files in which the present nodes differ.
     differing: BTreeSet<String>,
 }
 
@@ -102,12 +102,13 @@ impl Edits {
 
     /// Copies the files in `subfolder` that are the same on all present nodes, and that the new node lacks.
     pub(super) fn copy_files(
-        &self,
+        &mut self,
         files: &mut NewFiles,
         node: &Node,
         subfolder: &Path,
     ) -> anyhow::Result<()> {
-        let Some((first, others)) = self.folders.split_first() else {
+        let folders = self.folders.clone();
+        let Some((first, others)) = folders.split_first() else {
             return Ok(());
         };
         let from = first.join(subfolder);
@@ -141,6 +142,9 @@ impl Edits {
                 };
                 if others.iter().all(is_same) {
                     files.create(&to, &content, access)?;
+                } else {
+                    self.differing
+                        .insert(format!("the file {}", name.display()));
                 }
             }
         }
@@ -151,7 +155,7 @@ impl Edits {
     pub(super) fn warning(&self) -> Option<String> {
         let keys = Vec::from_iter(self.differing.iter().map(String::as_str)).join(", ");
         (!keys.is_empty()).then(|| {
-            format!("The present nodes differ in {keys}. The new {NODE_FILE} has none of these edits; add those that it needs.")
+            format!("The present nodes differ in {keys}. The new folder has none of these; add those that it needs.")
         })
     }
 }

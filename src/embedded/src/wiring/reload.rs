@@ -101,7 +101,11 @@ impl Broker {
     #[doc(hidden)]
     pub fn apply_settings(&self, settings: &ExtendedSettings) -> Vec<Outcome> {
         let parts = [
-            ("mqtt", self.mqtt_bridges.reload(settings)),
+            (
+                "mqtt",
+                self.mqtt_bridges
+                    .reload(settings, &|key| self.is_elsewhere(key)),
+            ),
             ("events", self.apply_events(settings)),
         ];
         let mut applied = settings.in_force.clone();
@@ -137,6 +141,12 @@ impl Broker {
                 .take_reloaded(&settings.compared, &applied);
         }
         outcomes
+    }
+
+    #[cfg(feature = "full")]
+    fn is_elsewhere(&self, key: &str) -> bool {
+        let admin = self.admin.as_ref();
+        admin.is_some_and(|admin| admin.agreement().has_peer_with(key))
     }
 
     fn apply_limits(&self, settings: &ExtendedSettings) {
@@ -209,6 +219,14 @@ impl<'a> Watcher<'a> {
             files.note(&outcomes, false);
         }
         outcomes.iter().for_each(Outcome::log);
+        #[cfg(feature = "full")]
+        if let Some(outcome) = self
+            .broker
+            .mqtt_bridges
+            .finish_removals(&|key| self.broker.is_elsewhere(key))
+        {
+            outcome.log();
+        }
         if self.warned_at.elapsed() >= expiry::WARNING_INTERVAL {
             self.warned_at = Instant::now();
             expiry::log_warnings();

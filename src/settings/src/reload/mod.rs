@@ -155,6 +155,10 @@ fn changed(before: &Settings, now: &Settings, is_applied: bool) -> Option<String
             "mqtt.listeners",
             before.in_force["mqtt"]["listeners"] != now.in_force["mqtt"]["listeners"],
         ),
+        (
+            "auth.sources",
+            before.in_force["auth"]["sources"] != now.in_force["auth"]["sources"],
+        ),
         ("redis.options.addr", differs(|of| Some(&of.redis.address))),
         (
             "redis.options.password",

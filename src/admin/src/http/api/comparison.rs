@@ -27,7 +27,7 @@ pub(crate) async fn keep_comparing(sources: Arc<Sources>) {
         let peers = answers.into_iter().filter(|(node, _)| *node != name);
         let peers = peers.map(|(node, profile)| (node, profile.unwrap_or_else(|| own.clone())));
         let agreement = &sources.api.agreement;
-        agreement.set_peers(peers.collect());
+        agreement.set_peers(&own, peers.collect());
         let agrees = agreement.differences(&sources.profile()).is_empty();
         sleep(if agrees { PERIOD } else { SHORT_PERIOD }).await;
     }

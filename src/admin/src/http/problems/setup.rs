@@ -98,7 +98,7 @@ impl Setup {
                     "compare corqtt ctl users at these nodes with --url, and delete or add again each user that differs"
                 }
                 true => {
-                    "give all nodes the same files, and run corqtt ctl reload; cluster.may-differ lists what is meant to differ"
+                    "give all nodes the same files, run corqtt ctl reload, and restart the nodes that it names; cluster.may-differ lists what is meant to differ"
                 }
                 false => "a rollout may be under way",
             };
