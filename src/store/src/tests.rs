@@ -1908,6 +1908,10 @@ fn a_store_that_breaks_ends_its_thread_with_a_panic() {
 #[test]
 fn a_store_above_its_limit_goes_on_and_says_when_there_is_room() {
     let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 1000);
+    // otherwise the look at the start may find the store full before the first batch
+    writer
+        .engine
+        .wait_for(|state| (state.size_queries > 0).then_some(()));
     writer.engine.with_state(|state| state.used_bytes = 1000);
     writer.put(0, 1, vec![session("a", u32::MAX)]);
     writer.expect(0, &[durable(1), Answer::Full(true)]);
