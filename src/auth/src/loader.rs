@@ -426,7 +426,7 @@ impl Loader {
             if let Some(text) = old.filter(|_| !was_old) {
                 // in a read-only folder, the file itself stays
                 let kept = self.path().with_added_extension("ignored");
-                let kept = replace(&kept, text).map_or(self.path(), |()| &kept);
+                let kept = replace(&kept, text).map_or_else(|_| self.path(), |()| &kept);
                 log::warn!(file:% = self.path().display(), copy:% = kept.display(); "the users file is an old copy and is ignored; to go back to its users, add restore-users: true to the copy, and put that in its place");
             }
         });

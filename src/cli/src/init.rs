@@ -5,6 +5,7 @@ mod certificates;
 mod cluster_file;
 mod edits;
 mod files;
+mod key_type;
 mod node_settings;
 mod record;
 
@@ -18,9 +19,10 @@ use clap::Parser;
 use corqtt_auth::passwd::{FIRST_USER, first_file};
 use corqtt_settings::side_file::read_text;
 
-use self::certificates::{CA_CERT, CertificateFlags, KeyType, Source};
+use self::certificates::{CA_CERT, CertificateFlags, Source};
 use self::edits::Edits;
 use self::files::{Access, NewFiles};
+use self::key_type::KeyType;
 use self::node_settings::{CLUSTER_FILE, NODE_FILE};
 use self::record::{ADMIN, Node, Record, host};
 use super::outcome;

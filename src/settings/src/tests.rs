@@ -434,9 +434,11 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         ..settings
     };
     let base_flags = [("tls", ":8883"), ("wss", ":8085")];
+    // these two name settings files, and are no settings themselves
+    let names_a_file = |row: &Row| row.flag == Some("conf") || row.key == Some("include");
     for row in ROWS
         .iter()
-        .filter(|row| row.unused.is_none() && row.flag != Some("conf"))
+        .filter(|row| row.unused.is_none() && !names_a_file(row))
     {
         let name = row.name();
         let key = row.key.unwrap_or("");

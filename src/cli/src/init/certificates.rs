@@ -4,16 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_tls::issue::{self, Authority, Issued, Key};
 use corqtt_tls::pem;
-use rsa::Generate;
-use rsa::pkcs8::EncodePrivateKey;
 use rustls::pki_types::CertificateDer;
-use serde::{Deserialize, Serialize};
 
 use super::files::{Access, NewFiles};
+use super::key_type::KeyType;
 use super::record::Node;
 
 pub(super) const CA_CERT: &str = "ca.pem";
@@ -42,25 +40,6 @@ pub(super) struct CertificateFlags {
     /// do; a handshake then costs more [default: ecdsa, or that of the earlier runs]
     #[arg(long, value_name = "TYPE", conflicts_with = "cert")]
     pub(super) key_type: Option<KeyType>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum KeyType {
-    Ecdsa,
-    Rsa,
-}
-
-impl KeyType {
-    fn generate(self) -> anyhow::Result<Key> {
-        match self {
-            Self::Ecdsa => Key::new_ecdsa(),
-            // ring signs with RSA keys, but makes none
-            Self::Rsa => {
-                Key::from_pkcs8(rsa::PrivateKey::try_generate()?.to_pkcs8_der()?.as_bytes())
-            }
-        }
-    }
 }
 
 pub(super) enum Source {

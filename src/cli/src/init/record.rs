@@ -12,7 +12,7 @@ use corqtt_settings::side_file::read_text;
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
-use super::certificates::KeyType;
+use super::key_type::KeyType;
 
 pub(super) const ADMIN: &str = "admin";
 const FILE: &str = "init.json";
