@@ -167,13 +167,9 @@ impl MqttBridges {
         match self.apply(wanted) {
             Ok(ordered) => {
                 self.settle(&ordered);
-                (!ordered.is_empty()).then(|| Outcome::taken_over("bridges and sinks", "broker"))
+                (!ordered.is_empty()).then(|| Outcome::taken_over("bridges", "broker"))
             }
-            Err(error) => Some(Outcome::kept(
-                "bridges and sinks",
-                "broker",
-                format!("{error:#}"),
-            )),
+            Err(error) => Some(Outcome::kept("bridges", "broker", format!("{error:#}"))),
         }
     }
 

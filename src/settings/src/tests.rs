@@ -429,8 +429,15 @@ fn a_revocation_list_needs_an_authority() {
 #[test]
 fn every_setting_works_through_the_file_and_through_its_flag_alike() {
     let meaning = |settings: ExtendedSettings| ExtendedSettings {
-        base: meaning(settings.base),
+        base: Settings {
+            // the comparison of nodes reads this key from the settings in force
+            in_force: settings.base.in_force["cluster"]["may-differ"].clone(),
+            ..meaning(settings.base.clone())
+        },
         access_warnings: Vec::new(),
+        // these repeat what is written, and would hide a setting that has no effect
+        compared: crate::compared::Compared::default(),
+        paths: Vec::new(),
         ..settings
     };
     let base_flags = [("tls", ":8883"), ("wss", ":8085")];

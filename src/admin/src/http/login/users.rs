@@ -11,11 +11,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_settings::side_file::read_text;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
-
-use super::tokens::sha256;
 
 /// As comqtt hashes passwords.
 const BCRYPT_COST: u32 = 10;
@@ -139,7 +138,8 @@ struct Marked<'a> {
 }
 
 fn checksum(users: &[User]) -> String {
-    sha256(&serde_json::to_string(users).expect("it has no map"))[..CHECKSUM_CHARS].to_owned()
+    let json = serde_json::to_vec(users).expect("it has no map");
+    hex::encode(digest(&SHA256, &json))[..CHECKSUM_CHARS].to_owned()
 }
 
 impl Mark {
