@@ -10,7 +10,7 @@ from bridges.brokers import bridge, report, rule, set_bridges
 from bridges.testbed import cluster_with, three_nodes
 from bridges.traffic import Traffic
 from cluster.sessions import await_held, resumed, sleeper
-from harness import V5
+from harness import V5, Deadline
 from harness.cluster import place_of
 from harness.http import Api
 
@@ -79,7 +79,10 @@ def test_one_of_three_nodes_runs_the_bridge_and_another_goes_on(bed, fault):
         assert not [line for node in others for line in node.lines if "a bridge waits" in line]
         for node in others:
             set_bridges(node)
-        assert Api(others[0]).get("/api/v1/client", id="$bridge:hub")["client"] is None
+        # the node that runs the bridge first has to learn that the other one has removed it too
+        deadline = Deadline("the bridge's session ends")
+        while Api(others[0]).get("/api/v1/client", id="$bridge:hub")["client"] is not None:
+            deadline.pause()
 
 
 class Move:

@@ -436,7 +436,7 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         },
         access_warnings: Vec::new(),
         // these repeat what is written, and would hide a setting that has no effect
-        compared: crate::compared::Compared::default(),
+        compared: compared::Compared::default(),
         paths: Vec::new(),
         ..settings
     };
