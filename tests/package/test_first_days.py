@@ -65,8 +65,8 @@ def test_from_init_to_a_lost_node(tmp_path, program):
         for number in (1, 2, 3):
             folder = site.root(number) / "etc/corqtt"
             (folder / "db.pass").write_text("change-me\n")
-            settings = (folder / "corqtt.yml").read_text().replace("\nmqtt:\n", "\nmqtt:\n" + BRIDGE)
-            (folder / "corqtt.yml").write_text(settings + SINK.replace("@db/", f"@{OPERATOR}:{postgres.port}/"))
+            settings = (folder / "cluster.yml").read_text().replace("\nmqtt:\n", "\nmqtt:\n" + BRIDGE)
+            (folder / "cluster.yml").write_text(settings + SINK.replace("@db/", f"@{OPERATOR}:{postgres.port}/"))
             site.run_on(number, OPERATIONS["Change settings"][0])
 
         def expect_everywhere(host, celsius):
