@@ -22,9 +22,13 @@ from harness.backup import url
 from harness.broker import binary
 from harness.cluster import Cluster
 from harness.ctl import Ctl
+from harness.http import Api
+from harness.wire import persistent
 from sinks.servers import Table
 from sinks.site import Site, operator, until
-from tenants.site import door, listeners, put
+from tenants.site import Clients, door, listeners, put
+from tenants.test_shared_quotas import burst, drain
+from tenants.test_totals import await_totals, exchange
 
 # The first protocol level with tenants, sinks and rebalancing.
 TENANTS = 7
@@ -167,6 +171,32 @@ def test_tenants_wait_for_the_last_node_of_the_release(before_tenants, tmp_path)
         ctl.run("tenants", "add", "acme")
     finally:
         cluster.kill()
+
+
+def test_quotas_and_totals_hold_beside_a_node_of_the_release(previous, tmp_path):
+    if level_of(previous) < TENANTS:
+        pytest.skip("the release has no tenants")
+    with running(tmp_path, store="fjall", program=previous, listeners=listeners()) as cluster, Clients() as clients:
+
+        def restart(place, program):
+            cluster.nodes[place].stop()
+            cluster.nodes[place] = cluster.spawn(place, program=program)
+            cluster.await_copies(place)
+
+        put(cluster.nodes[0], "acme", queued_bytes=200_000)
+        for place in (0, 1):
+            restart(place, None)
+        exchange(clients, *cluster.nodes[:2])
+        restart(0, None)
+        restart(1, previous)
+        await_totals(cluster.nodes[0], 10, 1000, 20, 2000)
+        assert [Api(node).get("/api/v1/mqtt/blacklist") for node in cluster.nodes] == [[], [], []]
+        sleeper = clients.connect(cluster.nodes[0], "acme", "sleeper", **persistent(V5))
+        sleeper.subscribe("t", 1)
+        leave(sleeper)
+        accepted = burst(clients.connect(cluster.nodes[2], "acme", "publisher"), [("t", b"%1000d" % each) for each in range(300)])
+        assert 190 <= len(accepted) <= 220
+        assert drain(clients.connect(cluster.nodes[0], "acme", "sleeper", **persistent(V5)), len(accepted)) == accepted
 
 
 def test_sinks_wait_for_the_last_node_of_the_release(before_tenants, tmp_path):

@@ -105,6 +105,8 @@ pub enum Refusal {
 pub struct Search {
     text: Arc<str>,
     namespace: Option<Arc<str>>,
+    /// Replaces `text` and `namespace` for clients.
+    user: Option<Arc<str>>,
 }
 
 impl Search {
@@ -113,7 +115,17 @@ impl Search {
         let text: String = text.chars().flat_map(char::to_lowercase).collect();
         Self {
             text: text.into(),
-            namespace: None,
+            ..Self::default()
+        }
+    }
+
+    /// Finds the clients with exactly this user name, in all tenants and outside them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_user(name: &str) -> Self {
+        Self {
+            user: Some(name.into()),
+            ..Self::new(name)
         }
     }
 
@@ -133,6 +145,9 @@ impl Search {
     /// Whether a client is in the search's tenant, and its id or user name matches.
     #[doc(hidden)]
     pub fn finds_client(&self, id: &str, username: &str, scratch: &mut String) -> bool {
+        if let Some(user) = &self.user {
+            return **user == *username;
+        }
         let (of, id) = namespace::split_id(id);
         of == self.namespace() && (self.finds(id, scratch) || self.finds(username, scratch))
     }

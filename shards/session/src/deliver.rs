@@ -8,7 +8,7 @@ mod scan;
 
 use std::sync::Arc;
 
-use corqtt_codec::{PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, TopicName};
+use corqtt_codec::{MessageRef, PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, TopicName};
 
 pub(crate) use self::inflight::Flight;
 use self::inflight::Step;
@@ -341,9 +341,19 @@ impl Session {
             drops.count(DropReason::NotAuthorized);
             return Delivered::Dropped(DropReason::NotAuthorized);
         };
+        let (properties, mut frame) = (self.shown_properties(&outgoing.message), Frame::default());
+        let shown = properties.as_deref().map(|properties| {
+            Outgoing::new(
+                MessageRef {
+                    properties,
+                    ..outgoing.message
+                },
+                &mut frame,
+            )
+        });
         self.send_as(
             TopicName::trusted(topic),
-            outgoing,
+            shown.as_ref().unwrap_or(outgoing),
             grant,
             qos,
             packet_id,
@@ -572,6 +582,7 @@ impl Session {
             self.note_unreceived(seq, receipt);
             return Some(false);
         }
+        out.count_dequeued(message.as_ref().payload.bytes.len());
         if let Some(journal) = self.journal() {
             journal.begun(seq, packet_id);
         }

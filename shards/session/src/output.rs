@@ -36,6 +36,8 @@ pub struct Output {
     packets: u64,
     /// The unwritten part of `bytes` at the last [`Self::mark_offered`].
     offered_bytes: usize,
+    /// See [`Self::take_dequeued`].
+    dequeued: (u64, u64),
 }
 
 impl Output {
@@ -61,6 +63,18 @@ impl Output {
     #[inline]
     pub fn count_message(&mut self) {
         self.messages += 1;
+    }
+
+    #[inline]
+    pub(crate) const fn count_dequeued(&mut self, payload_bytes: usize) {
+        self.dequeued = (self.dequeued.0 + 1, self.dequeued.1 + payload_bytes as u64);
+    }
+
+    /// The messages that a queue has sent for the first time since the last call, and the size of their payloads.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_dequeued(&mut self) -> (u64, u64) {
+        std::mem::take(&mut self.dequeued)
     }
 
     /// The number of PUBLISH packets that are not written yet. Packet boundaries are not recorded, so after a partial write

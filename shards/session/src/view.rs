@@ -2,6 +2,7 @@
 //! How a client sees the topics of tenants. Every PUBLISH to a client passes here.
 
 use corqtt_codec::namespace::{self, ALL_TENANTS};
+use corqtt_codec::{MessageRef, PublishProperties};
 
 use crate::Session;
 
@@ -55,6 +56,23 @@ impl View {
 }
 
 impl Session {
+    /// The properties of a tenant's message for a back end, whose answer then goes to that tenant; `None` if they stay as they are.
+    pub(crate) fn shown_properties(&self, message: &MessageRef<'_>) -> Option<Vec<u8>> {
+        let own = namespace::split_topic(message.topic.as_str()).0?;
+        let block = PublishProperties::from_forwarded(message.properties);
+        let answers_at = block.response_topic()?.as_str();
+        // the rules of a bridge decide where an answer goes, and a sink answers nobody
+        let is_bridge = self
+            .client_id()
+            .strip_prefix("$bridge:")
+            .is_some_and(|name| !name.starts_with("$local-"));
+        (!is_bridge).then(|| {
+            block.with_response_topic(
+                &[ALL_TENANTS, namespace::tenant(own), "/", answers_at].concat(),
+            )
+        })
+    }
+
     #[doc(hidden)]
     #[inline]
     #[must_use]

@@ -192,7 +192,16 @@ impl Shard {
         reason: ReasonCode,
         cause: Box<str>,
     ) {
-        let refused = Pending::Refused(connect.client_id.into(), username.map(Into::into));
+        // under its qualified id, so that operators find the refusal in the listener's tenant
+        let tenants = self.limits.admission().tenants();
+        let tenant = tenants
+            .of_listener(self.connections[slot].listener)
+            .and_then(|name| tenants.named(name));
+        let client_id = tenant.map_or_else(
+            || connect.client_id.into(),
+            |of| namespace::qualify_id(of.namespace(), connect.client_id),
+        );
+        let refused = Pending::Refused(client_id.into(), username.map(Into::into));
         self.connections[slot].pending = Some(Box::new(refused));
         let username = username.map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));

@@ -75,10 +75,14 @@ impl Shard {
                 Rules::Unknown | Rules::Unrestricted => None,
             };
             let slot = self.sessions[session].connection;
-            let question = Question {
+            let mut question = Question {
                 connection: key,
                 ..self.question(slot, Action::Renew { acl })
             };
+            // the certificate may be what names the tenant
+            if self.sessions[session].member.is_some() {
+                question.identity = self.with_certificate(slot, question.identity);
+            }
             if let Some(verdict) = self.access.ask(question) {
                 self.renewal_answered(key, verdict);
             }

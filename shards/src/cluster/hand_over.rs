@@ -246,6 +246,7 @@ impl Shard {
                 .collect(),
             received: state.received().collect(),
         };
+        self.meter_copied(session);
         if !is_whole {
             let client_id = self.sessions[session].client_id();
             self.begin_forwarding(client_id, cut, Some(session));

@@ -8,7 +8,7 @@
 
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use hashbrown::HashMap;
@@ -18,9 +18,9 @@ use corqtt_transport::websocket::ReverseProxies;
 
 use crate::access::ban_table::BanTable;
 use crate::config::{Config, Network, Options};
+use crate::limits::connect_rate::ConnectRate;
 use crate::limits::limited::Limited;
 use crate::limits::log_rate::Lines;
-use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
 use crate::retained::holders::Holders;
 use crate::route::flush_locks::FlushLocks;
@@ -37,9 +37,7 @@ pub struct Admission {
     /// By the listener's index. Listeners with the same name, the addresses of one setting, share one limit.
     listeners: Vec<Arc<ConnectionLimit>>,
     addresses: Option<Addresses>,
-    connects: Option<Rate>,
-    /// When the next CONNECT would be due at an even `connect-rate` (monotonic ns); see [`Rate::take`].
-    connect_due_ns: AtomicU64,
+    connects: Option<ConnectRate>,
     /// The sequence number for the next CONNECT.
     connect_number: AtomicU32,
     /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
@@ -244,8 +242,7 @@ impl Admission {
             connections: ConnectionLimit::new(limits.connections_max),
             listeners,
             addresses,
-            connects: Rate::per_second(limits.connects_per_sec),
-            connect_due_ns: AtomicU64::new(0),
+            connects: ConnectRate::per_second(limits.connects_per_sec),
             connect_number: AtomicU32::new(1),
             packet_bytes_max_before_login: u32::MAX,
             options: Options::default(),
@@ -320,18 +317,9 @@ impl Admission {
         self.connect_number.fetch_add(1, Ordering::Relaxed).max(1)
     }
 
-    /// Counts a CONNECT against `connect-rate`.
-    ///
-    /// # Errors
-    /// When the rate is exceeded.
-    pub(crate) fn connect(&self, now_ms: u64) -> Result<(), Limited> {
-        let Some(rate) = self.connects else {
-            return Ok(());
-        };
-        let one_more = |due_ns| rate.take(due_ns, now_ms * 1_000_000).ok();
-        self.connect_due_ns
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
-            .map_or(Err(Limited::ConnectRate), |_| Ok(()))
+    /// `None` without a limit.
+    pub(crate) const fn connect_rate(&self) -> Option<&ConnectRate> {
+        self.connects.as_ref()
     }
 }
 

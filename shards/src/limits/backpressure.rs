@@ -45,7 +45,7 @@ const SHARING_SHARDS_MAX: u8 = 8;
 const UNWRITTEN_POLL_MS: u64 = 4;
 
 /// Whether that connection is still there, with a held PUBLISH.
-fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
+pub(crate) fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
     connections.find(key).is_some_and(|slot| {
         let connection = &connections[slot];
         connection.stage == Stage::Live && !connection.closing && connection.is_held()
@@ -110,6 +110,17 @@ impl Shard {
             Err(Destination::Store | Destination::Broadcasts) => Limited::StoreBehind,
         };
         self.limited_client(limit, slot);
+        self.hold_publish(slot, topic, (bytes, whole));
+        true
+    }
+
+    /// Keeps a PUBLISH with its connection until [`Self::resume_publish`].
+    pub(crate) fn hold_publish(
+        &mut self,
+        slot: ConnectionSlot,
+        topic: TopicName<'_>,
+        (bytes, whole): (&[u8], Option<&Bytes>),
+    ) {
         let connection = &mut self.connections[slot];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Held(Held {
@@ -119,7 +130,6 @@ impl Shard {
         })));
         // so that acknowledgements and pings behind the PUBLISH are read
         self.connections.make_ready(slot);
-        true
     }
 
     /// What a message of that size would add to the paths that it may take.
@@ -240,7 +250,7 @@ impl Shard {
 
     /// Whether held messages may be routed. A node that is cut off from its cluster routes none, unless `minority-publish`
     /// allows it.
-    fn may_release(&self) -> bool {
+    pub(crate) fn may_release(&self) -> bool {
         self.fence.is_current() || self.config.limits.publishes_without_lease
     }
 
@@ -265,7 +275,7 @@ impl Shard {
         }
     }
 
-    fn resume_publish(&mut self, slot: ConnectionSlot) {
+    pub(crate) fn resume_publish(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         let Some(Pending::Held(held)) = connection.pending.take().map(|pending| *pending) else {
             return;

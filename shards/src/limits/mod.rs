@@ -4,6 +4,7 @@
 pub(crate) mod admission;
 pub(crate) mod announced;
 pub(crate) mod backpressure;
+pub(crate) mod connect_rate;
 pub(crate) mod limited;
 pub(crate) mod limiters;
 pub(crate) mod log_rate;

@@ -26,6 +26,13 @@ impl Rate {
         due_ns.saturating_sub(self.interval_ns)
     }
 
+    /// As [`Rate::take`], if that leaves the part `spared` of the burst.
+    pub(crate) fn take_sparing(self, due_ns: u64, now_ns: u64, spared: f64) -> Option<u64> {
+        let room_ns = (BURST_NS - self.interval_ns) as f64 * (1.0 - spared);
+        let is_allowed = due_ns.saturating_sub(now_ns) as f64 <= room_ns;
+        self.take(due_ns, now_ns).ok().filter(|_| is_allowed)
+    }
+
     /// Counts an event at `now_ns`. Returns the new `due_ns`, or as `Err` how long the event has to wait (ns).
     #[inline]
     pub(crate) fn take(self, due_ns: u64, now_ns: u64) -> Result<u64, u64> {

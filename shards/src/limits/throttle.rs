@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Pauses connections that exceed `publish-rate`, or a rate of their tenant, and serves them behind all others.
 
+use corqtt_codec::{Version, frame_of, packet_type};
 use corqtt_port::kernel::boottime_ns;
+use corqtt_transport::Carry;
 
 use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
@@ -10,15 +12,44 @@ use crate::shard::budget::WORK_PER_LOOK;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::ConnectionSlot;
 
+/// A client counts as leaving if its DISCONNECT is among so many packets.
+const LAST_PACKETS_MAX: usize = 32;
+/// A tenant's client is read again after this time, whatever its wait, since its DISCONNECT may have come (ns).
+const TENANT_WAIT_NS_MAX: u64 = 300_000_000;
+
+fn ends_soon(mut input: &[u8]) -> bool {
+    for _ in 0..LAST_PACKETS_MAX {
+        match frame_of(input, u32::MAX, Version::V311) {
+            Ok(Some((packet, _))) if packet.packet_type() == packet_type::DISCONNECT => {
+                return true;
+            }
+            Ok(Some((_, size))) => input = &input[size..],
+            _ => return false,
+        }
+    }
+    false
+}
+
 impl Shard {
-    /// Counts the current PUBLISH of `bytes` against the rates. If one is exceeded, returns false and stops decoding the
+    /// Whether a client's last messages and its DISCONNECT wait for a rate of its tenant.
+    pub(crate) fn is_leaving_slowly(&self, slot: ConnectionSlot) -> bool {
+        self.connections.get(slot).is_some_and(|connection| {
+            connection.throttled
+                && connection.stage == Stage::Live
+                && !connection.closing
+                && self.has_tenant_rate(connection.session)
+                && matches!(&connection.carry, Carry::Small(input) if ends_soon(input))
+        })
+    }
+
+    /// Counts the PUBLISH of `bytes` at the start of `input` against the rates. If one is exceeded, returns false and stops decoding the
     /// connection for a while. Acknowledgements and pings behind the PUBLISH wait too. `was_served`: this read has handled
     /// other packets.
     #[inline]
     pub(crate) fn may_publish(
         &mut self,
         slot: ConnectionSlot,
-        bytes: usize,
+        (input, bytes): (&[u8], usize),
         was_served: bool,
     ) -> bool {
         let connection = &self.connections[slot];
@@ -30,9 +61,9 @@ impl Shard {
         {
             self.limited_client(Limited::PublishRate, slot);
             wait_ns
-        } else if let Err(wait_ns) = self.pace_tenant(session, bytes) {
+        } else if let Err(wait_ns) = self.pace_tenant(session, bytes, || ends_soon(input)) {
             self.limits.rates_mut().give_back(session);
-            wait_ns
+            wait_ns.min(TENANT_WAIT_NS_MAX)
         } else {
             return true;
         };
@@ -86,8 +117,9 @@ impl Shard {
                 self.limits.rates_mut().due_mut().push_back(key);
             }
             if self.is_routing_full() || boottime_ns() >= ends_ns {
-                return;
+                break;
             }
         }
+        self.resume_waiting_packets();
     }
 }

@@ -106,6 +106,13 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
+        if admitted.tenant.is_some()
+            && self.is_leaving_slowly(self.connection_of(admitted.client_id(connect)))
+        {
+            // a takeover would lose its messages, and publish its will
+            let key = self.hold_connect(slot, packet, admitted);
+            return self.access.tenancy().wait(key);
+        }
         // the connection's start is not stored, so it is estimated from the CONNECT deadline, which is at least
         // `connect-timeout` after the start
         let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;

@@ -13,6 +13,7 @@ use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
 use crate::access::privileges::Privileges;
+use crate::limits::connect_rate::Caller;
 use crate::limits::limited::Limited;
 use crate::mqtt::pending::{Admitted, Pending, connect_of};
 use crate::net::connection::Stage;
@@ -104,11 +105,9 @@ impl Shard {
             connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             // counted once, on the accepting shard, and before any other check can refuse a well-formed CONNECT
-            if connection.privileges.is_limited()
-                && let Err(limit) = self.limits.admission().connect(self.now.mono_ms)
-            {
+            if !self.is_within_connect_rate(slot, &connect) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
-                return self.refuse_limited(slot, &connect, limit, reason);
+                return self.refuse_limited(slot, &connect, Limited::ConnectRate, reason);
             }
         }
         // before the login, so that a banned address costs no password hash
@@ -160,6 +159,21 @@ impl Shard {
                 connection.stage = Stage::Connecting;
             }
         }
+    }
+
+    fn is_within_connect_rate(&self, slot: ConnectionSlot, connect: &Connect<'_>) -> bool {
+        let (admission, connection) = (self.limits.admission(), &self.connections[slot]);
+        let rate = admission
+            .connect_rate()
+            .filter(|_| connection.privileges.is_limited());
+        rate.is_none_or(|rate| {
+            let tenant = admission.tenants().of_listener(connection.listener);
+            rate.take(
+                Caller::of(connect, connection.peer.ip()),
+                tenant,
+                self.now.mono_ms,
+            )
+        })
     }
 
     /// A CONNECT that cannot be decoded: closed, with CONNACK where the client can understand one

@@ -23,6 +23,7 @@ use crate::shard::Shard;
 use crate::shard::budget::NAME_BYTES_PER_WORK;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::holds::Passage;
 
 /// The raw bytes of a PUBLISH, for the case that it has to wait.
 #[derive(Clone, Copy)]
@@ -290,7 +291,19 @@ impl Shard {
         if self.holds_publish(slot, publish, topic, (received.bytes, received.whole)) {
             return;
         }
-        let properties = publish.properties.forwarded();
+        let mut properties = publish.properties.forwarded();
+        if namespace::without_marker(name).is_some() {
+            if self.config.nodes > 0 {
+                match self.offer_to_quotas(slot, publish, topic, (received.bytes, received.whole)) {
+                    Passage::Free => {}
+                    Passage::Alone => run = None,
+                    Passage::Held => return,
+                }
+            }
+            if !properties.is_empty() {
+                self.localize_response_topic(slot, name, &mut properties);
+            }
+        }
         let large = received
             .whole
             .filter(|_| publish.payload.len() >= SHARED_PAYLOAD_BYTES_MIN)

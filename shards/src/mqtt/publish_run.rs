@@ -186,6 +186,9 @@ impl Shard {
         self.metrics.count_packets(count as usize);
         self.count_published(session, topic.as_str(), first.payload.len(), count);
         self.meter_published(session, count.into(), first.payload.len() as u64);
+        if is_acknowledged {
+            self.meter_run(slot, u64::from(count) * message.size() as u64);
+        }
         self.end_run(run);
         stopped_at
     }

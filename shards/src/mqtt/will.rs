@@ -154,10 +154,11 @@ impl Shard {
         }
     }
 
-    /// Publishes an authorized will, unless a later connection of its client has superseded it.
+    /// Publishes an authorized will, unless a later connection of its client has superseded it, or its tenant is deleted.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_replicated, index) = (will.name != 0, self.fence.applied());
-        let is_dropped = is_replicated && self.is_superseded(will.name);
+        let is_dropped = is_replicated && self.is_superseded(will.name)
+            || self.drops_for_deleted_tenant(&will.message.topic);
         if is_replicated && !is_dropped {
             self.wills.note_published(&client_id, &will, index);
         }

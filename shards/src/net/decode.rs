@@ -176,7 +176,7 @@ impl Shard {
                 return Decoded::Stopped(used);
             }
             let is_paced = self.limits.rates().are_limited() || self.access.has_tenants();
-            if is_publish && is_paced && !self.may_publish(slot, size, used > 0) {
+            if is_publish && is_paced && !self.may_publish(slot, (&bytes[used..], size), used > 0) {
                 return Decoded::Stopped(used);
             }
             self.metrics.count_packets(1);

@@ -168,6 +168,8 @@ impl Shard {
         );
         let after = slot.session.inflight_len();
         slot.activity.sent.add(sent as u64);
+        let (messages, payload_bytes) = out.take_dequeued();
+        self.meter_sent(session, messages, payload_bytes);
         self.count_session_drops(session, &last_denied.into_inner());
         self.metrics.inflight_changed(before, after);
         self.metrics.count_sent(sent);

@@ -233,6 +233,9 @@ impl Shard {
             .get(slot.connection)
             .is_some_and(|of| of.write_blocked);
         ClientReport {
+            tenant: namespace::split_id(state.client_id())
+                .0
+                .map(|of| namespace::tenant(of).into()),
             details,
             messages_received: activity.received.total(),
             messages_sent: activity.sent.total(),

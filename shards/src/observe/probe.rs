@@ -101,6 +101,9 @@ pub struct Rebalancing {
 #[non_exhaustive]
 pub struct ClientReport {
     pub details: ClientDetails,
+    /// The name of the client's tenant.
+    #[doc(hidden)]
+    pub tenant: Option<Box<str>>,
     pub messages_received: u64,
     pub messages_sent: u64,
     pub received_per_sec: f32,

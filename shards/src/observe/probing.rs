@@ -90,7 +90,7 @@ impl Shard {
             }
             Probe::Screen(message, to) => reply(to, self.screen_order(message)),
             Probe::Halt => self.lifecycle.halt(),
-            Probe::Quotas => self.resume_after_round(),
+            Probe::Quotas => self.resume_waiting_packets(),
             Probe::Bridge(request) => self.handle_bridge_request(request),
             Probe::Dispatch(dispatch) => self.observers.open_feed().set_dispatch(dispatch),
             Probe::Publish(messages, to) => self.publish_events(&messages, Caller::Probe(to)),

@@ -54,7 +54,7 @@ impl Shard {
     }
 
     /// Sends a peer a message only to retain. The peer does not route it to its current subscribers.
-    fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
+    pub(crate) fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
         let stream = &mut self.outbound[to];
         stream.push_publish(
             self.me,

@@ -60,6 +60,7 @@ impl Shard {
                 .holders()
                 .add(ShardId(shard as u8), &message.topic);
         }
+        let is_sure = self.reserve_retained(&message);
         if shard == usize::from(self.me.0) {
             if self.retain_here(message, stamp) {
                 routed.stored |= self.persistence.has_store();
@@ -71,6 +72,9 @@ impl Shard {
         } else {
             let qos = message.qos;
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
+            if !is_sure {
+                self.defer_copies(ShardId(shard as u8), item, outgoing.share(), stamp);
+            }
             // a QoS 1 or 2 publisher waits for that shard's ack, which says that the message is retained or refused
             if qos > QoS::AtMostOnce {
                 routed.awaited.push((shard as u8, item));

@@ -91,6 +91,7 @@ impl Shard {
     /// Another shard, a peer or the cluster state has acknowledged a part of this shard's stream.
     pub(crate) fn handle_stream_ack(&mut self, ack: &CumulativeAck) {
         self.metrics.stream_acked(ack.from, ack.upto);
+        self.send_deferred_copies(ack);
         self.resolve_with(|shard, resolved| {
             shard.outbound[ack.from].handle_ack(ack, resolved);
             shard.handle_outbox_ack(ack, resolved);

@@ -311,6 +311,11 @@ impl Shard {
             // a will is not delivered if its client has connected again (superseded); its timestamp decides whether it is
             // still retained
             groups = "";
+        } else if is_node
+            && publish.label.is_some()
+            && self.drops_for_deleted_tenant(message.topic.as_str())
+        {
+            groups = "";
         } else if publish.plain {
             self.match_forwarded(&message, publisher, is_node, &mut matches);
         }

@@ -199,7 +199,8 @@ impl Shard {
         retained: Option<Stamp>,
         routed: &mut Routed,
     ) {
-        let copies = retained.map_or(StreamSet::EMPTY, |_| {
+        let for_peers = retained.filter(|stamp| !self.are_copies_deferred(*stamp));
+        let copies = for_peers.map_or(StreamSet::EMPTY, |_| {
             self.cluster.replica().linked_streams()
         });
         let mut shards = matches.streams() | copies;
@@ -300,7 +301,10 @@ impl Shard {
             }
             // a peer retains the message under this timestamp; a shard uses it to skip older retained messages that it is
             // still sending to new subscribers
-            let stamp = retained.filter(|_| plain || self.config.is_node(to));
+            let stamp = match self.config.is_node(to) {
+                true => for_peers,
+                false => retained.filter(|_| plain),
+            };
             self.send_to_stream(
                 shard,
                 &message,

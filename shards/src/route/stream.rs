@@ -137,6 +137,11 @@ impl Stream {
         }
     }
 
+    /// 0 before the first.
+    pub(crate) const fn last_item(&self) -> u64 {
+        self.next - 1
+    }
+
     /// Whether a shard has handled the item, or a peer has made it durable on all its shards.
     pub(crate) const fn has_released(&self, item: u64) -> bool {
         item <= self.released()

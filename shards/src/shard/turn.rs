@@ -30,6 +30,10 @@ impl Shard {
                 self.persistence.deadline_ms(),
                 self.store_path_deadline_ms(),
                 self.limits.queue_scan().deadline_ms(),
+                self.access
+                    .tenancy()
+                    .polls_quotas()
+                    .then_some(self.now.mono_ms + 1),
             ];
             if let Some(at_ms) = deadlines.into_iter().flatten().min()
                 && self.lifecycle.is_open()
@@ -113,6 +117,9 @@ impl Shard {
         if self.limits.paths().is_active() {
             self.with_work(SERVED_WORK, Self::release_publishers);
         }
+        if self.access.tenancy().polls_quotas() {
+            self.with_work(SERVED_WORK, Self::release_for_quotas);
+        }
         self.serve_ready();
         self.with_work(SERVED_WORK, Self::continue_paging);
         self.watch_queued_bytes();
@@ -134,6 +141,7 @@ impl Shard {
         self.router.end_turn(&self.outbound);
         self.inbound.wake_for_peers();
         self.flush_events();
+        self.access.tenancy().sent().flush();
         if self.limits.paths().is_active() {
             // observed again, because a batch that this turn sent to the store may have made room for held publishers
             self.observe_paths();

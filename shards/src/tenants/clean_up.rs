@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use compact_str::CompactString;
 use corqtt_codec::{ReasonCode, namespace};
+use corqtt_session::DropReason;
 
 use super::record::TenantState;
 use super::table::Tenants;
@@ -51,6 +52,22 @@ impl<'a> Deleted<'a> {
 }
 
 impl Shard {
+    /// Whether a late message, such as a will from a dead node, is of a deleted tenant. If so, counts it as dropped. A back end
+    /// would take it for one of the next tenant with that name.
+    pub(crate) fn drops_for_deleted_tenant(&mut self, topic: &str) -> bool {
+        let tenants = self.limits.admission().tenants();
+        // the topics of sinks are in no tenant
+        let own = namespace::split_topic(topic)
+            .0
+            .filter(|own| !own.starts_with('$'));
+        let tenant = own.and_then(|own| self.access.tenancy().find(tenants, own));
+        let is_deleted = tenant.is_some_and(|tenant| tenant.is(TenantState::Deleted));
+        if is_deleted {
+            self.metrics.count_drop(DropReason::SessionEnded);
+        }
+        is_deleted
+    }
+
     /// Begins a pass if a tenant was suspended or deleted, or data of a deleted one has arrived.
     pub(crate) fn watch_tenants(&mut self) {
         if self

@@ -6,6 +6,7 @@ use corqtt_port::store::CLIENT_ID_BYTES_MAX;
 
 use super::member::{Member, Reservation};
 use super::record::TenantState;
+use crate::limits::connect_rate::Caller;
 use crate::mqtt::pending::Admitted;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -24,6 +25,9 @@ impl Shard {
             .as_ref()
             .and_then(|granted| granted.tenant.as_deref());
         let tenant = self.agreed_tenant(slot, of_login).and_then(|name| {
+            if let Some((rate, name)) = self.limits.admission().connect_rate().zip(name) {
+                rate.learn(Caller::of(connect, self.connections[slot].peer.ip()), name);
+            }
             let find = |name| {
                 let tenant = self.limits.admission().tenants().named(name);
                 tenant.ok_or_else(|| {

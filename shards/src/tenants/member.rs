@@ -11,6 +11,8 @@ use super::tenant::Tenant;
 pub(crate) struct Member {
     tenant: Arc<Tenant>,
     counted: [u64; Quota::SHARED],
+    /// The session was copied for another node, which counts its queue unless the hand-over fails.
+    pub(super) is_copied: bool,
 }
 
 impl Member {
@@ -18,6 +20,7 @@ impl Member {
         Self {
             tenant,
             counted: [0; Quota::SHARED],
+            is_copied: false,
         }
     }
 
@@ -38,6 +41,9 @@ impl Member {
             self.tenant.give_back(quota, before.saturating_sub(amount));
         }
         self.tenant.change(quota, before, amount);
+        if quota == Quota::QueuedBytes && amount < before {
+            self.tenant.report_freed();
+        }
     }
 
     /// Counts one more, if this node's share has room.
@@ -61,6 +67,7 @@ impl Drop for Member {
             self.tenant.give_back(quota, counted);
             self.tenant.change(quota, counted, 0);
         }
+        self.tenant.report_freed();
     }
 }
 

@@ -8,18 +8,26 @@
 
 mod back_ends;
 pub(crate) mod clean_up;
+mod copies;
 mod enter;
+mod held;
+pub(crate) mod holds;
 pub(crate) mod member;
 mod qualify;
 pub(crate) mod quotas;
 mod record;
+mod retained;
 mod round;
 mod shares;
 mod table;
 pub(crate) mod tenancy;
 mod tenant;
+mod totals;
+mod traffic;
 
 pub use record::{Quota, TenantRecord, TenantState};
 pub use round::{Holding, Round, Wants};
-pub use table::{Peers, Tenants};
-pub use tenant::Tenant;
+pub use table::Tenants;
+pub use tenant::{Peers, Tenant};
+pub use totals::{Bucket, TotalsRecord};
+pub use traffic::Traffic;

@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 
 use corqtt_codec::namespace::{self, ALL_TENANTS};
-use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_codec::{PublishProperties, TopicFilter, TopicName};
 use corqtt_session::{View, Will};
 
 use crate::shard::Shard;
 use crate::sinks;
-use crate::slot::SessionSlot;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 const TOPIC_BYTES_MAX: usize = u16::MAX as usize;
 
@@ -39,6 +39,31 @@ impl Shard {
             return Some(topic);
         }
         (buffer.len() <= TOPIC_BYTES_MAX).then(|| TopicName::trusted(buffer))
+    }
+
+    /// Turns the Response Topic `$tenants/NAME/TOPIC` of a back end's message to that tenant into `TOPIC`, at which the tenant's
+    /// clients can answer. `topic` is qualified.
+    #[inline(never)]
+    pub(crate) fn localize_response_topic(
+        &self,
+        slot: ConnectionSlot,
+        topic: &str,
+        properties: &mut Cow<'_, [u8]>,
+    ) {
+        let localized = || {
+            let block = PublishProperties::from_forwarded(properties);
+            let below = block.response_topic()?.as_str().strip_prefix(ALL_TENANTS)?;
+            let (name, rest) = below.split_once('/').filter(|(_, rest)| !rest.is_empty())?;
+            let is_same = namespace::split_topic(topic).0.map(namespace::tenant) == Some(name);
+            is_same.then(|| block.with_response_topic(rest))
+        };
+        if self.sessions[self.connections[slot].session]
+            .member
+            .is_none()
+            && let Some(localized) = localized()
+        {
+            *properties = localized.into();
+        }
     }
 
     /// `None` as in [`Self::qualify_topic`], or if a back end's will is for a tenant's `$SYS`.

@@ -1,15 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Counts what a tenant's sessions and retained messages use, and applies its quotas.
+//! Counts what a tenant's sessions use, and applies its quotas.
 
 use std::sync::Arc;
 
-use corqtt_codec::{Message, TopicFilter, namespace};
+use corqtt_codec::{TopicFilter, namespace};
 use corqtt_session::{Outgoing, View};
-use corqtt_topics::Stamp;
 
 use super::member::Reservation;
-use super::record::{Quota, TenantState};
-use super::table::Tenants;
+use super::record::Quota;
 use super::tenant::Tenant;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
@@ -26,19 +24,13 @@ pub(crate) enum Room {
 }
 
 /// Decides about a packet that this node's share has no room for. `round` is the one that the packet has waited for, or 0.
-fn ask_peers(
-    tenants: &Tenants,
-    tenant: &Arc<Tenant>,
-    quota: Quota,
-    amount: u64,
-    round: &mut u64,
-) -> Room {
+fn ask_peers(tenant: &Arc<Tenant>, quota: Quota, amount: u64, round: &mut u64) -> Room {
     if tenant.used(quota) >= tenant.limit(quota) {
         return Room::Full;
     }
     // another packet may have taken the room that the round brought
     if *round == 0 || tenant.has_finished(*round) && tenant.free(quota) > 0 {
-        *round = tenants.want(tenant, quota, amount);
+        *round = tenant.ask(quota, amount);
         return if *round == 0 { Room::Full } else { Room::Asked };
     }
     if tenant.has_finished(*round) {
@@ -54,7 +46,21 @@ impl Shard {
     pub(crate) fn meter_queue(&mut self, session: SessionSlot) {
         let entry = &mut self.sessions[session];
         if let Some(member) = &mut entry.member {
-            member.set(Quota::QueuedBytes, entry.session.message_bytes() as u64);
+            member.is_copied = member.is_copied && self.hand_overs.is_moving(session);
+            let bytes = if member.is_copied {
+                0
+            } else {
+                entry.session.message_bytes()
+            };
+            member.set(Quota::QueuedBytes, bytes as u64);
+        }
+    }
+
+    /// Leaves the count of a session's messages to the node that gets its copy. Counted on both, they could fill the quota.
+    pub(crate) fn meter_copied(&mut self, session: SessionSlot) {
+        if let Some(member) = &mut self.sessions[session].member {
+            member.is_copied = true;
+            self.meter_queue(session);
         }
     }
 
@@ -110,7 +116,7 @@ impl Shard {
                 member.set(quota, 1);
                 continue;
             }
-            let room = ask_peers(tenants, member.tenant(), quota, 1, round);
+            let room = ask_peers(member.tenant(), quota, 1, round);
             if room == Room::Full {
                 self.quota_reached(member.tenant(), quota);
             }
@@ -138,21 +144,26 @@ impl Shard {
             return Room::Taken;
         }
         let tenant = member.tenant().clone();
-        let room = ask_peers(
-            self.limits.admission().tenants(),
-            &tenant,
-            quota,
-            left as u64,
-            round,
-        );
+        let room = ask_peers(&tenant, quota, left as u64, round);
         if room == Room::Full {
             self.quota_reached(&tenant, quota);
         }
         room
     }
 
-    /// Tries the packets again that have waited for a round.
-    pub(crate) fn resume_after_round(&mut self) {
+    /// Counts messages that a session's client was sent.
+    #[inline]
+    pub(crate) fn meter_sent(&mut self, session: SessionSlot, messages: u64, payload_bytes: u64) {
+        if let Some(member) = &self.sessions[session].member {
+            self.access
+                .tenancy()
+                .sent()
+                .add(member.tenant(), messages, payload_bytes);
+        }
+    }
+
+    /// Tries the packets again that wait for a round, or for their client's former connection.
+    pub(crate) fn resume_waiting_packets(&mut self) {
         for connection in self.access.tenancy().take_waiting() {
             self.jobs.push(Job::Packet(connection));
         }
@@ -160,10 +171,7 @@ impl Shard {
 
     pub(super) fn prepare_queue_share(&self, session: SessionSlot) {
         if let Some(member) = &self.sessions[session].member {
-            self.limits
-                .admission()
-                .tenants()
-                .prepare_queue_share(member.tenant());
+            member.tenant().prepare_queue_share();
         }
     }
 
@@ -178,48 +186,43 @@ impl Shard {
     ) -> bool {
         match &self.sessions[session].member {
             Some(member) if member.tenant().limit(Quota::QueuedBytes) > 0 => {
-                // it was acknowledged before it moved from an outbox, a moved session or a group's other member
-                let has_moved =
-                    is_for_group || routed.label.as_ref().is_some_and(|of| of.will().is_none());
-                let tenths = match (outgoing.is_accepted(), has_moved) {
-                    (true, true) => 20,
-                    (true, false) => 11,
-                    (false, _) => 0,
-                };
-                let bytes = outgoing.message().size() as u64;
-                self.has_quota_for(session, &member.tenant().clone(), bytes, tenths)
+                member
+                    .tenant()
+                    .has_queue_room(outgoing.message().size() as u64)
+                    || self.may_exceed_quota(
+                        session,
+                        &member.tenant().clone(),
+                        outgoing,
+                        is_for_group,
+                        routed,
+                    )
             }
             _ => true,
         }
     }
 
-    /// `tenths`: how far a message whose refusal nobody would hear may fill the quota.
+    /// Whether a message goes beyond a full quota, because its subscriber keeps up or nobody would hear of a refusal.
     #[inline(never)]
-    fn has_quota_for(
+    fn may_exceed_quota(
         &mut self,
         session: SessionSlot,
-        tenant: &Arc<Tenant>,
-        bytes: u64,
-        tenths: u64,
+        tenant: &Tenant,
+        outgoing: &Outgoing<'_>,
+        is_for_group: bool,
+        routed: &Routed,
     ) -> bool {
         let (quota, state) = (Quota::QueuedBytes, &self.sessions[session].session);
-        // a subscriber that keeps up has the quota's last tenth, beside the queues that have filled it
+        let (bytes, limit) = (outgoing.message().size() as u64, tenant.limit(quota));
         let keeps_up = state.is_connected() && state.message_bytes() == 0;
-        let (used, ceiling, free) = (
-            tenant.used(quota),
-            tenant.ceiling(quota),
-            tenant.free(quota),
-        );
-        let overdraft = tenant.overdraft(quota);
-        // the round begins early, so that it is over before the share is used up
-        if used + bytes + overdraft.min(free / 32) > ceiling {
-            self.limits.admission().tenants().want(tenant, quota, bytes);
-        }
-        let (total, limit) = (tenant.total(quota) + bytes, tenant.limit(quota));
-        let fits = used + bytes <= ceiling
-            || bytes <= free && used + bytes <= ceiling + overdraft
-            || keeps_up && total <= limit + limit / 10
-            || total <= limit.saturating_mul(tenths) / 10;
+        let fits = match outgoing.is_accepted() {
+            // it may have been acknowledged in a group's other member, or be a will
+            true if is_for_group => tenant.used(quota) + bytes <= 2 * limit,
+            // it was acknowledged in an outbox, which `outbox-bytes` bounds, or in a session that has moved
+            true if routed.label.as_ref().is_some_and(|of| of.will().is_none()) => true,
+            is_accepted => {
+                (is_accepted || keeps_up) && tenant.total(quota) + bytes <= limit + limit / 10
+            }
+        };
         if !fits {
             self.quota_reached(tenant, quota);
         }
@@ -261,9 +264,15 @@ impl Shard {
             .is_some_and(|member| member.tenant().has_rate())
     }
 
-    /// Counts a PUBLISH of `bytes` against its tenant's rates. `Err` is how long it has to wait (ns).
+    /// Counts a PUBLISH of `bytes` against its tenant's rates. `Err` is how long it has to wait (ns). `is_leaving`: whether the
+    /// client's DISCONNECT follows.
     #[inline]
-    pub(crate) fn pace_tenant(&mut self, session: SessionSlot, bytes: usize) -> Result<(), u64> {
+    pub(crate) fn pace_tenant(
+        &mut self,
+        session: SessionSlot,
+        bytes: usize,
+        is_leaving: impl Fn() -> bool,
+    ) -> Result<(), u64> {
         let member = self.sessions[session].member.as_ref();
         let Some(tenant) = member
             .map(|member| member.tenant())
@@ -271,53 +280,17 @@ impl Shard {
         else {
             return Ok(());
         };
-        let Err((rate, wait_ns)) = tenant.pace(bytes as u64, self.now.mono_ms * 1_000_000) else {
+        let Err((rate, wait_ns)) =
+            tenant.pace(bytes as u64, self.now.mono_ms * 1_000_000, is_leaving)
+        else {
             return Ok(());
         };
         self.quota_reached(&tenant.clone(), rate);
         Err(wait_ns)
     }
 
-    /// The tenant that a retained topic belongs to.
-    #[inline]
-    pub(crate) fn tenant_of_topic(&mut self, topic: &str) -> Option<Arc<Tenant>> {
-        let tenant = self.access.tenancy().find(
-            self.limits.admission().tenants(),
-            namespace::split_topic(topic).0?,
-        )?;
-        if tenant.is(TenantState::Deleted) {
-            self.access.tenancy().ask_for_clean_up();
-        }
-        Some(tenant)
-    }
-
-    /// A peer's message always fits: its own node has checked it, and all nodes must retain the same.
-    pub(crate) fn tenant_retains(
-        &mut self,
-        tenant: &Tenant,
-        message: &Message,
-        stamp: Stamp,
-    ) -> bool {
-        let quota = Quota::RetainedBytes;
-        let more = self.retained.growth(message, stamp).1 as u64;
-        let fits = more == 0
-            || tenant.used(quota) + more <= tenant.ceiling(quota)
-            || !self.cluster.replica().is_own(stamp);
-        if !fits {
-            self.quota_reached(tenant, quota);
-        }
-        fits
-    }
-
-    /// Counts that the retained message of a topic has changed its size, or that all of this shard's have by as much.
-    pub(crate) fn meter_retained(&mut self, topic: &str, before: usize, after: usize) {
-        if let Some(tenant) = self.tenant_of_topic(topic) {
-            tenant.meter_retained(before, after);
-        }
-    }
-
     #[cold]
-    fn quota_reached(&mut self, tenant: &Tenant, quota: Quota) {
+    pub(super) fn quota_reached(&mut self, tenant: &Tenant, quota: Quota) {
         tenant.count_reached(quota);
         if self.access.tenancy().should_warn(self.now.mono_ms) {
             log::warn!(tenant = tenant.name(), quota = quota.name(), limit = tenant.limit(quota); "a tenant is at its quota");

@@ -9,6 +9,9 @@
 //!
 //! Two rounds at once see each other's claims, so they never take the same room. The lower node then withdraws its claim, and
 //! tries again. One thread runs all of a node's steps; the shards only read the ceiling, and note what they want.
+//!
+//! A delivery cannot wait for a round. Queued bytes are therefore *borrowed* beyond the ceiling, up to what the last round has found
+//! free, and a node tells its peers when it has freed some. Publishers do wait, which bounds the borrowing.
 
 use std::array;
 use std::sync::Arc;
@@ -22,6 +25,9 @@ use super::tenant::Tenant;
 pub type Wants = [u64; Quota::SHARED];
 /// For each shared quota, what a node uses, and what it holds or claims.
 pub type Holding = [(u64, u64); Quota::SHARED];
+
+/// The peers together may have freed this part of the queued bytes without saying so.
+const UNREPORTED_PART: u64 = 30;
 
 impl Tenant {
     #[inline]
@@ -53,13 +59,128 @@ impl Tenant {
                 .map_or(0, |share| share.elsewhere.load(SeqCst))
     }
 
-    /// How far a node may exceed its ceiling while it waits for a round: a tenth of the quota for all nodes together.
-    pub(super) fn overdraft(&self, quota: Quota) -> u64 {
-        let nodes = self
+    /// How far a node may be ahead of what its peers know: a tenth of the quota for all nodes together.
+    pub(super) fn overdraft(&self, quota: Quota, nodes: u64) -> u64 {
+        self.limit(quota) / 10 / nodes.max(3)
+    }
+
+    /// The nodes of the last round.
+    fn nodes(&self) -> u64 {
+        self.shares
+            .as_ref()
+            .map_or(1, |shares| shares.nodes.load(SeqCst).max(1))
+    }
+
+    /// Whether the cluster has room for a delivery. Begins a round before the node's share is used up.
+    pub(super) fn has_queue_room(self: &Arc<Self>, bytes: u64) -> bool {
+        let quota = Quota::QueuedBytes;
+        let (used, limit) = (self.used(quota), self.limit(quota));
+        let Some(share) = self.share(quota) else {
+            return used + bytes <= limit;
+        };
+        if used + bytes + self.margin() > self.ceiling(quota) {
+            self.ask(quota, bytes);
+        }
+        let elsewhere = share.elsewhere.load(SeqCst);
+        used + bytes + elsewhere.saturating_sub(limit / UNREPORTED_PART) <= limit
+    }
+
+    /// How much of the share is left when a round begins, so that it ends in time.
+    fn margin(&self) -> u64 {
+        let quota = Quota::QueuedBytes;
+        self.overdraft(quota, self.nodes())
+            .min(self.free(quota) / 32)
+    }
+
+    /// How many bytes of QoS 1 and 2 messages this node's clients may publish before they wait for a round. Any node may have to
+    /// queue them. Begins that round in time.
+    pub(super) fn publish_room(self: &Arc<Self>, bytes: u64) -> u64 {
+        let quota = Quota::QueuedBytes;
+        let Some(shares) = self.shares.as_ref().filter(|_| self.limit(quota) > 0) else {
+            return u64::MAX;
+        };
+        let (free, nodes) = (self.free(quota), self.nodes());
+        // at the quota, deliveries are refused whatever a round says
+        if bytes > free || self.peers().is_none() {
+            return u64::MAX;
+        }
+        let spare = self.ceiling(quota).saturating_sub(self.used(quota));
+        let published = shares.published.load(SeqCst);
+        if published + bytes + self.margin() > spare && !shares.is_due.load(SeqCst) {
+            // a node that has enough takes nothing from its peers
+            self.ask(quota, if spare < free / nodes / 2 { bytes } else { 0 });
+        }
+        let room = (self.ceiling(quota) + self.overdraft(quota, nodes))
+            .saturating_sub(self.used(quota) + published);
+        if published == 0 {
+            room.max(bytes)
+        } else {
+            room
+        }
+    }
+
+    pub(super) fn count_published(&self, bytes: u64) {
+        if let Some(shares) = self
             .shares
             .as_ref()
-            .map_or(1, |shares| shares.nodes.load(SeqCst));
-        self.limit(quota) / 10 / nodes.max(3)
+            .filter(|_| self.limit(Quota::QueuedBytes) > 0)
+        {
+            shares.published.fetch_add(bytes, SeqCst);
+        }
+    }
+
+    /// Tells the peers if this node has much less queued than they count.
+    #[inline]
+    pub(super) fn report_freed(&self) {
+        let Some(shares) = &self.shares else { return };
+        let (used, reported) = (self.used(Quota::QueuedBytes), shares.reported.load(SeqCst));
+        if reported > used
+            && reported - used > self.limit(Quota::QueuedBytes) / UNREPORTED_PART / self.nodes()
+            && shares
+                .reported
+                .compare_exchange(reported, used, SeqCst, SeqCst)
+                .is_ok()
+            && let Some(peers) = self.peers()
+        {
+            peers.report_freed(self.namespace().clone(), reported - used);
+        }
+    }
+
+    /// A peer has freed queued bytes.
+    pub fn handle_freed(&self, bytes: u64) {
+        if let Some((shares, share)) = self.shares.as_ref().zip(self.share(Quota::QueuedBytes)) {
+            shares.freed.fetch_add(bytes, SeqCst);
+            let _ = share
+                .elsewhere
+                .fetch_update(SeqCst, SeqCst, |used| Some(used.saturating_sub(bytes)));
+        }
+    }
+
+    /// Whether the tenant's quotas may have refused a message of this size.
+    #[must_use]
+    pub fn is_full_for(self: &Arc<Self>, bytes: u64, is_retained: bool) -> bool {
+        let is_full =
+            |quota| self.limit(quota) > 0 && self.free(quota) < bytes + self.limit(quota) / 10;
+        // another node may have refused it, and this one learns why for the next time
+        self.ask(Quota::QueuedBytes, 0);
+        is_full(Quota::QueuedBytes) || is_retained && is_full(Quota::RetainedBytes)
+    }
+
+    /// Asks the peers for more of a quota. Returns the number of the round that answers; 0 on a single node.
+    pub(super) fn ask(self: &Arc<Self>, quota: Quota, amount: u64) -> u64 {
+        let Some(peers) = self.peers() else { return 0 };
+        let (round, is_first) = self.want(quota, amount);
+        if is_first {
+            peers.ask_for_round(self.clone());
+        }
+        round
+    }
+
+    /// Gets this node a share of the queued bytes before the first message comes.
+    pub(super) fn prepare_queue_share(self: &Arc<Self>) {
+        if self.ceiling(Quota::QueuedBytes) == 0 && self.used(Quota::Sessions) > 0 {
+            self.ask(Quota::QueuedBytes, 1);
+        }
     }
 
     /// Lowers the ceiling by what a client no longer uses here, since it may have taken that along to another node.
@@ -82,7 +203,7 @@ impl Tenant {
     }
 
     /// Notes what the next round is to get. Returns that round's number, and whether the caller has to ask for it.
-    pub(super) fn want(&self, quota: Quota, amount: u64) -> (u64, bool) {
+    fn want(&self, quota: Quota, amount: u64) -> (u64, bool) {
         let Some((shares, share)) = self.shares.as_ref().zip(self.share(quota)) else {
             return (0, false);
         };
@@ -121,6 +242,13 @@ impl Tenant {
                 }
             }
             let used = self.used(quota);
+            if let Some(shares) = self
+                .shares
+                .as_ref()
+                .filter(|_| quota == Quota::QueuedBytes && self.limit(quota) > 0)
+            {
+                shares.reported.fetch_max(used, SeqCst);
+            }
             (
                 used,
                 used.max(share.ceiling.load(SeqCst))
@@ -160,6 +288,9 @@ impl Round {
 
     /// Claims what the clients want, and at least an even part of what is free. Returns what to tell the peers.
     pub fn claim(&self, nodes: u64) -> Wants {
+        if let Some(shares) = &self.tenant.shares {
+            shares.freed.store(0, SeqCst);
+        }
         for (quota, share, wanted) in self.shares() {
             let more = wanted.max(self.tenant.free(quota) / nodes);
             share
@@ -188,6 +319,8 @@ impl Round {
         }
         if let Some(shares) = &self.tenant.shares {
             shares.nodes.store(peers.len() as u64 + 1, SeqCst);
+            // an answer may be older than a report that has overtaken it
+            self.tenant.handle_freed(shares.freed.load(SeqCst));
         }
         is_settled
     }
@@ -210,6 +343,7 @@ impl Round {
 impl Drop for Round {
     fn drop(&mut self) {
         if let Some(shares) = &self.tenant.shares {
+            shares.published.store(0, SeqCst);
             shares.finished.fetch_max(self.number, SeqCst);
         }
     }
@@ -228,7 +362,7 @@ mod tests {
         let mut record = TenantRecord::new("a", None, 0, 0);
         record.quotas[QUOTA as usize] = limit;
         let node = |_| {
-            let tenant = Tenant::new(&record.namespace(), true);
+            let tenant = Tenant::new(&record.namespace(), Some(Arc::default()));
             tenant.follow(&record);
             Arc::new(tenant)
         };

@@ -22,4 +22,12 @@ pub(super) struct Shares {
     pub(super) begun: AtomicU64,
     pub(super) finished: AtomicU64,
     pub(super) is_due: AtomicBool,
+    /// The size of the QoS 1 and 2 messages that were published here since the last round.
+    pub(super) published: AtomicU64,
+    /// The most queued bytes that a peer may count for this node.
+    pub(super) reported: AtomicU64,
+    /// The queued bytes that peers have freed since the running round's claim.
+    pub(super) freed: AtomicU64,
+    /// The size of the messages that were retained here, and that some peer does not count yet.
+    pub(super) retained_in_transit: AtomicU64,
 }

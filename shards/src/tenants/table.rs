@@ -2,24 +2,15 @@
 //! The node's tenants by name. A login and an operator take its lock; a message does not.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use corqtt_codec::namespace;
 
 use super::record::{Quota, TenantRecord, TenantState};
-use super::tenant::Tenant;
-
-/// What quotas need from the cluster.
-pub trait Peers: Debug + Send + Sync {
-    /// Has a [`Round`](super::Round) run for the tenant, and then sends each shard [`crate::Probe::Quotas`].
-    fn ask_for_round(&self, tenant: Arc<Tenant>);
-    /// Whether a client has a connection, and whether it has a session, on any node.
-    fn find_client(&self, client_id: &str) -> (bool, bool);
-}
+use super::tenant::{Peers, SharedPeers, Tenant};
 
 #[derive(Debug, Default)]
 struct Named {
@@ -58,7 +49,7 @@ pub struct Tenants {
     deletions: AtomicU64,
     live: AtomicU64,
     is_in_cluster: bool,
-    peers: OnceLock<Box<dyn Peers>>,
+    peers: SharedPeers,
     /// By the index of each listener that has a tenant.
     of_listeners: Vec<(u16, Box<str>)>,
 }
@@ -79,7 +70,7 @@ impl Tenants {
         self.of_listeners.push((listener, name.into()));
     }
 
-    pub(super) fn of_listener(&self, listener: u16) -> Option<&str> {
+    pub(crate) fn of_listener(&self, listener: u16) -> Option<&str> {
         self.of_listeners
             .iter()
             .find(|(of, _)| *of == listener)
@@ -92,28 +83,11 @@ impl Tenants {
         self.read()
             .values()
             .flat_map(|named| &named.generations)
-            .for_each(|tenant| self.prepare_queue_share(tenant));
+            .for_each(Tenant::prepare_queue_share);
     }
 
     pub(super) fn peers(&self) -> Option<&dyn Peers> {
         self.peers.get().map(|peers| &**peers)
-    }
-
-    /// Asks the peers for more of a quota. Returns the number of the round that answers; 0 on a single node.
-    pub(super) fn want(&self, tenant: &Arc<Tenant>, quota: Quota, amount: u64) -> u64 {
-        let Some(peers) = self.peers() else { return 0 };
-        let (round, is_first) = tenant.want(quota, amount);
-        if is_first {
-            peers.ask_for_round(tenant.clone());
-        }
-        round
-    }
-
-    /// Gets this node a share of the queued bytes before the first message comes, which cannot wait for a round.
-    pub(super) fn prepare_queue_share(&self, tenant: &Arc<Tenant>) {
-        if tenant.ceiling(Quota::QueuedBytes) == 0 && tenant.used(Quota::Sessions) > 0 {
-            self.want(tenant, Quota::QueuedBytes, 1);
-        }
     }
 
     /// Takes a change of the list of bans, if that entry is a tenant's record.
@@ -136,7 +110,7 @@ impl Tenants {
         if let Some(current) = named.current() {
             for tenant in &named.generations {
                 tenant.follow(current);
-                self.prepare_queue_share(tenant);
+                tenant.prepare_queue_share();
             }
         }
         // a node that has missed a deletion sees only a new generation, whose record may come before or after the old one goes
@@ -244,7 +218,10 @@ impl Tenants {
         let mut by_name = self.write();
         let named = by_name.entry(name.into()).or_default();
         named.find(namespace).unwrap_or_else(|| {
-            let tenant = Arc::new(Tenant::new(namespace, self.is_in_cluster));
+            let tenant = Arc::new(Tenant::new(
+                namespace,
+                self.is_in_cluster.then(|| self.peers.clone()),
+            ));
             named.current().inspect(|record| tenant.follow(record));
             named.generations.push(tenant.clone());
             tenant

@@ -7,9 +7,12 @@ use corqtt_codec::namespace;
 use corqtt_port::ConnectionKey;
 use foldhash::HashMap;
 
+use super::copies::RetainedCopies;
+use super::held::HeldPublishers;
 use super::record::TenantState;
 use super::table::Tenants;
 use super::tenant::Tenant;
+use super::traffic::Sent;
 use crate::slot::SessionSlot;
 
 /// The least time between two of a shard's warnings about quotas (ms).
@@ -22,8 +25,11 @@ pub(crate) struct Tenancy {
     /// Tenants by name and by namespace, as of so many changes of the node's table.
     cached: HashMap<Box<str>, Arc<Tenant>>,
     cached_changes: u64,
-    /// Connections whose packet waits for a round.
+    /// Connections whose packet waits for a round, or for their client's former connection.
     waiting: Vec<ConnectionKey>,
+    held: HeldPublishers,
+    copies: RetainedCopies,
+    sent: Sent,
     /// The closings of the node's table that the last clean-up knew; `None`: another one is due anyway.
     cleaned: Option<u64>,
     is_cleaning: bool,
@@ -66,6 +72,24 @@ impl Tenancy {
         };
         self.cached.insert(key.into(), tenant.clone());
         Some(tenant)
+    }
+
+    pub(super) const fn held(&mut self) -> &mut HeldPublishers {
+        &mut self.held
+    }
+
+    pub(super) const fn copies(&mut self) -> &mut RetainedCopies {
+        &mut self.copies
+    }
+
+    pub(crate) const fn sent(&mut self) -> &mut Sent {
+        &mut self.sent
+    }
+
+    /// Whether the shard has to look every millisecond: neither another shard's progress nor a lazy ack wakes it.
+    #[inline]
+    pub(crate) fn polls_quotas(&self) -> bool {
+        !self.held.is_empty() || !self.copies.is_empty()
     }
 
     pub(crate) fn wait(&mut self, connection: ConnectionKey) {

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One generation of a tenant on this node: its state, its quotas and what it uses.
 
-use std::sync::Arc;
+use std::fmt::Debug;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU8, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use corqtt_codec::namespace;
 
@@ -12,7 +13,22 @@ use super::shares::Shares;
 
 /// A tenant may publish this far ahead of its rates: two ticks of the timer that resumes its clients.
 const BURST_NS: u64 = 200_000_000;
+/// A client that has sent its DISCONNECT may be this far ahead, so that it need not wait behind those that stay.
+const LEAVING_BURST_NS: u64 = 2_000_000_000;
 const RATES: [Quota; 2] = [Quota::MessageRate, Quota::ByteRate];
+
+/// What quotas need from the cluster.
+pub trait Peers: Debug + Send + Sync {
+    /// Has a [`Round`](super::Round) run for the tenant, and then sends each shard [`crate::Probe::Quotas`].
+    fn ask_for_round(&self, tenant: Arc<Tenant>);
+    /// Has the peers call [`Tenant::handle_freed`].
+    fn report_freed(&self, _namespace: Arc<str>, _bytes: u64) {}
+    /// Whether a client has a connection, and whether it has a session, on any node.
+    fn find_client(&self, client_id: &str) -> (bool, bool);
+}
+
+/// Empty until the admin thread runs.
+pub(super) type SharedPeers = Arc<OnceLock<Box<dyn Peers>>>;
 
 #[derive(Debug)]
 pub struct Tenant {
@@ -25,12 +41,20 @@ pub struct Tenant {
     reached: [AtomicU64; Quota::COUNT],
     /// For each rate, when the next message would be due at an even pace (monotonic ns).
     due_ns: [AtomicU64; 2],
+    /// The messages that its clients were sent since start, and the size of their payloads.
+    pub(super) sent: [AtomicU64; 2],
     /// `None` on a single node.
     pub(super) shares: Option<Box<Shares>>,
+    peers: Option<SharedPeers>,
 }
 
+// This type was released with these traits. Only `peers` lacks them, and that is set once.
+impl std::panic::UnwindSafe for Tenant {}
+impl std::panic::RefUnwindSafe for Tenant {}
+
 impl Tenant {
-    pub(super) fn new(namespace: &str, is_in_cluster: bool) -> Self {
+    /// `peers` is `None` on a single node.
+    pub(super) fn new(namespace: &str, peers: Option<SharedPeers>) -> Self {
         Self {
             namespace: namespace.into(),
             state: AtomicU8::new(0),
@@ -38,8 +62,14 @@ impl Tenant {
             used: Default::default(),
             reached: Default::default(),
             due_ns: Default::default(),
-            shares: is_in_cluster.then(Box::default),
+            sent: Default::default(),
+            shares: peers.is_some().then(Box::default),
+            peers,
         }
+    }
+
+    pub(super) fn peers(&self) -> Option<&dyn Peers> {
+        self.peers.as_ref()?.get().map(|peers| &**peers)
     }
 
     /// Takes over the record that counts for the tenant's name. It may be of another generation.
@@ -128,10 +158,15 @@ impl Tenant {
     }
 
     /// Counts a PUBLISH of `bytes` against the rates. `Err` is the rate that it has to wait for, and how long (ns).
-    pub(super) fn pace(&self, bytes: u64, now_ns: u64) -> Result<(), (Quota, u64)> {
+    pub(super) fn pace(
+        &self,
+        bytes: u64,
+        now_ns: u64,
+        is_leaving: impl Fn() -> bool,
+    ) -> Result<(), (Quota, u64)> {
         for (rate, due_ns) in RATES.into_iter().zip(&self.due_ns) {
             let ahead_ns = due_ns.load(Relaxed).saturating_sub(now_ns);
-            if ahead_ns >= BURST_NS {
+            if ahead_ns >= BURST_NS && !(ahead_ns < LEAVING_BURST_NS && is_leaving()) {
                 return Err((rate, ahead_ns - BURST_NS + 1));
             }
         }

@@ -32,10 +32,12 @@ use corqtt_settings::{AuthWay, HttpSettings, Settings, take_reloaded};
 use corqtt_shards::{Clients, Listener, Place, ToShard, listen_alone, open_each};
 use corqtt_store::{PersistentCounters, Snapshots, StoreMetrics};
 use corqtt_tls::ListenerCertificates;
+use futures_util::future::join;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::guard::Guard;
+use crate::http::api::local::totals;
 use crate::http::api::{comparison, peers, quota_rounds, traces};
 use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
 use crate::http::{Agreement, ApiState, Files};
@@ -354,8 +356,8 @@ fn run(
         Err(error) => return drop(ready.send(Err(error))),
     };
     let mut over = phases.clone();
-    let queries = match runtime.block_on(begin(parts, phases)) {
-        Ok(queries) => queries,
+    let sources = match runtime.block_on(begin(parts, phases)) {
+        Ok(sources) => sources,
         Err(error) => return drop(ready.send(Err(error))),
     };
     // `AdminThread::start` waits for this message
@@ -364,7 +366,11 @@ fn run(
         // `wait_for` fails only if the `AdminThread` was dropped, which also means shutdown
         let ends = |phase: &Phase| matches!(phase, Phase::Draining | Phase::Over);
         let _ = over.wait_for(ends).await;
-        let _ = queries.count().await;
+        let _ = join(
+            sources.queries.count(),
+            timeout(ANSWER_MAX, totals::store(&sources)),
+        )
+        .await;
         let _ = counting.send(());
         let _ = over.wait_for(|phase| *phase == Phase::Over).await;
     });
@@ -373,7 +379,7 @@ fn run(
 }
 
 /// Publishes `$SYS` for the first time, and then spawns the thread's tasks.
-async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<ShardQueries>> {
+async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<Sources>> {
     let node = Node::start(parts.clients).with_counters(parts.counters, parts.resumes_counters);
     let queries = Arc::new(ShardQueries::new(
         parts.inboxes,
@@ -423,6 +429,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     });
     tokio::spawn(parts.dead_letters.watch_tenants());
     tokio::spawn(problems::watch_losses(sources.clone()));
+    tokio::spawn(totals::keep_storing(sources.clone()));
     tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.
     if let Some(cluster) = &sources.cluster {
@@ -441,11 +448,11 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         let listeners = listeners.into_iter().map(|(listener, _)| polled(listener));
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();
-        let app = http::router(sources, access);
+        let app = http::router(sources.clone(), access);
         drop(parts.startup_server);
         tokio::spawn(http::serve(listeners, guard.certificates(), app, evicted));
     }
-    Ok(queries)
+    Ok(sources)
 }
 
 /// Resets systemd's watchdog for as long as every shard answers, and throughout a drain.

@@ -16,12 +16,13 @@ use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
 
 use super::backup::Backup;
-use super::edit::{Edit, EditError, Listed};
+use super::chain::{Inquiry, Intent};
+use super::edit::{Edit, EditError, Listed, OtherUsers};
 use super::loader::{Loader, OldFile};
 use super::passwd::document::Document;
 use super::passwd::edit as file;
 use super::password::NewHash;
-use super::policy::{Explanation, Reply, Request};
+use super::policy::{Client, Explanation, Reply, Request};
 use super::service::Command;
 use super::shared_users::{all_retired, deleted};
 
@@ -126,8 +127,25 @@ impl Admin {
         }
     }
 
-    /// Each rule's filter and access.
-    pub async fn rules(&self, key: String) -> Result<Vec<(String, i64)>, EditError> {
+    /// The users of the sources that the API does not change, and the name of the one that it does.
+    pub async fn other_users(&self) -> Result<(OtherUsers, String), EditError> {
+        self.inquire(Inquiry::OtherUsers).await
+    }
+
+    /// The tenant of each account of this name, in the sources that have tenants.
+    pub async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
+        self.inquire(|reply| Inquiry::Tenants(key.to_owned(), reply))
+            .await
+    }
+
+    /// Each rule's filter and access. With a `tenant`, the key must be a user of that one.
+    pub async fn rules(
+        &self,
+        key: String,
+        tenant: Option<String>,
+    ) -> Result<Vec<(String, i64)>, EditError> {
+        self.inquire(|reply| Inquiry::Permit(key.clone(), Intent::Other, tenant, reply))
+            .await?;
         match self.users_file() {
             Some(_) => Ok(file::own_rules(&self.document().await?, &key)),
             None => self.ask(|reply| Request::Rules(key, reply)).await,
@@ -146,8 +164,7 @@ impl Admin {
 
     pub async fn explain(
         &self,
-        client_id: &str,
-        username: &str,
+        (client_id, username, tenant): (&str, &str, Option<&str>),
         action: Action,
         topic: &str,
     ) -> Result<Explanation, EditError> {
@@ -159,8 +176,12 @@ impl Admin {
             certificate: None,
             login: None,
         };
-        self.ask(|reply| Request::Explain(client, action, topic.to_owned(), reply))
-            .await
+        let client = Client::new(client, tenant);
+        let (mut explanation, source) = self
+            .inquire(|reply| Inquiry::Explain(client, action, topic.to_owned(), reply))
+            .await?;
+        explanation.source = self.loaders[source].1.settings().source.name();
+        Ok(explanation)
     }
 
     /// The value to store. With `may_be_hashed`, a password in the form of the source's hashes stays as it is.
@@ -178,16 +199,27 @@ impl Admin {
         hashed.map_err(|error| EditError::Failed(format!("{error:#}")))
     }
 
-    /// Changes the source, and returns when the change is in force on every node that is up.
+    /// Changes the source, and returns when the change is in force on every node that is up. With a `tenant`, it changes only
+    /// a user of that one.
     pub async fn edit(
         self: Arc<Self>,
         key: String,
         edit: Edit,
+        tenant: Option<String>,
         cluster: Option<Proposer>,
     ) -> Result<(), EditError> {
         // a task of its own, so that a caller who hangs up leaves no half of a change
         let task = tokio::spawn(async move {
             let turn = self.turn.lock().await;
+            // a node that lags would take another tenant's new user for a free name
+            if let Some(cluster) = cluster
+                .as_ref()
+                .filter(|_| self.users_file().is_some() && tenant.is_some())
+            {
+                replica::await_all_changes(cluster).await?;
+            }
+            self.inquire(|reply| Inquiry::Permit(key.clone(), Intent::of(&edit), tenant, reply))
+                .await?;
             let version = match (self.users_file(), &cluster) {
                 (Some(path), Some(cluster)) => {
                     Some(replica::edit_file(cluster, &self.loader, path, key, edit).await?)
@@ -263,6 +295,13 @@ impl Admin {
     ) -> T {
         let _turn = self.turn.lock().await;
         blocking(move || read(&path)).await
+    }
+
+    async fn inquire<T>(&self, inquiry: impl FnOnce(Reply<T>) -> Inquiry) -> Result<T, EditError> {
+        let (reply, answer) = oneshot::channel();
+        self.commands
+            .push(Command::Inquire(Box::new(inquiry(reply))));
+        answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, EditError> {

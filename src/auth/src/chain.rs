@@ -3,10 +3,12 @@
 //!
 //! A [`Policy`] sees a client's names as it writes them. The shards have them qualified by tenant and source.
 
+mod admin;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corqtt_codec::namespace;
+use corqtt_codec::{ReasonCode, namespace};
 use corqtt_port::auth::{Action, Identity, Proof, Question, Verdict};
 use corqtt_settings::CertificateTenant;
 use corqtt_settings::sources::DEFAULT_SOURCE;
@@ -14,17 +16,23 @@ use corqtt_settings::sources::DEFAULT_SOURCE;
 use super::certificate;
 use super::config::{Config, SourceFile};
 use super::directory::Purpose;
+use super::health::TenantKey;
 use super::list::List;
 use super::metrics::Metrics;
-use super::policy::{Listeners, Policy, in_tenant};
+use super::policy::{Client, Listeners, Policy};
 use super::pool::Pool;
 use super::refusal::Refusal;
+
+pub(super) use admin::{Inquiry, Intent};
+
+/// A source with its name.
+type Named = (Rc<str>, Rc<Policy>);
 
 /// One version of all sources. A reload makes a new one.
 #[derive(Clone)]
 pub(super) struct Chain {
-    /// In the order of the settings, each with its name.
-    pub(super) sources: Vec<(Rc<str>, Rc<Policy>)>,
+    /// In the order of the settings.
+    pub(super) sources: Vec<Named>,
     pub(super) primary: usize,
     pub(super) listeners: Listeners,
     pub(super) certificate_tenant: CertificateTenant,
@@ -86,105 +94,157 @@ impl Chain {
         let decided = match question.wish {
             Action::Connect { .. } | Action::Continue { .. } => self.log_in(shard, &question).await,
             _ => {
-                self.review(shard, &question, source, own.map(namespace::tenant))
+                self.review(question, source, own.map(namespace::tenant))
                     .await
             }
         };
         decided.unwrap_or_else(Verdict::from)
     }
 
-    async fn log_in(&self, shard: u8, question: &Question) -> Result<Verdict, Refusal> {
-        let client = &question.identity;
-        let (source, verdict) = self.ask_sources(shard, question).await?;
-        let mut grant = match verdict {
-            Verdict::Grant(grant) => grant,
-            other => return Ok(other),
-        };
+    /// The tenant that a client's certificate names, or else its listener.
+    fn named_tenant(&self, client: &Identity) -> Result<Option<Box<str>>, Refusal> {
         let of_certificate = client
             .certificate
             .as_deref()
             .map(|der| certificate::tenant(der, self.certificate_tenant));
-        let tenant = match (grant.take_tenant(), of_certificate.transpose()?.flatten()) {
+        let of_listener = || self.listeners.tenant(client.listener).map(Into::into);
+        Ok(of_certificate.transpose()?.flatten().or_else(of_listener))
+    }
+
+    fn check_required(
+        &self,
+        policy: &Policy,
+        client: &Identity,
+        tenant: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let part = match tenant {
+            None if self.listeners.requires_tenant(client.listener) => "listener",
+            None if policy.requires_tenant() => "auth source",
+            _ => return Ok(()),
+        };
+        Err(Refusal::revoked(format!(
+            "its login names no tenant, and its {part} has require-tenant"
+        )))
+    }
+
+    async fn log_in(&self, shard: u8, question: &Question) -> Result<Verdict, Refusal> {
+        let named = self.named_tenant(&question.identity)?;
+        let client = &Client::new(question.identity.clone(), named.as_deref());
+        let ((source, policy), verdict) = self.ask_sources(shard, question, client).await?;
+        let mut grant = match verdict {
+            Verdict::Grant(grant) => grant,
+            other => return Ok(other),
+        };
+        let tenant = match (grant.take_tenant(), named) {
             (Some(one), Some(other)) if one != other => {
+                let is_of_listener = self.listeners.tenant(client.listener) == Some(&other);
+                let part = if is_of_listener {
+                    "listener"
+                } else {
+                    "certificate"
+                };
                 return Err(Refusal::revoked(format!(
-                    "its login is of the tenant {one}, and its certificate of {other}"
+                    "its login is of the tenant {one}, and its {part} of {other}"
                 )));
             }
-            (of_login, of_certificate) => of_login.or(of_certificate),
+            (of_login, named) => of_login.or(named),
         };
-        if source != DEFAULT_SOURCE {
+        self.check_required(policy, client, tenant.as_deref())?;
+        if **source != *DEFAULT_SOURCE {
             let name = grant.username.as_deref().or(client.username.as_deref());
             grant.username = Some(namespace::qualify_user(source, name).into());
         }
-        Ok(Verdict::Grant(in_tenant(grant, tenant.as_deref())))
+        if let Some(tenant) = tenant {
+            grant.set_tenant(&tenant);
+        }
+        Ok(Verdict::Grant(grant))
     }
 
-    /// The verdict of the first of the listener's sources that knows the client, and its name. If none does, one that stores passwords answers, so that
-    /// the refusal takes as long as that of a wrong password, and a certificate's holder gets its common rules.
+    /// The verdict of the first of the listener's sources that knows the client, and that source. If none does, one that stores
+    /// passwords answers, so that the refusal takes as long as that of a wrong password, and a certificate's holder gets its common
+    /// rules.
     async fn ask_sources(
         &self,
         shard: u8,
         question: &Question,
-    ) -> Result<(&str, Verdict), Refusal> {
-        let order: Vec<_> = match self.listeners.sources(question.identity.listener) {
+        client: &Client,
+    ) -> Result<(&Named, Verdict), Refusal> {
+        let order: Vec<_> = match self.listeners.sources(client.listener) {
             Some(own) => own.iter().map(|at| &self.sources[*at]).collect(),
             None => self.sources.iter().collect(),
         };
-        for (name, policy) in &order {
-            if policy.is_hook() {
-                if let Some(verdict) = policy.admit_by_hook(question).await? {
-                    return Ok((name, verdict));
+        // a token that one source refuses may be of the next one's issuer, but is no password
+        let mut of_token: Option<Refusal> = None;
+        for source @ (name, policy) in order.iter().copied() {
+            if of_token.is_some() && !policy.takes_tokens() {
+                continue;
+            } else if policy.is_hook() {
+                if let Some(verdict) = policy.admit_by_hook(question, client).await? {
+                    return Ok((source, verdict));
                 }
-            } else if order.len() == 1 || policy.knows(shard, question).await? {
-                return Ok((name, policy.decide(shard, question).await?));
+            } else if order.len() == 1 || policy.knows(shard, question, client).await? {
+                match policy.log_in(shard, question, client).await {
+                    Err(refusal)
+                        if policy.takes_tokens()
+                            && refusal.reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD =>
+                    {
+                        of_token = Some(match of_token {
+                            Some(earlier) => Refusal::login(format!(
+                                "{}; at the source {name}, {}",
+                                earlier.cause(),
+                                refusal.cause()
+                            )),
+                            None => refusal,
+                        });
+                    }
+                    decided => return Ok((source, decided?)),
+                }
             }
         }
-        let others = order.iter().filter(|(_, policy)| !policy.is_hook());
+        of_token.map_or(Ok(()), Err)?;
+        let others = order.into_iter().filter(|(_, policy)| !policy.is_hook());
         let last_resort = others.min_by_key(|(_, policy)| !policy.stores_passwords());
-        let (name, policy) = last_resort.ok_or_else(|| Refusal::login("unknown user"))?;
-        Ok((name, policy.decide(shard, question).await?))
+        let source = last_resort.ok_or_else(|| Refusal::login("unknown user"))?;
+        Ok((source, source.1.log_in(shard, question, client).await?))
     }
 
     /// Answers about a client that was admitted by `source` into `tenant`: a renewal, or its will.
     async fn review(
         &self,
-        shard: u8,
-        question: &Question,
+        question: Question,
         source: Option<&str>,
         tenant: Option<&str>,
     ) -> Result<Verdict, Refusal> {
-        let client = &question.identity;
+        let Question { identity, wish, .. } = question;
+        // a will has neither listener nor certificate to compare
+        let (purpose, named) = match identity.listener {
+            Some(_) => (
+                Purpose::Renewal(TenantKey::of(tenant)),
+                self.named_tenant(&identity)?,
+            ),
+            None => (Purpose::Will, tenant.map(Into::into)),
+        };
+        let client = &Client::new(identity, named.as_deref());
         let Some(login) = client
             .login
             .filter(|login| login.proof != Proof::OpenListener)
         else {
-            return self.primary().decide(shard, question).await;
+            return self.primary().review(&wish, client, purpose).await;
         };
         let policy = self
             .named(source)
             .ok_or_else(|| Refusal::revoked("its auth source was removed"))?;
-        let verdict = policy.decide(shard, question).await?;
+        self.check_required(policy, client, tenant)?;
+        let verdict = policy.review(&wish, client, purpose).await?;
         if matches!(
             login.proof,
             Proof::Password | Proof::Certificate | Proof::List
         ) && policy.stores_passwords()
         {
-            let purpose = if client.listener.is_some() {
-                Purpose::Renewal
-            } else {
-                Purpose::Will
-            };
-            let is_same = match policy.account_tenant(client, login.key, purpose).await? {
-                Some(of_account) => Some(&*of_account) == tenant,
-                // a will has neither listener nor certificate to compare
-                None => {
-                    self.listeners.tenant(client.listener) == tenant
-                        || client.listener.is_none()
-                        || self.certificate_tenant != CertificateTenant::Off
-                            && self.listeners.asks_for_certificate(client.listener)
-                }
-            };
-            if !is_same {
+            let of_account = policy
+                .account_tenant(client, (login.key, login.proof), purpose)
+                .await?;
+            if of_account.or(named).as_deref() != tenant {
                 return Err(Refusal::revoked("its user is in another tenant now"));
             }
         }

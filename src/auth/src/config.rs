@@ -139,6 +139,8 @@ pub(super) struct SourceFile {
     pub(super) source: Box<dyn Source>,
     /// Clients without a user name are admitted.
     pub(super) allows_anonymous: bool,
+    /// Clients without a tenant are refused.
+    pub(super) requires_tenant: bool,
     /// `None`: their rules are those that the source has under the empty key.
     pub(super) anonymous_rules: Option<Arc<Rules>>,
     pub(super) warnings: Vec<String>,
@@ -205,6 +207,9 @@ impl SourceFile {
             }),
             None => side_file::tree(&text).unwrap_or_default(),
         };
+        if file.requires_tenant {
+            file.compared["require-tenant"] = true.into();
+        }
         // the only files that a users file names are mosquitto's
         if settings.source == AuthSource::File && file.paths.is_empty() {
             file.users_text = Some(text);
@@ -290,6 +295,7 @@ impl SourceFile {
             timeout,
             source,
             allows_anonymous,
+            requires_tenant: root.take("require-tenant").bool().unwrap_or(false),
             anonymous_rules,
             warnings: warnings.into_iter().map(named).chain(located).collect(),
             paths: root.paths(),

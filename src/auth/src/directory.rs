@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use super::cache::{Aged, Cache, Cached};
 use super::config::SourceFile;
 use super::fingerprint::Fingerprint;
-use super::health::Health;
+use super::health::{Health, TenantKey};
 use super::interner::Interner;
 use super::metrics::Metrics;
 
@@ -28,7 +28,7 @@ pub(super) enum Purpose {
     /// The password did not match the cached account, which may have changed.
     WrongPassword,
     /// The renewed permissions must last for a while.
-    Renewal,
+    Renewal(TenantKey),
     /// As a login; while the source fails, the last value counts until its rules lapse.
     Will,
     /// A session is to be ended if its owner does not exist; no cached value counts.
@@ -156,13 +156,18 @@ impl Directory {
         let age_max = match purpose {
             Purpose::Login | Purpose::Will => settings.ttl,
             Purpose::WrongPassword => settings.negative_ttl,
-            Purpose::Renewal => settings.ttl / 2,
+            Purpose::Renewal(_) => settings.ttl / 2,
             Purpose::Owner => Duration::ZERO,
         };
         if let Some(found) = self.cached(key, age_max) {
             return Ok(found);
         }
-        if purpose == Purpose::Renewal && !self.health.borrow_mut().admits_renewal(Instant::now()) {
+        if let Purpose::Renewal(tenant) = purpose
+            && !self
+                .health
+                .borrow_mut()
+                .admits_renewal(tenant, Instant::now())
+        {
             return Err(Refusal::unavailable("the source is down"));
         }
         let flight = flights.borrow_mut().entry(key).or_default().clone();
@@ -170,6 +175,11 @@ impl Directory {
             let (asked, changes) = (Instant::now(), self.changes());
             let fetched = self.watch(fetch()).await;
             flights.borrow_mut().remove(&key);
+            if let Purpose::Renewal(tenant) = purpose {
+                self.health
+                    .borrow_mut()
+                    .handle_renewal(tenant, fetched.is_err());
+            }
             let value = fetched?;
             // the answer may be older than a change through the API
             if changes == self.changes() {

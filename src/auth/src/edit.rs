@@ -4,6 +4,15 @@
 /// A user's name, whether the user is allowed, and the tenant.
 pub type Listed = (String, bool, Option<String>);
 
+/// The users of the sources that the API does not change.
+#[derive(Debug, Default)]
+pub struct OtherUsers {
+    /// Each with the name of its source.
+    pub users: Vec<(String, Listed)>,
+    /// The sources that cannot be listed, each with whether its logins may name a tenant.
+    pub unlisted: Vec<(String, bool)>,
+}
+
 /// A change of one key. Passwords are in their stored form. An empty `tenant` removes the user's, and `None` keeps it.
 #[derive(Clone)]
 pub enum Edit {
@@ -21,6 +30,8 @@ pub enum Edit {
     },
     /// Removes a user and its rules.
     DeleteUser,
+    /// The same for a user of this tenant. If an SQL table has the name in other tenants too, those rows and the rules stay.
+    DeleteUserOf(String),
     PutRule {
         filter: String,
         access: i64,
@@ -57,6 +68,8 @@ impl Edit {
 pub enum EditError {
     /// The user or rule does not exist.
     Unknown,
+    /// The user is not one of the tenant that the request names.
+    NotInTenant(String),
     /// The source cannot do that.
     Unsupported(String),
     /// The source or the cluster fails.
@@ -67,7 +80,7 @@ impl std::fmt::Display for EditError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Unknown => f.write_str("there is no such user or rule; POST adds one"),
-            Self::Unsupported(why) | Self::Failed(why) => f.write_str(why),
+            Self::NotInTenant(why) | Self::Unsupported(why) | Self::Failed(why) => f.write_str(why),
         }
     }
 }

@@ -63,7 +63,7 @@ pub use admin::Admin;
 #[cfg(feature = "full")]
 pub use backup::Restoration;
 pub use config::Config;
-pub use edit::{Edit, EditError, Listed};
+pub use edit::{Edit, EditError, Listed, OtherUsers};
 pub use loader::OldFile;
 pub use login_hook::{Authentication, Grant, Login, LoginHook};
 pub use metrics::Metrics;

@@ -2,6 +2,7 @@
 //! The decisions: who may log in, with which rules, and who may stay.
 
 mod admin;
+mod client;
 mod enhanced;
 mod hook;
 mod listeners;
@@ -33,6 +34,7 @@ use super::verified::Verified;
 
 pub use admin::Explanation;
 pub(super) use admin::{Reply, Request};
+pub(super) use client::Client;
 pub(super) use listeners::Listeners;
 
 use enhanced::Exchanges;
@@ -114,8 +116,13 @@ impl Policy {
         }
     }
 
-    pub(super) async fn decide(&self, shard: u8, question: &Question) -> Result<Verdict, Refusal> {
-        let client = &question.identity;
+    /// Answers a step of a login. `client` replaces the question's identity.
+    pub(super) async fn log_in(
+        &self,
+        shard: u8,
+        question: &Question,
+        client: &Client,
+    ) -> Result<Verdict, Refusal> {
         let connection = (shard, question.connection);
         match &question.wish {
             Action::Connect {
@@ -135,13 +142,32 @@ impl Policy {
                 self.continue_scram(connection, client, data.as_deref().unwrap_or_default())
                     .await
             }
-            Action::Renew { acl } => self.renew(client, acl.as_deref()).await.map(Verdict::Renew),
+            _ => Err(Refusal::revoked("this is no login")),
+        }
+    }
+
+    /// Answers about an admitted client: a renewal, or its will.
+    pub(super) async fn review(
+        &self,
+        wish: &Action,
+        client: &Client,
+        purpose: Purpose,
+    ) -> Result<Verdict, Refusal> {
+        match wish {
+            Action::Renew { acl } => self
+                .renew(client, acl.as_deref(), purpose)
+                .await
+                .map(Verdict::Renew),
             Action::Publish(topic) => self
                 .judge_will(client, topic)
                 .await
                 .map(|()| Verdict::Allow),
-            Action::Subscribe(_) => Err(Refusal::revoked("subscriptions are judged by the shard")),
+            _ => Err(Refusal::revoked("subscriptions are judged by the shard")),
         }
+    }
+
+    pub(super) fn requires_tenant(&self) -> bool {
+        self.file.requires_tenant
     }
 
     /// Looks up an account, so that a source that is down is logged and shown in the metrics.
@@ -199,18 +225,40 @@ fn names(client: &Identity) -> Names<'_> {
     }
 }
 
-/// The client, with the user name that a certificate or a SCRAM exchange gives it.
-fn with_user(client: &Identity, user: Arc<str>) -> Identity {
-    Identity {
-        username: Some(user),
-        ..client.clone()
+/// The last step of making a grant, since the tenant travels in its user name, behind a NUL.
+///
+/// # Errors
+/// The name has a NUL itself, with which its source could choose a tenant.
+pub(super) fn in_tenant(
+    mut grant: Box<Grant>,
+    tenant: Option<&str>,
+) -> Result<Box<Grant>, Refusal> {
+    if grant
+        .username
+        .as_ref()
+        .is_some_and(|name| name.contains('\0'))
+    {
+        return Err(Refusal::login("the user's name has a NUL character"));
     }
-}
-
-/// The last step of making a grant, since the tenant travels in its user name.
-pub(super) fn in_tenant(mut grant: Box<Grant>, tenant: Option<&str>) -> Box<Grant> {
     if let Some(tenant) = tenant {
         grant.set_tenant(tenant);
     }
-    grant
+    Ok(grant)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_of_a_grant_passes_for_a_tenant() {
+        for name in ["\0tacme", "\0tacme\0ann", "\0sstaff\0ann", "ann\0"] {
+            let Verdict::Grant(grant) = Policy::grant_of_deleted(name.into()) else {
+                panic!("no grant");
+            };
+            for tenant in [None, Some("bolt")] {
+                assert!(in_tenant(grant.clone(), tenant).is_err(), "{name:?}");
+            }
+        }
+    }
 }

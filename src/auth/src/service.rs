@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
-use super::chain::Chain;
+use super::chain::{Chain, Inquiry};
 use super::config::{Config, SourceFile};
 use super::list::List;
 use super::metrics::Metrics;
@@ -57,6 +57,7 @@ pub(super) enum Command {
     },
     /// From the HTTP API.
     Admin(Box<Request>),
+    Inquire(Box<Inquiry>),
     /// These keys have changed in the source.
     Forget {
         keys: Vec<String>,
@@ -207,6 +208,10 @@ impl Service {
                     Command::Admin(request) => {
                         let policy = self.policy();
                         spawn_local(async move { policy.serve(*request).await });
+                    }
+                    Command::Inquire(inquiry) => {
+                        let chain = self.chain();
+                        spawn_local(async move { chain.serve(*inquiry).await });
                     }
                     Command::Forget { keys, done } => {
                         keys.iter().for_each(|key| self.policy().forget(key));

@@ -118,6 +118,8 @@ pub(super) enum Account {
     Allowed(Stored),
     /// Allowed, in the tenant of this name.
     InTenant(Arc<(Stored, Box<str>)>),
+    /// Not allowed, in the tenant of this name.
+    ForbiddenIn(Arc<str>),
     /// The source has the user under this other spelling of the key, as MySQL finds `42` for `042`.
     Alias(Arc<str>),
 }
@@ -126,7 +128,8 @@ pub(super) enum Account {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Forbidden {
     NotAllowed,
-    NotAllowedInTenant,
+    /// An SQL table has the name in several tenants.
+    Ambiguous,
     Malformed,
     MalformedTenant,
 }
@@ -134,7 +137,10 @@ pub(super) enum Forbidden {
 impl Forbidden {
     pub(super) const fn text(self) -> &'static str {
         match self {
-            Self::NotAllowed | Self::NotAllowedInTenant => "the user is not allowed",
+            Self::NotAllowed => "the user is not allowed",
+            Self::Ambiguous => {
+                "the source has this name in several tenants; delete or rename all but one"
+            }
             Self::MalformedTenant => "the user's tenant is empty, or no valid name",
             Self::Malformed => "the user's record is malformed",
         }
@@ -158,7 +164,7 @@ impl Account {
                 Self::Forbidden(Forbidden::MalformedTenant)
             }
             (Self::Allowed(stored), Some(name)) => Self::InTenant(Arc::new((stored, name.into()))),
-            _ => Self::Forbidden(Forbidden::NotAllowedInTenant),
+            (_, Some(name)) => Self::ForbiddenIn(name.into()),
         }
     }
 
@@ -166,11 +172,28 @@ impl Account {
     pub(super) fn tenant(&self) -> Result<Option<&str>, &'static str> {
         match self {
             Self::InTenant(account) => Ok(Some(&account.1)),
-            Self::Forbidden(
-                cause @ (Forbidden::NotAllowedInTenant | Forbidden::MalformedTenant),
-            ) => Err(cause.text()),
+            Self::Forbidden(cause @ (Forbidden::Ambiguous | Forbidden::MalformedTenant)) => {
+                Err(cause.text())
+            }
+            Self::ForbiddenIn(_) => Err(Forbidden::NotAllowed.text()),
             _ => Ok(None),
         }
+    }
+
+    /// The tenant that the account names, whether or not it is allowed.
+    pub(super) fn named_tenant(&self) -> Option<&str> {
+        match self {
+            Self::InTenant(account) => Some(&account.1),
+            Self::ForbiddenIn(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Whether the account and `tenant` name different tenants.
+    pub(super) fn is_foreign(&self, tenant: Option<&str>) -> bool {
+        self.named_tenant()
+            .zip(tenant)
+            .is_some_and(|(own, other)| own != other)
     }
 
     pub(super) const fn is_allowed(&self) -> bool {
@@ -182,6 +205,7 @@ impl Account {
         let stored = match self {
             Self::Unknown | Self::Alias(_) => return Err("unknown user"),
             Self::Forbidden(cause) => return Err(cause.text()),
+            Self::ForbiddenIn(_) => return Err(Forbidden::NotAllowed.text()),
             Self::Allowed(stored) => stored,
             Self::InTenant(account) => &account.0,
         };

@@ -222,9 +222,7 @@ impl Flow {
             .begun
             .iter()
             .position(|entry| entry.id == id && entry.step == Step::Sent(kind))?;
-        self.answers += 1;
-        self.inflight -= 1;
-        self.qos2_inflight -= usize::from(kind == PUBREC);
+        self.count_answer(kind);
         let entry = &mut self.begun[at];
         // some brokers answer a repeated QoS 2 message with this code
         let is_known =
@@ -245,6 +243,37 @@ impl Flow {
             self.judge_refusal(at, reason);
         }
         None
+    }
+
+    /// As [`Self::handle_ack`] for Quota exceeded. A message that `is_at_own_quota` becomes a dead letter, since the source sends
+    /// nothing for the others while its window is full of such messages.
+    pub(super) fn handle_quota_exceeded(
+        &mut self,
+        kind: u8,
+        id: PacketId,
+        is_at_own_quota: impl Fn(&Message) -> bool,
+        now_ms: u64,
+    ) {
+        let reason = ReasonCode::QUOTA_EXCEEDED;
+        let at = self
+            .begun
+            .iter()
+            .position(|entry| entry.id == id && entry.step == Step::Sent(kind));
+        match at.filter(|at| is_at_own_quota(&self.begun[*at].message)) {
+            Some(at) => {
+                self.count_answer(kind);
+                // the refusal is explained, so the others need no further pause
+                self.refusals = 0;
+                self.set_aside(at, Skip::Refused, Some(reason));
+            }
+            None => drop(self.handle_ack(kind, id, reason, now_ms)),
+        }
+    }
+
+    fn count_answer(&mut self, kind: u8) {
+        self.answers += 1;
+        self.inflight -= 1;
+        self.qos2_inflight -= usize::from(kind == PUBREC);
     }
 
     pub(super) fn handle_pingresp(&mut self, now_ms: u64) {

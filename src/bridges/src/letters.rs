@@ -84,6 +84,20 @@ impl Writer {
         self.batch = Some(self.store.clone().put(source, letters.collect()).boxed());
     }
 
+    /// Whether an incoming message is for a tenant at its quota, on a bridge that other tenants share.
+    pub(super) fn is_for_full_tenant(&self, message: &Message) -> bool {
+        let name = self
+            .tenant_of(&message.topic, false)
+            .filter(|_| self.bridge.is_shared_by_tenants);
+        let tenant = name.and_then(|name| self.store.tenants()?.named(&name));
+        tenant.is_some_and(|tenant| {
+            tenant.is_full_for(
+                (message.size() + tenant.namespace().len()) as u64,
+                message.retain,
+            )
+        })
+    }
+
     /// The tenant of a forwarded topic. `None` also if the rules give that topic to messages from several.
     fn tenant_of(&self, topic: &str, is_outbound: bool) -> Option<String> {
         let name = |local: &str| {

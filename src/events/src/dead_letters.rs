@@ -23,6 +23,9 @@ use crate::buffer::Throttle;
 pub use crate::lists::Size;
 use crate::lists::{ALL, Lists};
 
+/// The reason for a message or event that waited while the `tenant` of its receiver was changed.
+pub const OTHER_TENANT: &str =
+    "the receiver is now another tenant's; give it its former tenant to send this";
 /// The time between two attempts to write to a failing disk.
 const DISK_RETRY: Duration = Duration::from_secs(2);
 /// A full store frees this part of its size beyond what is needed, so that few letters cost a second commit.
@@ -237,7 +240,7 @@ impl DeadLetters {
         }
     }
 
-    fn tenants(&self) -> Option<&Tenants> {
+    pub fn tenants(&self) -> Option<&Tenants> {
         self.admission.get().map(|admission| admission.tenants())
     }
 

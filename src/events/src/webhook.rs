@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::buffer::{Buffer, Options, Reader, Writes};
-use crate::dead_letters::DeadLetters;
+use crate::dead_letters::{DeadLetters, OTHER_TENANT};
 use courier::Courier;
 pub use endpoint::Endpoint;
 pub use health::Health;
@@ -121,8 +121,20 @@ impl Webhook {
         Ok(status)
     }
 
-    /// As [`Self::test`], for any event's JSON.
-    pub async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, String> {
+    /// As [`Self::test`], for a dead letter's JSON.
+    pub async fn resend(&self, id: u128, event: &[u8]) -> Result<u16, String> {
+        if !self
+            .endpoint()
+            .settings()
+            .selection
+            .covers(group::tenant_in(event).as_deref())
+        {
+            return Err(OTHER_TENANT.to_owned());
+        }
+        self.send_once(id, event).await
+    }
+
+    async fn send_once(&self, id: u128, event: &[u8]) -> Result<u16, String> {
         let endpoint = self.endpoint();
         let body = match endpoint.settings().batch {
             1 => event.to_vec(),

@@ -23,6 +23,8 @@ pub struct MqttBridgeSettings {
     pub name: String,
     /// The bridge's local session sees the tenants' topics, and its rules name them, as `$tenants/NAME/TOPIC`.
     pub sees_tenants: bool,
+    /// Its `tenant` is `*`.
+    pub is_shared_by_tenants: bool,
     /// At least one; the first is preferred.
     pub endpoints: Vec<Endpoint>,
     pub proxy: Option<Proxy>,

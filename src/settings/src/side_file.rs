@@ -51,7 +51,7 @@ pub fn parse<T>(
         problems: RefCell::default(),
         paths: RefCell::default(),
     };
-    let (line, content) = root.map_or((1, Content::Null), |root| (root.line, root.content));
+    let (line, content) = root.map_or((1, Content::ABSENT), |root| (root.line, root.content));
     let root = Field::new(&report, String::new(), Node { line, content });
     let built = build(&mut root.block());
     SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
@@ -63,7 +63,7 @@ pub fn parse<T>(
 pub fn tree(text: &str) -> Option<serde_json::Value> {
     fn convert(node: Node) -> serde_json::Value {
         match node.content {
-            Content::Null => serde_json::Value::Null,
+            Content::Null { .. } => serde_json::Value::Null,
             Content::Scalar(text) => text.into(),
             Content::List(items) => items.into_iter().map(convert).collect(),
             Content::Map(pairs) => pairs
@@ -156,7 +156,7 @@ impl<'a> Block<'a> {
             Some(at) => self.pairs.remove(at).1,
             None => Node {
                 line: self.line,
-                content: Content::Null,
+                content: Content::ABSENT,
             },
         };
         Field::new(self.report, join(&self.path, key), node)
@@ -173,6 +173,16 @@ impl<'a> Block<'a> {
     #[doc(hidden)]
     pub fn has_key(&self, key: &str) -> bool {
         self.pairs.iter().any(|(name, _)| name == key)
+    }
+
+    /// Whether `key` is written as `null` or `~`, and has not been taken.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_null(&self, key: &str) -> bool {
+        let is_spelt = |node: &Node| matches!(node.content, Content::Null { is_spelt: true });
+        self.pairs
+            .iter()
+            .any(|(name, node)| name == key && is_spelt(node))
     }
 
     /// Accepts all keys that were not taken, for a caller that needs only some.
@@ -201,7 +211,7 @@ impl Drop for Block<'_> {
                     format!("unknown key {key:?}; the nearest known key is {near}")
                 }
                 // in `{password: a,b}` and in `{password:a}` a part of the secret is read as a key
-                _ if matches!(node.content, Content::Null) => {
+                _ if matches!(node.content, Content::Null { .. }) => {
                     "an unknown key without a value; check the spaces, commas and quotes".to_owned()
                 }
                 _ => format!("unknown key {key:?}; known are {}", self.known.join(", ")),
@@ -222,7 +232,7 @@ pub struct Field<'a> {
 impl<'a> Field<'a> {
     fn new(report: &'a Report<'a>, path: String, mut node: Node) -> Self {
         if matches!(&node.content, Content::Scalar(text) if text.is_empty()) {
-            node.content = Content::Null;
+            node.content = Content::ABSENT;
         }
         Self { report, path, node }
     }
@@ -230,7 +240,7 @@ impl<'a> Field<'a> {
     /// Whether the field has a value.
     #[must_use]
     pub const fn is_present(&self) -> bool {
-        !matches!(self.node.content, Content::Null)
+        !matches!(self.node.content, Content::Null { .. })
     }
 
     /// The line of the field's key or list item; if the key is missing, that of its block.
@@ -257,7 +267,7 @@ impl<'a> Field<'a> {
     /// `expected`".
     pub fn parse<T>(&self, expected: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let value = match &self.node.content {
-            Content::Null => return None,
+            Content::Null { .. } => return None,
             Content::Scalar(text) => read(text),
             Content::List(_) | Content::Map(_) => None,
         };
@@ -379,7 +389,7 @@ impl<'a> Field<'a> {
     }
 
     fn take_pairs(&mut self) -> Vec<(String, Node)> {
-        match std::mem::replace(&mut self.node.content, Content::Null) {
+        match std::mem::replace(&mut self.node.content, Content::ABSENT) {
             Content::Map(pairs) => return pairs,
             content if content.is_empty() => {}
             _ => self.refuse("expected a block of keys"),

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Several auth sources, and where a client's tenant comes from beside its login.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::AuthSettings;
 use super::choices::CertificateTenant;
@@ -24,6 +24,8 @@ pub struct SourceSettings {
     pub of_listeners: BTreeMap<String, Vec<usize>>,
     /// By the id of a listener that has one.
     pub tenants: BTreeMap<String, String>,
+    /// The ids of the listeners with `require-tenant`.
+    pub requiring_tenant: BTreeSet<String>,
     pub certificate_tenant: CertificateTenant,
 }
 
@@ -34,6 +36,7 @@ impl SourceSettings {
             primary: 0,
             of_listeners: BTreeMap::new(),
             tenants: BTreeMap::new(),
+            requiring_tenant: BTreeSet::new(),
             certificate_tenant: CertificateTenant::Off,
         }
     }

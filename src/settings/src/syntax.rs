@@ -25,17 +25,22 @@ pub(super) struct Node {
 
 #[derive(Clone, Debug)]
 pub(super) enum Content {
-    Null,
+    /// `is_spelt`: as `null` or `~`, and not merely left empty.
+    Null {
+        is_spelt: bool,
+    },
     Scalar(String),
     List(Vec<Node>),
     Map(Vec<(String, Node)>),
 }
 
 impl Content {
+    pub(super) const ABSENT: Self = Self::Null { is_spelt: false };
+
     /// Whether the content is null, `""`, `[]` or `{}`, the forms in which templates render an unset value.
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Self::Null => true,
+            Self::Null { .. } => true,
             Self::Scalar(text) => text.is_empty(),
             Self::List(items) => items.is_empty(),
             Self::Map(pairs) => pairs.is_empty(),
@@ -52,7 +57,7 @@ impl Content {
             )
         };
         match self {
-            Self::Null => (1, 0),
+            Self::Null { .. } => (1, 0),
             Self::Scalar(text) => (1 + text.len() / BYTES_PER_NODE, 0),
             Self::List(items) => items.iter().fold((1, 0), |sum, item| add(sum, "", item)),
             Self::Map(pairs) => pairs
@@ -352,7 +357,9 @@ fn scalar(
     }
     let is_null = is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
     Ok(if is_null {
-        Content::Null
+        Content::Null {
+            is_spelt: !text.is_empty(),
+        }
     } else {
         Content::Scalar(text)
     })

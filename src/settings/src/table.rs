@@ -288,6 +288,7 @@ pub(super) const ROWS: &[Row] = &[
         "what identifies a client on this listener; 0 allows everything here"),
     key("mqtt.listeners[].sources", Kind::Texts, Derived("all of auth.sources"), "names of the auth sources that this listener asks, in order"),
     key("mqtt.listeners[].tenant", Kind::Text, Preset::None, "tenant of every client of this listener"),
+    key("mqtt.listeners[].require-tenant", Kind::Bool, Is("false"), "refuse a client whose login or certificate names no tenant"),
     key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here"),
 
     key("mqtt.bridges[].name", Kind::Text, Preset::None, "name of a bridge to another broker; bridges are added, changed and removed at SIGHUP"),

@@ -73,7 +73,7 @@ impl Walk<'_> {
                 self.block("", pairs, &mut scope);
                 self.found.scope = scope;
             }
-            Content::Null => {}
+            Content::Null { .. } => {}
             Content::Scalar(_) | Content::List(_) => {
                 self.refuse(root.line, "a settings file is a block of keys".to_owned());
             }
@@ -130,7 +130,7 @@ impl Walk<'_> {
         }
         let raw = match node.content {
             // comqtt's own files leave values out to mean the default
-            Content::Null => return,
+            Content::Null { .. } => return,
             Content::Scalar(text) => Some(Raw::Scalar(text)),
             content if content.is_empty() => return,
             Content::List(items) => items
@@ -185,7 +185,7 @@ impl Node {
     fn scalar(self) -> Option<String> {
         match self.content {
             Content::Scalar(text) => Some(text),
-            Content::Null => Some(String::new()),
+            Content::Null { .. } => Some(String::new()),
             Content::List(_) | Content::Map(_) => None,
         }
     }

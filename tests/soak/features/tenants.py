@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two tenants with quotas, whose clients have the same ids and topics. Each gets its own messages, and no others."""
+"""Three tenants with quotas, whose clients have the same ids and topics. Each gets its own messages, and one reaches its quotas."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,10 +9,12 @@ from soak.clients import Sink, Source
 from soak.features import Feature
 from soak.testbed import LOGIN
 
-NAMES, RATE = ("acme", "bolt"), 4
+NAMES, RATE = ("acme", "bolt", "full"), 4
 AWAY_SECONDS, BACK_SECONDS = (1, 30), (5, 30)
 # far above the load, so that the nodes share them out but never refuse
 QUOTAS = {"connections": 50, "sessions": 50, "subscriptions": 50, "queued_bytes": 1 << 30, "messages_per_second": 5000}
+# some seconds of the load fill the queue, and a backlog of the publisher meets the rate
+TIGHT = {"connections": 3, "sessions": 3, "subscriptions": 3, "queued_bytes": 2000, "messages_per_second": 4 * RATE}
 
 
 class InTenant:
@@ -26,6 +28,9 @@ class InTenant:
 class TenantSource(InTenant, Source):
     def topic_of(self, qos, _number):
         return f"archive/pub-archive/{qos}"
+
+    def _may_be_refused(self):
+        return self.name.startswith("full-") or super()._may_be_refused()
 
 
 class TenantSink(InTenant, Sink):
@@ -42,7 +47,7 @@ class Tenants(Feature):
         for name in NAMES:
             user = {"username": name, "password": LOGIN["password"].decode(), "allow": True, "tenant": name}
             for path, method, body in [
-                (f"/api/v1/tenants/{name}", "PUT", {"quotas": QUOTAS}),
+                (f"/api/v1/tenants/{name}", "PUT", {"quotas": TIGHT if name == "full" else QUOTAS}),
                 ("/api/v1/auth/users", "POST", user),
                 (f"/api/v1/auth/users/{name}/acl", "POST", {"topic": "#", "access": 3}),
             ]:
@@ -72,4 +77,7 @@ class Tenants(Feature):
     def check(self):
         if not (count := sum(len(source.acknowledged) for source, _ in self._pairs)):
             self.soak.find("the tenants have sent nothing")
-        return f"{count} messages in tenants"
+        refused = sum(source.refused for source, _ in self._pairs if source.name.startswith("full-"))
+        if not refused and self.soak.plan.seconds >= 300:
+            self.soak.find("no tenant has reached its quota")
+        return f"{count} messages in tenants, {refused} refused at a quota"

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 use super::*;
+use crate::limits::connect_rate::Caller;
 
 fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) -> Admission {
     let limit = |maximum: &usize| Arc::new(ConnectionLimit::new(*maximum));
@@ -15,8 +16,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         connections: ConnectionLimit::new(connections),
         listeners: listeners.iter().map(limit).collect(),
         addresses,
-        connects: Rate::per_second(rate),
-        connect_due_ns: AtomicU64::new(0),
+        connects: ConnectRate::per_second(rate),
         connect_number: AtomicU32::new(1),
         packet_bytes_max_before_login: u32::MAX,
         options: Options::default(),
@@ -100,11 +100,11 @@ fn addresses_that_left_are_forgotten() {
 #[test]
 fn connects_beyond_the_rate_wait_for_the_next_second() {
     let node = admission(0, &[0], 0, 5);
-    for _ in 0..5 {
-        assert_eq!(node.connect(10_000), Ok(()));
-    }
-    assert_eq!(node.connect(10_000), Err(Limited::ConnectRate));
-    assert_eq!(node.connect(10_199), Err(Limited::ConnectRate));
-    assert_eq!(node.connect(10_200), Ok(()));
-    assert_eq!(node.connect(10_200), Err(Limited::ConnectRate));
+    let rate = node.connect_rate().expect("a limit");
+    let take = |now_ms| rate.take(Caller::User("ann"), None, now_ms);
+    assert_eq!([10_000; 5].map(take), [true; 5]);
+    assert_eq!(
+        [10_000, 10_199, 10_200, 10_200].map(take),
+        [false, false, true, false]
+    );
 }

@@ -18,6 +18,7 @@ use super::agreement::Agreement;
 use super::files::Files;
 use super::rebalancer::Rebalancer;
 use super::scan_cache::ScanCache;
+use super::totals::Totals;
 use super::trace_table::TraceTable;
 use crate::shard_probes::ShardProbes;
 
@@ -44,6 +45,7 @@ pub struct ApiState {
     pub(super) hooks: Option<Arc<HookMonitor>>,
     /// One of these is held while a tenant is changed.
     pub(super) changing_tenant: [Mutex<()>; 32],
+    pub(super) totals: Totals,
     pub(crate) files: Arc<Files>,
     pub(crate) agreement: Arc<Agreement>,
 }
@@ -70,6 +72,7 @@ impl ApiState {
             admission: None,
             hooks: None,
             changing_tenant: Default::default(),
+            totals: Totals::default(),
             files: Arc::default(),
             agreement: Arc::default(),
         }

@@ -1,21 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `/api/v1/auth`: the users and rules of MQTT clients, in the configured source.
+#![allow(
+    unused_qualifications,
+    reason = "utoipa's `params` expands to qualified paths"
+)]
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use corqtt_auth::{Admin, Edit, EditError, Explanation};
 use corqtt_codec::TopicFilter;
 use corqtt_topics::acl::Action;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::error::Failure;
 use super::extract::{JsonBody, Params, PathParts};
-use super::scoped::{Scoped, check_name, enter};
+use super::scoped::{Scoped, check_name};
 use super::sources::Sources;
 
 type Shared = State<Arc<Sources>>;
@@ -46,6 +51,17 @@ struct MqttUser {
     allow: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     tenant: Option<String>,
+    /// With `all_sources`: the name of the user's source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Breadth {
+    /// Also list the users of the sources that the API does not change. The header `X-Unlisted-Sources` names those without a list.
+    #[serde(default)]
+    all_sources: bool,
 }
 
 #[derive(Default, Deserialize, ToSchema)]
@@ -103,7 +119,7 @@ struct AclDecision {
 impl From<EditError> for Failure {
     fn from(error: EditError) -> Self {
         match error {
-            EditError::Unknown => Self::not_found(error.to_string()),
+            EditError::Unknown | EditError::NotInTenant(_) => Self::not_found(error.to_string()),
             EditError::Unsupported(why) => Self::conflict(why),
             EditError::Failed(why) => Self::unavailable("the auth source fails", why),
         }
@@ -116,6 +132,10 @@ fn admin(sources: &Sources) -> Result<&Arc<Admin>, Failure> {
         .auth_admin
         .as_ref()
         .ok_or_else(|| Failure::conflict(off))
+}
+
+fn tenant(sources: &Sources) -> Option<String> {
+    sources.scope.tenant().map(str::to_owned)
 }
 
 fn kind(sources: &Sources) -> &'static str {
@@ -149,7 +169,12 @@ async fn edit(sources: &Sources, key: &str, edit: Edit) -> Result<(), Failure> {
     }
     Ok(admin(sources)?
         .clone()
-        .edit(key.to_owned(), edit, sources.cluster.clone())
+        .edit(
+            key.to_owned(),
+            edit,
+            tenant(sources),
+            sources.cluster.clone(),
+        )
         .await?)
 }
 
@@ -189,26 +214,51 @@ async fn source(State(sources): Shared) -> Json<AuthSourceInfo> {
 }
 
 /// All users, or those of one tenant, without passwords.
-#[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", params(Scoped), responses((status = OK, body = Vec<MqttUser>)))]
-async fn users(Scoped(sources): Scoped) -> Answer<Vec<MqttUser>> {
-    let mut users = admin(&sources)?.users().await?;
-    users.retain(|(.., of)| {
+#[utoipa::path(get, path = "/api/v1/auth/users", tag = "auth", params(Scoped, Breadth), responses((status = OK, body = Vec<MqttUser>)))]
+async fn users(
+    Scoped(sources): Scoped,
+    Params(Breadth { all_sources }): Params<Breadth>,
+) -> Result<Response, Failure> {
+    let admin = admin(&sources)?;
+    let (mut users, mut unlisted): (Vec<_>, _) = (
+        admin
+            .users()
+            .await?
+            .into_iter()
+            .map(|user| (user, None))
+            .collect(),
+        None,
+    );
+    if all_sources {
+        let (others, own) = admin.other_users().await?;
+        users
+            .iter_mut()
+            .for_each(|(_, source)| *source = Some(own.clone()));
+        users.extend(
+            others
+                .users
+                .into_iter()
+                .map(|(source, user)| (user, Some(source))),
+        );
+        let names = Vec::from_iter(others.unlisted.into_iter().map(|(name, _)| name));
+        unlisted = Some([("x-unlisted-sources", names.join(","))]);
+    }
+    users.retain(|((.., of), _)| {
         sources
             .scope
             .tenant()
             .is_none_or(|name| of.as_deref() == Some(name))
     });
     users.sort_unstable();
-    Ok(Json(
-        users
-            .into_iter()
-            .map(|(username, allow, tenant)| MqttUser {
-                username,
-                allow,
-                tenant,
-            })
-            .collect(),
-    ))
+    let users = users
+        .into_iter()
+        .map(|((username, allow, tenant), source)| MqttUser {
+            username,
+            allow,
+            tenant,
+            source,
+        });
+    Ok((unlisted, Json(Vec::from_iter(users))).into_response())
 }
 
 /// Adds or replaces a user.
@@ -224,12 +274,7 @@ async fn put_user(
         stored_form(&sources, &user).await?,
         user.allow.unwrap_or(false),
     );
-    let tenant = match sources.scope.tenant() {
-        Some(name) => {
-            enter(sources.clone(), user.tenant.as_deref()).map(|_| Some(name.to_owned()))?
-        }
-        None => user.tenant,
-    };
+    let tenant = tenant(&sources).or(user.tenant);
     edit(
         &sources,
         &user.username,
@@ -247,9 +292,9 @@ async fn put_user(
 }
 
 /// Changes a user's password, or whether the user is allowed. A forbidden user's clients are disconnected.
-#[utoipa::path(put, path = "/api/v1/auth/users/{username}", tag = "auth", params(("username" = String, Path)), request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
+#[utoipa::path(put, path = "/api/v1/auth/users/{username}", tag = "auth", params(Scoped, ("username" = String, Path)), request_body = MqttUserChange, responses((status = OK, body = MqttUserName)))]
 async fn update_user(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     PathParts(username): PathParts<String>,
     JsonBody(change): JsonBody<MqttUserChange>,
 ) -> Answer<MqttUserName> {
@@ -271,20 +316,25 @@ async fn update_user(
 }
 
 /// Removes a user with its rules, and disconnects its clients.
-#[utoipa::path(delete, path = "/api/v1/auth/users/{username}", tag = "auth", params(("username" = String, Path)), responses((status = OK, body = MqttUserName)))]
+#[utoipa::path(delete, path = "/api/v1/auth/users/{username}", tag = "auth", params(Scoped, ("username" = String, Path)), responses((status = OK, body = MqttUserName)))]
 async fn delete_user(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     PathParts(username): PathParts<String>,
 ) -> Answer<MqttUserName> {
-    edit(&sources, &username, Edit::DeleteUser).await?;
+    edit(
+        &sources,
+        &username,
+        tenant(&sources).map_or(Edit::DeleteUser, Edit::DeleteUserOf),
+    )
+    .await?;
     Ok(Json(MqttUserName { username }))
 }
 
 /// The rules of a user name or client id.
-#[utoipa::path(get, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), responses((status = OK, body = Vec<AclRule>)))]
-async fn rules(State(sources): Shared, PathParts(key): PathParts<String>) -> Answer<Vec<AclRule>> {
+#[utoipa::path(get, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(Scoped, ("username" = String, Path)), responses((status = OK, body = Vec<AclRule>)))]
+async fn rules(Scoped(sources): Scoped, PathParts(key): PathParts<String>) -> Answer<Vec<AclRule>> {
     check_text("username", &key)?;
-    Ok(sorted(admin(&sources)?.rules(key).await?))
+    Ok(sorted(admin(&sources)?.rules(key, tenant(&sources)).await?))
 }
 
 /// The rules that every user has beside its own: the top-level `acl` of a users file, and mosquitto's patterns.
@@ -304,9 +354,9 @@ fn sorted(mut rules: Vec<(String, i64)>) -> Json<Vec<AclRule>> {
 }
 
 /// Adds or replaces a rule.
-#[utoipa::path(post, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
+#[utoipa::path(post, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(Scoped, ("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
 async fn put_rule(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     PathParts(key): PathParts<String>,
     JsonBody(rule): JsonBody<AclRule>,
 ) -> Answer<AclRule> {
@@ -324,9 +374,9 @@ async fn put_rule(
 }
 
 /// Changes a rule that exists.
-#[utoipa::path(put, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
+#[utoipa::path(put, path = "/api/v1/auth/users/{username}/acl", tag = "auth", params(Scoped, ("username" = String, Path)), request_body = AclRule, responses((status = OK, body = AclRule)))]
 async fn update_rule(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     PathParts(key): PathParts<String>,
     JsonBody(rule): JsonBody<AclRule>,
 ) -> Answer<AclRule> {
@@ -344,9 +394,9 @@ async fn update_rule(
 }
 
 /// Removes a rule.
-#[utoipa::path(delete, path = "/api/v1/auth/users/{username}/acl/{*filter}", tag = "auth", params(("username" = String, Path), ("filter" = String, Path)), responses((status = OK, body = AclFilter)))]
+#[utoipa::path(delete, path = "/api/v1/auth/users/{username}/acl/{*filter}", tag = "auth", params(Scoped, ("username" = String, Path), ("filter" = String, Path)), responses((status = OK, body = AclFilter)))]
 async fn delete_rule(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     PathParts((key, topic)): PathParts<(String, String)>,
 ) -> Answer<AclFilter> {
     check_text("the filter", &topic)?;
@@ -362,18 +412,18 @@ async fn delete_rule(
 }
 
 /// Whether a client may publish or subscribe, and by which rule.
-#[utoipa::path(get, path = "/api/v1/auth/check", tag = "auth", params(("username" = Option<String>, Query), ("client_id" = Option<String>, Query), ("topic" = String, Query), ("action" = String, Query)), responses((status = OK, body = AclDecision)))]
+#[utoipa::path(get, path = "/api/v1/auth/check", tag = "auth", params(Scoped, ("username" = Option<String>, Query), ("client_id" = Option<String>, Query), ("topic" = String, Query), ("action" = String, Query)), responses((status = OK, body = AclDecision)))]
 async fn check_by_query(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     Params(question): Params<AclQuestion>,
 ) -> Answer<AclDecision> {
     check(&sources, question).await
 }
 
 /// As the GET, with the question in the body.
-#[utoipa::path(post, path = "/api/v1/auth/check", tag = "auth", request_body = AclQuestion, responses((status = OK, body = AclDecision)))]
+#[utoipa::path(post, path = "/api/v1/auth/check", tag = "auth", params(Scoped), request_body = AclQuestion, responses((status = OK, body = AclDecision)))]
 async fn check_by_body(
-    State(sources): Shared,
+    Scoped(sources): Scoped,
     JsonBody(question): JsonBody<AclQuestion>,
 ) -> Answer<AclDecision> {
     check(&sources, question).await
@@ -407,7 +457,15 @@ async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> 
         }
     };
     let explained = match &sources.auth_admin {
-        Some(admin) => admin.explain(&client_id, &username, action, topic).await?,
+        Some(admin) => {
+            admin
+                .explain(
+                    (&client_id, &username, sources.scope.tenant()),
+                    action,
+                    topic,
+                )
+                .await?
+        }
         None => Explanation::without_rule(true, "authentication is off"),
     };
     Ok(Json(AclDecision {
@@ -418,7 +476,7 @@ async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> 
         source: if explained.by_list {
             "list"
         } else {
-            kind(sources)
+            explained.source
         },
         reason: explained.reason,
     }))

@@ -2,6 +2,7 @@
 //! Extractors that read requests as comqtt does, and reject them with a [`Failure`].
 
 use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -18,15 +19,17 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = Failure;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
-        match Bytes::from_request(request, state).await {
-            Ok(body) => parse_body(&body).map(Self),
-            Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                let detail = "the body exceeds the size limit of the HTTP API";
-                Err(Failure::new(rejection.status(), "body too large", detail))
-            }
-            Err(rejection) => Err(Failure::bad_request(rejection.body_text())),
-        }
+        let body = Bytes::from_request(request, state).await;
+        parse_body(&body.map_err(|rejection| unreadable_body(&rejection))?).map(Self)
     }
+}
+
+pub(super) fn unreadable_body(rejection: &BytesRejection) -> Failure {
+    if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE {
+        let detail = "the body exceeds the size limit of the HTTP API";
+        return Failure::new(rejection.status(), "body too large", detail);
+    }
+    Failure::bad_request(rejection.body_text())
 }
 
 pub(crate) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {

@@ -2,7 +2,7 @@
 //! The HTTP interface: the admin API, metrics and health checks.
 //!
 //! ```text
-//!  connection ─> serve (limits) ─> access (who may ask) ─> handler ─> shards, or other nodes
+//!  connection ─> serve (limits) ─> access (who may ask) ─> confinement (to a tenant) ─> handler ─> shards, or other nodes
 //! ```
 
 mod access;
@@ -12,6 +12,7 @@ mod api_state;
 mod auth_users;
 mod backup_source;
 mod caller;
+mod confinement;
 mod cors;
 mod dashboard;
 mod error;
@@ -31,6 +32,7 @@ mod scope;
 mod scoped;
 mod serve;
 mod sources;
+mod totals;
 mod trace_table;
 
 #[cfg(test)]
@@ -75,6 +77,7 @@ pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
     let checked = openapi::documented(routes().merge(pages.unwrap_or_default()))
         .fallback(not_found)
         .with_state(sources.clone())
+        .layer(from_fn_with_state(sources.clone(), confinement::check))
         .layer(from_fn_with_state(
             (Arc::new(access), sources),
             access::check,

@@ -98,6 +98,7 @@ const ROWS: &[Row] = {
         ("POST DELETE", "/api/v1/bans",                        Admin,      Api),
         ("GET",         "/api/v1/tenants",                     Read,       Api),
         ("GET",         "/api/v1/tenants/{}",                  Read,       Api),
+        ("GET",         "/api/v1/tenants/{}/logins",           Read,       Api),
         ("PUT DELETE",  "/api/v1/tenants/{}",                  Admin,      Api),
         ("GET POST",    "/api/v1/traces",                      Admin,      Account),
         ("DELETE",      "/api/v1/traces/{}",                   Admin,      Account),
@@ -180,13 +181,19 @@ const ROWS: &[Row] = {
     ]
 };
 
+/// Whether a route's pattern is `path`, which has `{}` for each variable part.
+pub(super) fn is_path(pattern: &str, path: &str) -> bool {
+    let parts = pattern.split('/');
+    parts
+        .map(|part| if part.starts_with('{') { "{}" } else { part })
+        .eq(path.split('/'))
+}
+
 /// The row of a method and a route's pattern, such as `/api/v1/node/{name}`.
 pub(super) fn of(method: &str, pattern: &str) -> Option<(Need, Kind)> {
     let method = if method == "HEAD" { "GET" } else { method };
-    let parts = pattern.split('/');
-    let parts = parts.map(|part| if part.starts_with('{') { "{}" } else { part });
     let is_it = |(methods, path, ..): &&Row| {
-        methods.split(' ').any(|listed| listed == method) && path.split('/').eq(parts.clone())
+        methods.split(' ').any(|listed| listed == method) && is_path(pattern, path)
     };
     ROWS.iter()
         .find(is_it)

@@ -51,15 +51,12 @@ pub(crate) fn no_tenant(name: &str) -> Failure {
     ))
 }
 
-/// Enters the tenant that a query or a body names. An empty name is refused, since it may be a script's unset variable.
-pub(crate) fn enter(sources: Arc<Sources>, name: Option<&str>) -> Result<Arc<Sources>, Failure> {
-    let Some(name) = name else { return Ok(sources) };
+/// Enters the tenant of this name. An empty name is refused, since it may be a script's unset variable.
+pub(crate) fn enter(sources: &Arc<Sources>, name: Option<&str>) -> Result<Arc<Sources>, Failure> {
+    let Some(name) = name else {
+        return Ok(sources.clone());
+    };
     check_name(name)?;
-    if sources.scope.tenant().is_some_and(|other| other != name) {
-        return Err(Failure::bad_request(
-            "the query and the body name different tenants",
-        ));
-    }
     let tenant = sources
         .api
         .tenants()
@@ -69,12 +66,13 @@ pub(crate) fn enter(sources: Arc<Sources>, name: Option<&str>) -> Result<Arc<Sou
 }
 
 #[derive(Deserialize, IntoParams)]
-struct Named {
+pub(super) struct Named {
     /// The tenant whose clients and topics are meant; by default, those without a tenant.
-    tenant: Option<String>,
+    pub(super) tenant: Option<String>,
 }
 
-/// The sources, in the scope of the parameter `tenant`.
+/// The sources, in the scope of the tenant that the request names.
+#[derive(Clone)]
 pub(crate) struct Scoped(pub(crate) Arc<Sources>);
 
 impl FromRequestParts<Arc<Sources>> for Scoped {
@@ -84,8 +82,11 @@ impl FromRequestParts<Arc<Sources>> for Scoped {
         parts: &mut Parts,
         sources: &Arc<Sources>,
     ) -> Result<Self, Failure> {
+        if let Some(confined) = parts.extensions.remove() {
+            return Ok(confined);
+        }
         let Params(Named { tenant }) = Params::from_request_parts(parts, sources).await?;
-        enter(sources.clone(), tenant.as_deref()).map(Self)
+        enter(sources, tenant.as_deref()).map(Self)
     }
 }
 

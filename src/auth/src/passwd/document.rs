@@ -76,9 +76,10 @@ impl User {
     }
 }
 
-/// A `tenant` without a value is an empty name, which refuses the user. Taken as absent, it would admit the user outside.
+/// A `tenant` that is left empty, as by a template's unset variable, refuses the user. Taken as absent, it would admit the user
+/// outside. `null` says that there is none.
 pub(crate) fn read_tenant(user: &mut Block<'_>) -> Option<String> {
-    let is_written = user.has_key("tenant");
+    let is_written = user.has_key("tenant") && !user.is_null("tenant");
     user.take("tenant")
         .text()
         .or_else(|| is_written.then(String::new))

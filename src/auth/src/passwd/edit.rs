@@ -102,7 +102,7 @@ fn apply(
         Edit::UpdateUser {
             password, allow, ..
         } => (user.password, user.allow) = (password.or(user.password), allow.or(user.allow)),
-        Edit::DeleteUser => user = User::default(),
+        Edit::DeleteUser | Edit::DeleteUserOf(_) => user = User::default(),
         Edit::UpdateRule { filter, .. } if user.acl.iter().all(|(other, _)| *other != filter) => {
             return Err(EditError::Unknown);
         }

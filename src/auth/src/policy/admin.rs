@@ -3,12 +3,12 @@
 
 use std::borrow::Cow;
 
-use corqtt_port::auth::{Identity, LoginKey, Proof};
+use corqtt_port::auth::{LoginKey, Proof};
 use corqtt_settings::CertificateUser;
 use corqtt_topics::acl::Action;
 use tokio::sync::oneshot;
 
-use super::{Policy, names};
+use super::{Client, Policy, names};
 use crate::directory::Purpose;
 use crate::edit::{Edit, EditError, Listed};
 use crate::password::Scheme;
@@ -25,7 +25,6 @@ pub(crate) enum Request {
     CommonRules(Reply<Vec<(String, i64)>>),
     Place(Reply<String>),
     Edit(String, Edit, Reply<()>),
-    Explain(Identity, Action, String, Reply<Explanation>),
 }
 
 /// What the rules say about a client and a topic.
@@ -34,6 +33,8 @@ pub struct Explanation {
     /// The deciding rule's filter and access.
     pub rule: Option<(String, i64)>,
     pub by_list: bool,
+    /// The kind of the source that was asked.
+    pub source: &'static str,
     pub reason: String,
 }
 
@@ -43,6 +44,7 @@ impl Explanation {
             allowed,
             rule: None,
             by_list: false,
+            source: "none",
             reason: reason.into(),
         }
     }
@@ -70,10 +72,40 @@ impl Policy {
             }
             Request::Place(reply) => drop(reply.send(Ok(self.file.source.place()))),
             Request::Edit(key, edit, reply) => drop(reply.send(self.edit(&key, &edit).await)),
-            Request::Explain(client, action, topic, reply) => {
-                drop(reply.send(self.explain(&client, action, &topic).await))
-            }
         }
+    }
+
+    /// What the source has under `key` now; `None` if it keeps no accounts.
+    pub(crate) async fn current_account(&self, key: &str) -> Result<Option<Account>, EditError> {
+        let Logins::Stored(accounts) = self.file.source.logins() else {
+            return Ok(None);
+        };
+        let found = self.directory.account(accounts, key, Purpose::Owner).await;
+        let failed = |refusal: Refusal| {
+            EditError::Failed(format!("{}: {}", self.file.source.place(), refusal.cause()))
+        };
+        Ok(Some(found.map_err(failed)?.value))
+    }
+
+    pub(crate) async fn users(&self) -> Result<Vec<Listed>, EditError> {
+        match self.file.source.files() {
+            Some(files) => Ok(files.listed()),
+            None => self.with_server(Editable::users).await,
+        }
+    }
+
+    /// Whether a login may name a tenant.
+    pub(crate) fn has_tenants(&self) -> bool {
+        match self.file.source.logins() {
+            Logins::Stored(accounts) => accounts.has_tenants(),
+            _ => self.tenant_needs_password(),
+        }
+    }
+
+    /// Whether rules may be meant for a name without an account: a certificate's, or one that is not the login's.
+    pub(crate) fn has_rules_without_accounts(&self) -> bool {
+        self.common.certificate_user != CertificateUser::Off
+            || self.file.acl_mode != self.file.auth_mode
     }
 
     /// Drops what is cached about a key.
@@ -118,9 +150,9 @@ impl Policy {
         exists.then_some(()).ok_or(EditError::Unknown)
     }
 
-    async fn explain(
+    pub(crate) async fn explain(
         &self,
-        client: &Identity,
+        client: &Client,
         action: Action,
         topic: &str,
     ) -> Result<Explanation, EditError> {
@@ -147,14 +179,17 @@ impl Policy {
                 let found = self.find(accounts, &client, key, Purpose::Login).await;
                 let (found, account) = found.map_err(failed)?;
                 client = Cow::Owned(found.into_owned());
+                let why = match account.value {
+                    Account::Unknown => Some("the user is unknown, and cannot connect"),
+                    other => other
+                        .is_foreign(client.tenant())
+                        .then_some("the user is of another tenant, and cannot connect to this one"),
+                };
                 // the holder of a certificate needs no account
-                if account.value == Account::Unknown
-                    && self.common.certificate_user == CertificateUser::Off
+                if let Some(why) =
+                    why.filter(|_| self.common.certificate_user == CertificateUser::Off)
                 {
-                    return Ok(Explanation::without_rule(
-                        false,
-                        "the user is unknown, and cannot connect",
-                    ));
+                    return Ok(Explanation::without_rule(false, why));
                 }
             }
             _ => {}
@@ -172,7 +207,7 @@ impl Policy {
             return Ok(Explanation::without_rule(false, refusal.cause()));
         }
         let Some(acl) = self
-            .permissions(client, proof, None, Purpose::Login)
+            .permissions(client, (key, proof), None, Purpose::Login)
             .await
             .map_err(failed)?
             .acl
@@ -199,6 +234,7 @@ impl Policy {
             allowed: decision.allowed,
             rule: Some((rule.filter().to_owned(), rule.permission() as i64)),
             by_list: decision.by_list,
+            source: "none",
             reason: format!("the rule for {} {verb} it", rule.filter()),
         })
     }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Identity, LoginKey, Proof, Verdict};
+use corqtt_port::auth::{LoginKey, Proof, Verdict};
 use lru::LruCache;
 
-use super::{Policy, in_tenant, name, with_user};
+use super::{Client, Policy, in_tenant, name};
 use crate::directory::Purpose;
 use crate::fingerprint::{self, Fingerprint};
 use crate::password::{Salted, Scheme, Stored};
@@ -49,7 +49,7 @@ impl Policy {
     pub(super) async fn begin_scram(
         &self,
         connection: Connection,
-        client: &Identity,
+        client: &Client,
         message: Option<&[u8]>,
     ) -> Result<Verdict, Refusal> {
         let key = self.login_key(client);
@@ -63,7 +63,7 @@ impl Policy {
             });
         };
         let first = ClientFirst::parse(message)?;
-        let client = &with_user(client, first.user.clone());
+        let client = &client.with_user(first.user.clone());
         // a whitelisted client proves its password too: it expects the server's proof in return
         self.is_whitelisted(client, Refusal::login)?;
         let (client, account) = self
@@ -99,7 +99,7 @@ impl Policy {
     pub(super) async fn continue_scram(
         &self,
         connection: Connection,
-        client: &Identity,
+        client: &Client,
         message: &[u8],
     ) -> Result<Verdict, Refusal> {
         let exchange = self.common.exchanges.borrow_mut().0.pop(&connection);
@@ -115,12 +115,12 @@ impl Policy {
     async fn finish_scram(
         &self,
         exchange: &Exchange,
-        client: &Identity,
+        client: &Client,
         message: &[u8],
     ) -> Result<Verdict, Refusal> {
         // the files may have been reloaded since the challenge, so everything is checked again
         let (key, accounts) = (self.login_key(client), self.scram_accounts()?);
-        let client = &with_user(client, exchange.user.clone());
+        let client = &client.with_user(exchange.user.clone());
         self.is_whitelisted(client, Refusal::login)?;
         let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
         // the source may spell the name as the list does
@@ -156,7 +156,7 @@ impl Policy {
         Ok(Verdict::Grant(in_tenant(
             grant,
             account.value.tenant().map_err(Refusal::revoked)?,
-        )))
+        )?))
     }
 
     /// The user of the connection's exchange, or of the message that begins one.

@@ -5,7 +5,7 @@ use corqtt_codec::namespace;
 use corqtt_port::auth::{Action, Grant, LoginKey, Proof, Question, Verdict};
 use corqtt_topics::acl::{Matching, Rules};
 
-use super::{Policy, in_tenant, with_user};
+use super::{Client, Policy, in_tenant};
 use crate::certificate;
 use crate::login_hook::{Authentication, Login};
 use crate::refusal::Refusal;
@@ -20,19 +20,20 @@ impl Policy {
     pub(crate) async fn admit_by_hook(
         &self,
         question: &Question,
+        client: &Client,
     ) -> Result<Option<Verdict>, Refusal> {
         let (Logins::Hook(hook), Action::Connect { password, .. }) =
             (self.file.source.logins(), &question.wish)
         else {
             return Ok(None);
         };
-        let der = question.identity.certificate.as_deref();
+        let der = client.certificate.as_deref();
         let user = der
             .map(|der| certificate::user(der, self.common.certificate_user))
             .transpose()?
             .flatten();
-        let named = user.clone().map(|user| with_user(&question.identity, user));
-        let client = named.as_ref().unwrap_or(&question.identity);
+        let named = user.clone().map(|user| client.with_user(user));
+        let client = named.as_ref().unwrap_or(client);
         // the list bars a client here too, but only the hook knows its rules and its tenant
         self.is_whitelisted(client, Refusal::login)?;
         let login = Login {
@@ -73,6 +74,6 @@ impl Policy {
         Ok(Some(Verdict::Grant(in_tenant(
             Box::new(grant),
             granted.tenant.as_deref(),
-        ))))
+        )?)))
     }
 }

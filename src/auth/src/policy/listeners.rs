@@ -12,7 +12,7 @@ struct Own {
     auth: Option<AuthWay>,
     sources: Option<Vec<usize>>,
     tenant: Option<String>,
-    asks_for_certificate: bool,
+    requires_tenant: bool,
 }
 
 /// By a listener's place in the shards' configuration.
@@ -25,9 +25,7 @@ impl Listeners {
         let named = |bound: &Listener| settings.listeners.iter().find(|named| named.id == bound.id);
         let own = |bound: &Listener| Own {
             auth: named(bound).and_then(|named| named.auth.or(default)),
-            asks_for_certificate: named(bound)
-                .and_then(|named| named.socket.tls())
-                .is_some_and(|tls| tls.ca_cert.is_some()),
+            requires_tenant: settings.sources.requiring_tenant.contains(&bound.id),
             sources: settings.sources.of_listeners.get(&bound.id).cloned(),
             tenant: settings.sources.tenants.get(&bound.id).cloned(),
         };
@@ -43,10 +41,23 @@ impl Listeners {
         self.0.get(usize::from(listener?))?.tenant.as_deref()
     }
 
-    pub(crate) fn asks_for_certificate(&self, listener: Option<u16>) -> bool {
+    pub(crate) fn requires_tenant(&self, listener: Option<u16>) -> bool {
         listener
             .and_then(|at| self.0.get(usize::from(at)))
-            .is_some_and(|own| own.asks_for_certificate)
+            .is_some_and(|own| own.requires_tenant)
+    }
+
+    /// Whether some listener asks both of these sources.
+    pub(crate) fn ask_both(&self, sources: [usize; 2]) -> bool {
+        let mut checking = self
+            .0
+            .iter()
+            .filter(|own| own.auth != Some(AuthWay::Anonymous));
+        checking.any(|own| {
+            own.sources
+                .as_ref()
+                .is_none_or(|asked| sources.iter().all(|at| asked.contains(at)))
+        })
     }
 
     /// Whether the listener allows everything.

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use corqtt_codec::ReasonCode;
-use corqtt_port::auth::{Grant, Identity, LoginKey, Proof, Verdict};
+use corqtt_port::auth::{Grant, LoginKey, Proof, Verdict};
 
-use super::{Policy, in_tenant, key_of, name, with_user};
+use super::{Client, Policy, in_tenant, key_of, name};
 use crate::certificate;
 use crate::directory::Purpose;
 use crate::pool::Flow;
@@ -17,7 +17,7 @@ impl Policy {
     /// `None`: no certificate gives this client its user name.
     pub(super) async fn admit_by_certificate(
         &self,
-        client: &Identity,
+        client: &Client,
     ) -> Result<Option<Verdict>, Refusal> {
         let Some(der) = &client.certificate else {
             return Ok(None);
@@ -25,7 +25,7 @@ impl Policy {
         let Some(user) = certificate::user(der, self.common.certificate_user)? else {
             return Ok(None);
         };
-        let client = &with_user(client, user);
+        let client = &client.with_user(user);
         // whatever `auth-mode` is, the user name is what the certificate proves
         let (key, proof) = (LoginKey::Username, Proof::Certificate);
         let (_, age) = self
@@ -33,13 +33,15 @@ impl Policy {
             .await?;
         let mut grant = self.grant(client, key, proof, age).await?;
         grant.username.clone_from(&client.username);
-        let tenant = self.account_tenant(client, key, Purpose::Login).await?;
-        Ok(Some(Verdict::Grant(in_tenant(grant, tenant.as_deref()))))
+        let tenant = self
+            .account_tenant(client, (key, proof), Purpose::Login)
+            .await?;
+        Ok(Some(Verdict::Grant(in_tenant(grant, tenant.as_deref())?)))
     }
 
     pub(super) async fn admit(
         &self,
-        client: &Identity,
+        client: &Client,
         password: Option<&[u8]>,
     ) -> Result<Verdict, Refusal> {
         let key = self.login_key(client);
@@ -49,11 +51,13 @@ impl Policy {
                 self.admit_unchecked(client, logins, password).await?
             }
             _ if self.is_whitelisted(client, Refusal::login)? && !self.tenant_needs_password() => {
-                let tenant = self.account_tenant(client, key, Purpose::Login).await?;
+                let tenant = self
+                    .account_tenant(client, (key, Proof::List), Purpose::Login)
+                    .await?;
                 in_tenant(
                     self.grant(client, key, Proof::List, None).await?,
                     tenant.as_deref(),
-                )
+                )?
             }
             _ if self.is_anonymous(client, key, sent).await? => {
                 self.grant(client, LoginKey::None, Proof::Unchecked, None)
@@ -74,7 +78,7 @@ impl Policy {
                 in_tenant(
                     self.grant(client, key, Proof::Password, None).await?,
                     tenant,
-                )
+                )?
             }
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
             Logins::Hook(_) => return Err(Refusal::login("unknown user")),
@@ -85,7 +89,7 @@ impl Policy {
     /// Whether `allow-anonymous` admits the client.
     pub(super) async fn is_anonymous(
         &self,
-        client: &Identity,
+        client: &Client,
         key: LoginKey,
         password: Option<&[u8]>,
     ) -> Result<bool, Refusal> {
@@ -109,7 +113,7 @@ impl Policy {
     /// With `auth-mode: 0` everybody gets in, but only a valid token brings a token's rules.
     async fn admit_unchecked(
         &self,
-        client: &Identity,
+        client: &Client,
         logins: Logins<'_>,
         password: &[u8],
     ) -> Result<Box<Grant>, Refusal> {
@@ -132,7 +136,7 @@ impl Policy {
     async fn admit_by_token(
         &self,
         jwt: &Jwt,
-        client: &Identity,
+        client: &Client,
         key: LoginKey,
         token: &[u8],
     ) -> Result<Box<Grant>, Refusal> {
@@ -153,7 +157,7 @@ impl Policy {
             expires_in: Some(token.expires_in),
             data: Box::default(),
         };
-        Ok(in_tenant(Box::new(grant), token.tenant.as_deref()))
+        in_tenant(Box::new(grant), token.tenant.as_deref())
     }
 
     /// Whether the list admits the client without a password.
@@ -162,7 +166,7 @@ impl Policy {
     /// The list bars the client.
     pub(super) fn is_whitelisted(
         &self,
-        client: &Identity,
+        client: &Client,
         refuse: fn(String) -> Refusal,
     ) -> Result<bool, Refusal> {
         match self.list.login(client) {
@@ -177,7 +181,7 @@ impl Policy {
     /// Admits the client with the rules of the source. `account_age` is `Some` if a renewal checks its account.
     pub(super) async fn grant(
         &self,
-        client: &Identity,
+        client: &Client,
         key: LoginKey,
         proof: Proof,
         account_age: Option<Duration>,
@@ -187,7 +191,7 @@ impl Policy {
             key,
             proof,
             lease: self
-                .permissions(client, proof, account_age, Purpose::Login)
+                .permissions(client, (key, proof), account_age, Purpose::Login)
                 .await?,
             expires_in: None,
             data: Box::default(),

@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a source knows of a client before any password is checked.
 
-use corqtt_port::auth::{Action, Identity, LoginKey, Question};
+use std::time::Duration;
 
-use super::{Policy, with_user};
+use corqtt_port::auth::{Action, LoginKey, Proof, Question};
+
+use super::{Client, Policy, name};
 use crate::certificate;
 use crate::directory::Purpose;
 use crate::refusal::Refusal;
-use crate::source::{Account, Jwt, Logins};
+use crate::source::{Account, Forbidden, Jwt, Logins};
 
 impl Policy {
     pub(crate) fn stores_passwords(&self) -> bool {
@@ -15,7 +17,7 @@ impl Policy {
     }
 
     /// Whether only the check of a password tells the tenant, so that the white list cannot skip it.
-    pub(super) fn tenant_needs_password(&self) -> bool {
+    pub(crate) fn tenant_needs_password(&self) -> bool {
         match self.file.source.logins() {
             Logins::Stored(_) => false,
             Logins::Service(service) => service.has_tenants(),
@@ -28,8 +30,12 @@ impl Policy {
     ///
     /// # Errors
     /// The source fails, so nobody knows.
-    pub(crate) async fn knows(&self, shard: u8, question: &Question) -> Result<bool, Refusal> {
-        let client = &question.identity;
+    pub(crate) async fn knows(
+        &self,
+        shard: u8,
+        question: &Question,
+        client: &Client,
+    ) -> Result<bool, Refusal> {
         let by_certificate = client
             .certificate
             .as_deref()
@@ -58,21 +64,31 @@ impl Policy {
         if user.is_none() && self.is_anonymous(client, key, password).await? {
             return Ok(true);
         }
+        let named = user.map(|user| client.with_user(user));
+        self.knows_login(named.as_ref().unwrap_or(client), key, password)
+            .await
+    }
+
+    /// As [`Self::knows`], for a client with a password that is no token.
+    pub(crate) async fn knows_name(&self, client: &Client) -> Result<bool, Refusal> {
+        let key = self.login_key(client);
+        Ok(self.is_anonymous(client, key, None).await?
+            || self.knows_login(client, key, None).await?)
+    }
+
+    async fn knows_login(
+        &self,
+        client: &Client,
+        key: LoginKey,
+        password: Option<&[u8]>,
+    ) -> Result<bool, Refusal> {
         match self.file.source.logins() {
             Logins::Service(_) => Ok(true),
             Logins::Hook(_) => Ok(false),
             Logins::Token(_) => Ok(password.is_some_and(Jwt::is_token)),
             Logins::Stored(accounts) => {
-                let named = user.map(|user| with_user(client, user));
-                let (_, account) = self
-                    .find(
-                        accounts,
-                        named.as_ref().unwrap_or(client),
-                        key,
-                        Purpose::Login,
-                    )
-                    .await?;
-                Ok(account.value != Account::Unknown)
+                let (_, account) = self.find(accounts, client, key, Purpose::Login).await?;
+                Ok(account.value != Account::Unknown && !account.value.is_foreign(client.tenant()))
             }
         }
     }
@@ -80,13 +96,17 @@ impl Policy {
     /// The tenant in the account of a client that needs no account, or is admitted already.
     pub(crate) async fn account_tenant(
         &self,
-        client: &Identity,
-        key: LoginKey,
+        client: &Client,
+        (key, proof): (LoginKey, Proof),
         purpose: Purpose,
     ) -> Result<Option<Box<str>>, Refusal> {
         match self.file.source.logins() {
             Logins::Stored(accounts) if accounts.has_tenants() => {
                 let (_, account) = self.find(accounts, client, key, purpose).await?;
+                // a certificate needs no account, so another tenant's namesake does not matter
+                if proof == Proof::Certificate && account.value.is_foreign(client.tenant()) {
+                    return Ok(None);
+                }
                 Ok(account
                     .value
                     .tenant()
@@ -95,5 +115,38 @@ impl Policy {
             }
             _ => Ok(None),
         }
+    }
+
+    /// The age of the account under `rules_key`, if that is of a tenant and the client is not. Its rules are then not the client's.
+    pub(super) async fn foreign_account_age(
+        &self,
+        client: &Client,
+        (key, proof): (LoginKey, Proof),
+        rules_key: &str,
+        purpose: Purpose,
+    ) -> Result<Option<Duration>, Refusal> {
+        let Logins::Stored(accounts) = self.file.source.logins() else {
+            return Ok(None);
+        };
+        if !accounts.has_tenants() || proof == Proof::Password && rules_key == name(key, client) {
+            return Ok(None);
+        }
+        let owner = self.directory.account(accounts, rules_key, purpose).await?;
+        let is_foreign = match (owner.value.named_tenant(), client.tenant()) {
+            (None, _) => owner.value == Account::Forbidden(Forbidden::Ambiguous),
+            (Some(tenant), Some(own)) => tenant != own,
+            (Some(_), None) if key == LoginKey::None => true,
+            (tenant, None) => {
+                self.account_tenant(client, (key, proof), purpose)
+                    .await?
+                    .as_deref()
+                    != tenant
+            }
+        };
+        Ok(is_foreign.then_some(owner.age))
+    }
+
+    pub(crate) fn takes_tokens(&self) -> bool {
+        matches!(self.file.source.logins(), Logins::Token(_))
     }
 }

@@ -7,9 +7,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use corqtt_port::auth::{Grant, Identity, LoginKey, Proof};
+use corqtt_port::auth::{Grant, LoginKey, Proof};
 
-use super::{Policy, in_tenant, name};
+use super::{Client, Policy, in_tenant, name};
 use crate::cache::Aged;
 use crate::directory::Purpose;
 use crate::password::{Salted, Stored};
@@ -22,7 +22,7 @@ impl Policy {
     pub(super) async fn admit_by_password(
         &self,
         accounts: &dyn Accounts,
-        client: &Identity,
+        client: &Client,
         key: LoginKey,
         password: &[u8],
     ) -> Result<Box<Grant>, Refusal> {
@@ -42,20 +42,17 @@ impl Policy {
         if is_renamed {
             grant.username.clone_from(&client.username);
         }
-        Ok(in_tenant(
-            grant,
-            account.value.tenant().map_err(Refusal::revoked)?,
-        ))
+        in_tenant(grant, account.value.tenant().map_err(Refusal::revoked)?)
     }
 
     /// The client's account, and the client with its login key as the source spells it.
     pub(super) async fn find<'a>(
         &self,
         accounts: &dyn Accounts,
-        client: &'a Identity,
+        client: &'a Client,
         key: LoginKey,
         purpose: Purpose,
-    ) -> Result<(Cow<'a, Identity>, Aged<Account>), Refusal> {
+    ) -> Result<(Cow<'a, Client>, Aged<Account>), Refusal> {
         let directory = &self.directory;
         let found = directory
             .account(accounts, name(key, client), purpose)
@@ -76,7 +73,7 @@ impl Policy {
     async fn check_password(
         &self,
         accounts: &dyn Accounts,
-        client: &Identity,
+        client: &Client,
         key: LoginKey,
         first: Aged<Account>,
         password: &[u8],

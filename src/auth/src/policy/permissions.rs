@@ -5,15 +5,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::auth::{Identity, LoginKey, Permissions, Proof};
+use corqtt_port::auth::{LoginKey, Permissions, Proof};
 use corqtt_settings::AuthWay;
 use corqtt_topics::acl::{Acl, Action, Matching, Permission, Rule, Rules};
 
-use super::{Policy, key_of, name, names};
+use super::{Client, Policy, key_of, name, names};
 use crate::directory::Purpose;
 use crate::list::Layers;
 use crate::refusal::Refusal;
-use crate::source::{Account, Logins, no_rules};
+use crate::source::{Account, Forbidden, Logins, no_rules};
 
 /// With a shorter `cache.ttl`, clients are still renewed only this often.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -22,15 +22,15 @@ impl Policy {
     /// `held`: the rules that the client has now.
     pub(super) async fn renew(
         &self,
-        client: &Identity,
+        client: &Client,
         held: Option<&Acl>,
+        purpose: Purpose,
     ) -> Result<Permissions, Refusal> {
         let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
-        self.current_permissions(client, Purpose::Renewal, of_token)
-            .await
+        self.current_permissions(client, purpose, of_token).await
     }
 
-    pub(super) async fn judge_will(&self, client: &Identity, topic: &str) -> Result<(), Refusal> {
+    pub(super) async fn judge_will(&self, client: &Client, topic: &str) -> Result<(), Refusal> {
         // the token is gone, and allowed this topic at CONNECT
         let all = ["#", "$tenants/#"].map(|filter| Rule::new(filter, Permission::ReadWrite));
         let of_token = || Arc::new(Rules::new(all, Matching::Longest));
@@ -53,7 +53,7 @@ impl Policy {
 
     async fn current_permissions(
         &self,
-        client: &Identity,
+        client: &Client,
         purpose: Purpose,
         of_token: impl FnOnce() -> Arc<Rules>,
     ) -> Result<Permissions, Refusal> {
@@ -67,7 +67,7 @@ impl Policy {
             .await?;
         match proof {
             Proof::Token => Ok(self.token_permissions(&client, of_token())),
-            _ => self.permissions(&client, proof, age, purpose).await,
+            _ => self.permissions(&client, (key, proof), age, purpose).await,
         }
     }
 
@@ -75,12 +75,12 @@ impl Policy {
     /// rules have, and the age of its account if one was looked up.
     pub(super) async fn standing<'a>(
         &self,
-        client: &'a Identity,
+        client: &'a Client,
         key: LoginKey,
         proof: Proof,
         purpose: Purpose,
         refuse: fn(String) -> Refusal,
-    ) -> Result<(Cow<'a, Identity>, Option<Duration>), Refusal> {
+    ) -> Result<(Cow<'a, Client>, Option<Duration>), Refusal> {
         let without_account = Ok((Cow::Borrowed(client), None));
         // a will has no listener, whose `auth` may have had its login checked
         let is_checked = self.login_key(client) != LoginKey::None || proof == Proof::Password;
@@ -104,6 +104,10 @@ impl Policy {
             self.is_whitelisted(found, refuse)?;
         }
         match account.value {
+            _ if proof == Proof::Certificate && account.value.is_foreign(client.tenant()) => {
+                Ok((Cow::Borrowed(client), Some(account.age)))
+            }
+            Account::ForbiddenIn(_) => Err(refuse(Forbidden::NotAllowed.text().to_owned())),
             Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
             // a certificate needs no account, and proves its own spelling of the name only
             _ if proof == Proof::Certificate => Ok((Cow::Borrowed(client), Some(account.age))),
@@ -115,8 +119,8 @@ impl Policy {
     /// The client's rules from the list and the source.
     pub(super) async fn permissions(
         &self,
-        client: &Identity,
-        proof: Proof,
+        client: &Client,
+        (key, proof): (LoginKey, Proof),
         account_age: Option<Duration>,
         purpose: Purpose,
     ) -> Result<Permissions, Refusal> {
@@ -124,11 +128,9 @@ impl Policy {
         let is_unproved =
             self.login_key(client) == LoginKey::ClientId && is_anonymous(client, proof);
         let layers = if self.file.allows_anonymous && is_unproved {
-            let client_id = Arc::default();
-            self.layers(&Identity {
-                client_id,
-                ..client.clone()
-            })
+            let mut nameless = client.clone();
+            nameless.client_id = Arc::default();
+            self.layers(&nameless)
         } else {
             self.layers(client)
         };
@@ -136,7 +138,7 @@ impl Policy {
             Layers::AllowAll => (None, None),
             Layers::Complete(layers) => (Some(self.acl(layers, no_rules())), None),
             Layers::Partial(layers) => {
-                let (rules, age) = self.rules(client, proof, purpose).await?;
+                let (rules, age) = self.rules(client, (key, proof), purpose).await?;
                 let own = rules.for_names(names(client));
                 let rules = own.map_or(rules, |own| self.common.rules.borrow_mut().intern(own));
                 (Some(self.acl(layers, rules)), age)
@@ -160,8 +162,8 @@ impl Policy {
     /// The source's rules for the client, and their age if they were looked up.
     async fn rules(
         &self,
-        client: &Identity,
-        proof: Proof,
+        client: &Client,
+        login @ (_, proof): (LoginKey, Proof),
         purpose: Purpose,
     ) -> Result<(Arc<Rules>, Option<Duration>), Refusal> {
         let key = match &self.file.anonymous_rules {
@@ -172,6 +174,16 @@ impl Policy {
             // not its client id, which nothing proves
             None => "",
         };
+        if let Some(age) = self
+            .foreign_account_age(client, login, key, purpose)
+            .await?
+        {
+            let common = self.file.source.common_rules().cloned();
+            let common = common.map_or_else(no_rules, |rules| {
+                self.common.rules.borrow_mut().intern(rules)
+            });
+            return Ok((common, Some(age)));
+        }
         let rules = self
             .directory
             .rules(key, purpose, &self.common.rules)
@@ -180,7 +192,7 @@ impl Policy {
     }
 
     /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
-    pub(super) fn token_permissions(&self, client: &Identity, rules: Arc<Rules>) -> Permissions {
+    pub(super) fn token_permissions(&self, client: &Client, rules: Arc<Rules>) -> Permissions {
         let layers = match self.layers(client) {
             Layers::AllowAll if self.file.acl_mode == AuthWay::Anonymous => {
                 return Permissions::default();
@@ -194,7 +206,7 @@ impl Policy {
         }
     }
 
-    fn layers(&self, client: &Identity) -> Layers {
+    fn layers(&self, client: &Client) -> Layers {
         match self.file.acl_mode {
             AuthWay::Anonymous => Layers::AllowAll,
             AuthWay::Username | AuthWay::ClientId => self.list.layers(client),
@@ -209,6 +221,6 @@ impl Policy {
     }
 }
 
-fn is_anonymous(client: &Identity, proof: Proof) -> bool {
+fn is_anonymous(client: &Client, proof: Proof) -> bool {
     proof == Proof::Unchecked && client.username.is_none()
 }

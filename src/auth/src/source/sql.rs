@@ -149,11 +149,15 @@ impl<D: Database> Sql<D> {
         self.pool.fetch(select, deadline).await
     }
 
-    /// The first row that spells the key as it was asked for counts. A key that a row holds is therefore never an alias.
+    /// The first row that spells the key as it was asked for counts, unless another is of a different tenant. A key that a row
+    /// holds is therefore never an alias.
     async fn find_account(&self, key: &str, deadline: Instant) -> Result<Account, Failure> {
         let rows = self.rows(&self.users, key, deadline).await?;
-        let exact = rows.iter().find(|row| spelling(row) == Some(key));
-        Ok(match (exact, rows.first().map(spelling)) {
+        let mut exact = rows.iter().filter(|row| spelling(row) == Some(key));
+        Ok(match (exact.next(), rows.first().map(spelling)) {
+            (Some(row), _) if exact.any(|other| tenant_of(other) != tenant_of(row)) => {
+                Account::Forbidden(Forbidden::Ambiguous)
+            }
             (Some(row), _) => {
                 let password = row[1].as_deref();
                 let password = password.map_or(Stored::Unusable, |text| self.scheme.stored(text));
@@ -207,9 +211,10 @@ impl<D: Database> Sql<D> {
                 let owner = match self.find_account(&spelling, deadline).await? {
                     Account::Unknown => None,
                     Account::Alias(owner) => Some(owner),
-                    Account::Allowed(_) | Account::InTenant(_) | Account::Forbidden(_) => {
-                        Some(spelling.clone())
-                    }
+                    Account::Allowed(_)
+                    | Account::InTenant(_)
+                    | Account::Forbidden(_)
+                    | Account::ForbiddenIn(_) => Some(spelling.clone()),
                 };
                 owners.insert(spelling.clone(), owner);
             }
@@ -296,9 +301,11 @@ fn tenant_of(row: &Row) -> Option<String> {
     )
 }
 
-/// The key as a row holds it; `None` if it is NULL or not UTF-8.
+/// The key as a row holds it; `None` if it is NULL, or no text that MQTT could carry. A collation may ignore NUL.
 fn spelling(row: &Row) -> Option<&str> {
-    str::from_utf8(row[0].as_deref()?).ok()
+    str::from_utf8(row[0].as_deref()?)
+        .ok()
+        .filter(|key| !key.contains('\0'))
 }
 
 /// An integer other than 0, a boolean of PostgreSQL, or a BIT(1) of MySQL, each as text.

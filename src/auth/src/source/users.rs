@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::contents::Contents;
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
+use crate::edit::Listed;
 use crate::file_rules::read_rules;
 use crate::interner::Interner;
 use crate::passwd::edit::Entries;
@@ -88,6 +89,20 @@ impl Users {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.accounts.keys().map(|name| &**name)
+    }
+
+    pub(crate) fn listed(&self) -> Vec<Listed> {
+        let listed = |(name, account): (&str, &Account)| {
+            (
+                name.to_owned(),
+                account.is_allowed(),
+                account.named_tenant().map(str::to_owned),
+            )
+        };
+        self.accounts
+            .iter()
+            .map(|(name, account)| listed((name, account)))
+            .collect()
     }
 
     /// Of the users with their rules, and of the rules of all users. They leave out the passwords, whose salts may differ

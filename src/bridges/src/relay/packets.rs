@@ -20,6 +20,7 @@ impl Relay<'_> {
             remote,
             outbound,
             inbound,
+            letters,
             ..
         } = self;
         while let Some(packet) = local
@@ -68,6 +69,15 @@ impl Relay<'_> {
                     {
                         remote.acknowledge(PUBCOMP, id);
                     }
+                }
+                Incoming::Ack(kind, id, ReasonCode::QUOTA_EXCEEDED) => {
+                    inbound.flow.handle_quota_exceeded(
+                        kind,
+                        id,
+                        |message| letters.is_for_full_tenant(message),
+                        now_ms,
+                    );
+                    acknowledge_inbound(&mut inbound.flow, remote);
                 }
                 Incoming::Ack(kind, id, reason) => {
                     inbound.flow.handle_ack(kind, id, reason, now_ms);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
-use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
+use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters, OTHER_TENANT};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::sinks::SinkSettings;
+use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::sinks::Stamped;
 use corqtt_sinks::{Entry, Failure, Writer};
 
@@ -78,7 +79,9 @@ impl Worker {
                 }
             }
             Work::Resend(Resend { message, reply_to }) => {
-                let outcome = resend(&mut writer, &message).await.map_err(String::from);
+                let outcome = resend(&mut writer, &self.settings, &message)
+                    .await
+                    .map_err(String::from);
                 drop(reply_to.send(outcome.clone().flatten()));
                 drop(outcome?);
             }
@@ -88,23 +91,45 @@ impl Worker {
     }
 
     async fn write(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+        let foreign = self
+            .batch
+            .iter()
+            .enumerate()
+            .filter(|(_, entry)| !entry.is_set_aside && !covers(&self.settings, entry));
+        self.set_aside(
+            foreign
+                .map(|(index, _)| (index, OTHER_TENANT.to_owned()))
+                .collect(),
+        )
+        .await;
         let staged = writer.stage(&self.batch).await?;
-        if !staged.refused.is_empty() {
-            self.counts.skipped[Skip::Refused as usize] += staged.refused.len() as u64;
-            let letters = staged.refused.into_iter().map(|(index, reason)| {
-                self.batch[index].is_set_aside = true;
-                letter(&self.batch[index], reason)
-            });
-            let source = format!("sink/{}", self.settings.name);
-            // before the commit, after which these messages count as written
-            self.letters.clone().put(source, letters.collect()).await;
-        }
+        // before the commit, after which these messages count as written
+        self.set_aside(staged.refused).await;
         writer.commit().await?;
         self.counts.forwarded += staged.written;
         self.counts.skipped[Skip::Duplicate as usize] += staged.repeats;
         self.batch.clear();
         Ok(())
     }
+
+    /// Takes indexes into the batch, each with a reason.
+    async fn set_aside(&mut self, refused: Vec<(usize, String)>) {
+        if !refused.is_empty() {
+            self.counts.skipped[Skip::Refused as usize] += refused.len() as u64;
+            let letters = refused.into_iter().map(|(index, reason)| {
+                self.batch[index].is_set_aside = true;
+                letter(&self.batch[index], reason)
+            });
+            let source = format!("sink/{}", self.settings.name);
+            self.letters.clone().put(source, letters.collect()).await;
+        }
+    }
+}
+
+/// Whether a message is of the sink's tenant. That may have changed since the message was queued.
+fn covers(settings: &SinkSettings, entry: &Entry) -> bool {
+    let tenant = settings.tenant.as_deref();
+    tenant == Some(EVERY_TENANT) || entry.stamp().map_or(true, |stamp| stamp.tenant == tenant)
 }
 
 fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
@@ -135,15 +160,17 @@ fn letter(entry: &Entry, reason: String) -> (DeadLetter, Option<String>) {
 }
 
 /// The inner error is why the letter is refused again.
-async fn resend(writer: &mut Writer, message: &Message) -> Result<Result<(), String>, Failure> {
+async fn resend(
+    writer: &mut Writer,
+    settings: &SinkSettings,
+    message: &Message,
+) -> Result<Result<(), String>, Failure> {
     let properties = Stamped::for_resending(&message.properties);
-    let mut staged = writer
-        .stage(&[Entry::new(
-            &properties,
-            &message.payload,
-            &mut BytesMut::new(),
-        )])
-        .await?;
+    let entry = Entry::new(&properties, &message.payload, &mut BytesMut::new());
+    if !covers(settings, &entry) {
+        return Ok(Err(OTHER_TENANT.to_owned()));
+    }
+    let mut staged = writer.stage(&[entry]).await?;
     match staged.refused.pop() {
         Some((_, why)) => writer.roll_back().await.map(|()| Err(why)),
         None => writer.commit().await.map(Ok),

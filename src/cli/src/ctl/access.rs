@@ -9,9 +9,11 @@ use super::args::{BanOrder, Rules, UserCommand};
 use super::context::{Context, part, with_query};
 use super::exit::{self, Exit};
 use super::output::{Column, items, plain, tell};
+use crate::api_client::Answer;
 
 const BANS_ROUTE: &str = "/api/v1/bans";
 const USERS_ROUTE: &str = "/api/v1/auth/users";
+const ALL_USERS_ROUTE: &str = "/api/v1/auth/users?all_sources=true";
 const BANS: &[Column] = &[
     ("KIND", "/kind", plain),
     ("VALUE", "/value", plain),
@@ -22,6 +24,7 @@ const USERS: &[Column] = &[
     ("USER", "/username", plain),
     ("TENANT", "/tenant", plain),
     ("ALLOWED", "/allow", plain),
+    ("SOURCE", "/source", plain),
 ];
 const RULES: &[Column] = &[("FILTER", "/topic", plain), ("ACCESS", "/access", access)];
 
@@ -66,7 +69,7 @@ pub(super) fn ban(ctl: &Context, order: &BanOrder) -> anyhow::Result<()> {
 pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Result<()> {
     let route = |user: &str| anyhow::Ok(format!("{USERS_ROUTE}/{}", part(user)?));
     match command.unwrap_or(UserCommand::List) {
-        UserCommand::List => ctl.list(USERS, items(&ctl.get(USERS_ROUTE)?), 0),
+        UserCommand::List => list_users(ctl),
         UserCommand::Add {
             user,
             generate,
@@ -75,9 +78,11 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             let route = route(&user)?;
             // the API would replace that user's password
             if exists(ctl, &user)? {
-                return Err(Exit::Failed.because(format!(
-                    "{user} exists; users passwd and users acl change a user"
-                )));
+                let own = ctl.get(USERS_ROUTE)?;
+                return Err(Exit::Failed.because(match items(&own).iter().any(|of| of["username"] == user) {
+                    true => format!("{user} exists; users passwd and users acl change a user"),
+                    false => format!("{user} exists outside this tenant; all tenants share the names of users, so choose another"),
+                }));
             }
             let password = new_password(generate)?;
             let body =
@@ -123,11 +128,6 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             delete,
         } => {
             let route = route(&user)?;
-            if exists(ctl, &user).is_ok_and(|exists| !exists) {
-                tell(&format!(
-                    "warning: there is no user {user}; such rules apply only to a client that logs in with a certificate"
-                ));
-            }
             set_rules(ctl, &route, &rules)?;
             for filter in delete {
                 ctl.ask(
@@ -136,29 +136,75 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
                     None,
                 )?;
             }
-            ctl.list(RULES, items(&ctl.get(&format!("{route}/acl"))?), 0)
-        }
-        UserCommand::Delete { user } => {
-            let route = route(&user)?;
-            // the API also answers 200 for a mistyped name. A source that cannot list its users gets the benefit of the doubt
-            let has_no_rules = || {
-                ctl.get(&format!("{route}/acl"))
-                    .is_ok_and(|rules| items(&rules).is_empty())
-            };
-            if exists(ctl, &user).is_ok_and(|exists| !exists) && has_no_rules() {
-                return Err(Exit::NotFound.because(format!(
-                    "there is no user {user}; corqtt ctl users lists them"
-                )));
+            let rules = ctl.get(&format!("{route}/acl"))?;
+            if exists(ctl, &user).is_ok_and(|exists| !exists) {
+                tell(&format!(
+                    "warning: there is no user {user}; such rules apply only to a client that logs in with a certificate"
+                ));
             }
-            ctl.confirm(&format!(
-                "this deletes {user} with its password and rules, and disconnects its clients"
-            ))?;
-            ctl.changed(
-                &ctl.ask(Method::DELETE, &route, None)?,
-                &format!("deleted {user}"),
-            )
+            ctl.list(RULES, items(&rules), 0)
         }
+        UserCommand::Delete { user } => delete_user(ctl, &user, &route(&user)?),
     }
+}
+
+fn list_users(ctl: &Context) -> anyhow::Result<()> {
+    let Answer { headers, json } = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
+    let unlisted = headers
+        .get("x-unlisted-sources")
+        .and_then(|names| names.to_str().ok())
+        .unwrap_or_default();
+    let users = items(&json);
+    let has_several = !unlisted.is_empty()
+        || users
+            .iter()
+            .any(|user| user["source"] != users[0]["source"]);
+    ctl.list(&USERS[..USERS.len() - usize::from(!has_several)], users, 0)?;
+    if !unlisted.is_empty() {
+        tell(&format!(
+            "the users of these sources cannot be listed: {unlisted}"
+        ));
+    }
+    Ok(())
+}
+
+fn delete_user(ctl: &Context, user: &str, route: &str) -> anyhow::Result<()> {
+    // the API also answers 200 for a mistyped name. A source that cannot list its users gets the benefit of the doubt
+    if exists(ctl, user).is_ok_and(|exists| !exists)
+        && items(&ctl.get(&format!("{route}/acl"))?).is_empty()
+    {
+        let unlisted = ctl
+            .answer(Method::GET, ALL_USERS_ROUTE, None)?
+            .headers
+            .remove("x-unlisted-sources");
+        let hint = match unlisted
+            .as_ref()
+            .and_then(|names| names.to_str().ok())
+            .filter(|names| !names.is_empty())
+        {
+            Some(names) => format!("the broker cannot change the users of {names}"),
+            None => "corqtt ctl users lists them".to_owned(),
+        };
+        return Err(Exit::NotFound.because(format!("there is no user {user}; {hint}")));
+    }
+    ctl.confirm(&format!(
+        "this deletes {user} with its password and rules, and disconnects its clients"
+    ))?;
+    ctl.changed(
+        &ctl.ask(Method::DELETE, route, None)?,
+        &format!("deleted {user}"),
+    )?;
+    let left = ctl.get(ALL_USERS_ROUTE).unwrap_or_default();
+    for other in items(&left)
+        .iter()
+        .filter(|other| other["username"] == user)
+    {
+        tell(&format!(
+            "warning: the source {} has a user {user} too, who can still log in",
+            plain(&other["source"])
+        ));
+    }
+    Ok(())
 }
 
 fn exists(ctl: &Context, user: &str) -> anyhow::Result<bool> {

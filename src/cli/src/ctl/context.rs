@@ -88,7 +88,12 @@ impl Context {
         })
     }
 
-    fn answer(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Answer> {
+    pub(super) fn answer(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Answer> {
         let path = &with_query(path, &[("tenant", self.flags.tenant.as_deref())]);
         let answer = self
             .client

@@ -7,9 +7,10 @@ use serde_json::{Map, Value, json};
 use super::args::{TenantCommand, TenantOrder};
 use super::context::{Context, part, with_query};
 use super::exit::{self, Exit};
-use super::output::{Column, bytes, plain, print, print_table};
+use super::output::{Column, bytes, items, plain, print, print_table, tell};
 
 const ROUTE: &str = "/api/v1/tenants";
+const NAMES_SHOWN_MAX: usize = 20;
 const TENANTS: &[Column] = &[
     ("TENANT", "/name", plain),
     ("STATE", "/state", plain),
@@ -19,6 +20,14 @@ const TENANTS: &[Column] = &[
     ("QUEUED", "/usage/queued_bytes", bytes),
     ("RETAINED", "/usage/retained_bytes", bytes),
     ("IN/S", "/usage/messages_per_second", plain),
+    ("RECEIVED", "/totals/messages_received", plain),
+    ("SENT", "/totals/messages_sent", plain),
+];
+const TOTALS: &[Column] = &[
+    ("MESSAGES RECEIVED", "/messages_received", plain),
+    ("BYTES RECEIVED", "/bytes_received", plain),
+    ("MESSAGES SENT", "/messages_sent", plain),
+    ("BYTES SENT", "/bytes_sent", plain),
 ];
 const QUOTAS: &[Column] = &[
     ("QUOTA", "/name", plain),
@@ -42,6 +51,7 @@ pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Resu
         Some(TenantCommand::Show { name }) => show(ctl, &name),
         Some(TenantCommand::Add(order)) => match ctl.get(&route(&order.name)?) {
             Err(error) if exit::status(&error) == Some(404) => {
+                confirm_reuse(ctl, &order.name)?;
                 put(ctl, &order.name, &quotas(&order), "added")
             }
             found => found.and(Err(
@@ -57,13 +67,48 @@ pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Resu
         }
         Some(TenantCommand::Delete { name }) => {
             let sessions = ctl.get(&route(&name)?)?["usage"]["sessions"].take();
-            ctl.confirm(&format!("this deletes {name} with its {sessions} sessions, its retained messages and its bans"))?;
+            ctl.confirm(&format!("this deletes {name} with its {sessions} sessions, its retained messages, its bans and its totals; its users stay in their source"))?;
             ctl.changed(
                 &ctl.ask(Method::DELETE, &route(&name)?, None)?,
                 &format!("deleted {name}"),
             )
         }
     }
+}
+
+/// Asks before a deleted tenant's name is used again, if its former clients could log in.
+fn confirm_reuse(ctl: &Context, name: &str) -> anyhow::Result<()> {
+    let logins = match ctl.get(&format!("{}/logins", route(name)?)) {
+        // an older release
+        Err(error) if exit::status(&error) == Some(404) => return Ok(()),
+        answer => answer?,
+    };
+    if logins["was_deleted"] != true {
+        return Ok(());
+    }
+    let names = |key: &str| {
+        let all = items(&logins[key]);
+        let shown = Vec::from_iter(all.iter().take(NAMES_SHOWN_MAX).map(plain)).join(", ");
+        match all.len().saturating_sub(NAMES_SHOWN_MAX) {
+            0 => Some(shown).filter(|_| !all.is_empty()),
+            more => Some(format!("{shown} and {more} more")),
+        }
+    };
+    let unchecked = [
+        names("unlisted_sources")
+            .map(|names| format!("the users of the source {names} cannot be listed")),
+        (logins["by_certificate"] == true)
+            .then(|| "client certificates can name a tenant".to_owned()),
+        names("listeners").map(|names| format!("the listener {names} is of this tenant")),
+    ];
+    for text in unchecked.into_iter().flatten() {
+        tell(&format!(
+            "warning: {text}, so clients of the deleted {name} may get into the new one; withdraw their logins, or choose another name"
+        ));
+    }
+    names("users").map_or(Ok(()), |users| {
+        ctl.confirm(&format!("the deleted {name} has left the users {users}, who would get into the new one, even if they were banned; choose another name to keep them out"))
+    })
 }
 
 fn route(name: &str) -> anyhow::Result<String> {
@@ -95,6 +140,8 @@ fn show(ctl: &Context, name: &str) -> anyhow::Result<()> {
             QUOTAS,
             &Vec::from_iter(tenant["quotas"].as_object().into_iter().flatten().map(row)),
         );
+        print("");
+        print_table(TOTALS, std::slice::from_ref(&tenant["totals"]));
     });
     ctl.check_complete()
 }
@@ -106,8 +153,9 @@ fn change(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result
 }
 
 fn put(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result<()> {
-    ctl.changed(
-        &ctl.ask(Method::PUT, &route(name)?, Some(body))?,
-        &format!("{done} {name}"),
-    )
+    let answer = ctl.ask(Method::PUT, &route(name)?, Some(body))?;
+    for warning in items(&answer["warnings"]) {
+        tell(&format!("warning: {}", plain(warning)));
+    }
+    ctl.changed(&answer, &format!("{done} {name}"))
 }

@@ -186,7 +186,7 @@ impl Listener {
             );
         }
         self.item.block.set("tenant", name);
-        report.note(line, format!("the listener's clients are in the tenant {name}, and are refused until you set mqtt.http and run `corqtt ctl tenants add {name}`; other listeners and bridges reach its topics only as $tenants/{name}/, see docs/tenants.md"));
+        report.note(line, format!("the listener's clients are in the tenant {name}, and are refused until you set mqtt.http and run `corqtt ctl tenants add {name}`, which outlasts a restart only if storage-way is not memory; other listeners and bridges reach its topics only as $tenants/{name}/, see docs/tenants.md"));
         if self.access.has_rules() {
             self.comment_out("mosquitto's rules include the mount point, and a tenant's do not; remove it from the rules", report);
         }

@@ -18,7 +18,7 @@ use super::endpoint::{Endpoint, Failure};
 use super::group::{Failing, Group, request};
 use super::health::Health;
 use crate::buffer::Reader;
-use crate::dead_letters::{Content, DeadLetter, DeadLetters};
+use crate::dead_letters::{Content, DeadLetter, DeadLetters, OTHER_TENANT};
 
 const FOR_GOOD: Duration = Duration::from_secs(1 << 30);
 /// How many events the first probe tries. Each probe without a success doubles that.
@@ -89,6 +89,17 @@ impl<'a> Courier<'a> {
             if group.items[0].position < dropped_below() {
                 self.reader.metrics().backlog.count_dropped(1);
                 group.items.pop_front();
+                continue;
+            }
+            let endpoint = self.endpoint();
+            let foreign = group
+                .items
+                .iter()
+                .take_while(|item| !item.is_selected(&endpoint.settings().selection))
+                .count();
+            if foreign > 0 {
+                self.set_aside(group, vec![OTHER_TENANT.to_owned(); foreign])
+                    .await;
                 continue;
             }
             let (accepted, was_stopping) = (self.accepted(), self.reader.is_stopping());
@@ -163,10 +174,14 @@ impl<'a> Courier<'a> {
         let permits = self.permits.borrow().clone();
         let _permit = permits.acquire().await;
         let endpoint = self.endpoint();
-        let (count, id, body) = request(
-            group.items.range(first..).take(count_max),
-            endpoint.settings().batch,
-        );
+        let (batch, selection) = (endpoint.settings().batch, &endpoint.settings().selection);
+        let items = group.items.range(first..).take(count_max.min(batch));
+        let selected = items.take_while(|item| item.is_selected(selection)).count();
+        if selected == 0 {
+            // the settings have just changed, and the next attempt sets the event aside
+            return (0, Err(Failure::Closed));
+        }
+        let (count, id, body) = request(group.items.range(first..).take(selected), batch);
         let Err(failure) = endpoint.post(id, body).await else {
             self.accepted.update(|count| count + 1);
             self.health.sent(count);

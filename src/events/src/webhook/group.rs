@@ -7,6 +7,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corqtt_codec::namespace;
+use corqtt_settings::Selection;
+use corqtt_settings::sources::EVERY_TENANT;
 use foldhash::HashMap;
 use tokio::time::Instant;
 
@@ -28,15 +30,27 @@ pub(super) struct Item {
 impl Item {
     /// The namespace of the event's client, or the name of the tenant into which another one has published.
     pub(super) fn tenant(&self) -> Option<String> {
-        let named = || {
-            let event: serde_json::Value = serde_json::from_slice(&self.json).ok()?;
-            event.get("tenant")?.as_str().map(str::to_owned)
-        };
         namespace::split_id(&self.client_id)
             .0
             .map(str::to_owned)
-            .or_else(named)
+            .or_else(|| tenant_in(&self.json))
     }
+
+    /// Whether the event is of the webhook's tenant. That may have changed since the event was buffered.
+    pub(super) fn is_selected(&self, selection: &Selection) -> bool {
+        selection.tenant.as_deref() == Some(EVERY_TENANT)
+            || selection.covers(self.tenant().as_deref())
+    }
+}
+
+/// The member `tenant` of an event.
+pub(super) fn tenant_in(json: &[u8]) -> Option<String> {
+    // saves parsing most events
+    str::from_utf8(json)
+        .ok()
+        .filter(|text| text.contains("\"tenant\":"))?;
+    let event: serde_json::Value = serde_json::from_slice(json).ok()?;
+    event.get("tenant")?.as_str().map(str::to_owned)
 }
 
 /// The failures of a group's first event.
@@ -56,6 +70,12 @@ pub(super) struct Group {
 }
 
 impl Group {
+    /// The namespace of its first event's client, or else that client's id: whose trouble its failures may be.
+    pub(super) fn party(&self) -> &str {
+        let client_id = self.items.front().map_or("", |item| &item.client_id);
+        namespace::split_id(client_id).0.unwrap_or(client_id)
+    }
+
     pub(super) fn failures(&self) -> u32 {
         self.failing.as_ref().map_or(0, |failing| failing.count)
     }

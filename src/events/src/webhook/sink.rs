@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::kernel;
-use foldhash::HashMap;
+use corqtt_settings::sources::EVERY_TENANT;
+use foldhash::{HashMap, HashSet};
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
@@ -73,7 +74,8 @@ impl Sink for HttpSink<'_> {
             let pause = BACKOFF.jittered(fruitless_rounds, kernel::random().unwrap_or_default());
             fruitless_rounds = fruitless_rounds.saturating_add(1);
             self.courier.pause(pause, was_stopping).await;
-            if left.iter().any(|group| persists(group).is_some())
+            if (left.iter().any(|group| persists(group).is_some())
+                || fruitless_rounds > 1 && self.is_shared() && are_few_tenants(&left))
                 && let Some(room @ 1..) = GROWN_LOAN_BYTES.checked_sub(lent_bytes)
                 && let Some(more) = self.reader.more(room).await
             {
@@ -153,6 +155,9 @@ impl<'a> HttpSink<'a> {
         let concurrency = self.courier.endpoint().settings().concurrency;
         let (accepted, failed) = (self.courier.accepted(), &Cell::new(0));
         left.sort_by_key(Group::failures);
+        if left.iter().any(|group| group.failures() > 0) {
+            take_turns(left);
+        }
         stream::iter(left.iter_mut())
             .for_each_concurrent(concurrency, |group| async move {
                 let is_down = failed.get() >= concurrency.max(FEW_CLIENTS)
@@ -172,8 +177,19 @@ impl<'a> HttpSink<'a> {
         }
     }
 
+    fn is_shared(&self) -> bool {
+        self.courier
+            .endpoint()
+            .settings()
+            .selection
+            .tenant
+            .as_deref()
+            == Some(EVERY_TENANT)
+    }
+
     async fn move_to_waiting(&self, left: &mut Vec<Group>, is_loan_full: bool) {
-        let are_few = is_loan_full && left.len() <= FEW_CLIENTS;
+        let are_few = is_loan_full
+            && (left.len() <= FEW_CLIENTS || self.is_shared() && are_few_tenants(left));
         let are_many = is_loan_full && left.len() + self.waiting.clients() <= MANY_CLIENTS;
         let is_singled_out = |failing: &Failing| {
             self.courier.accepted() > failing.accepted && !failing.last.is_rejection()
@@ -195,6 +211,21 @@ impl<'a> HttpSink<'a> {
             left.extend(moved);
         }
     }
+}
+
+/// Orders the groups so that each tenant's first comes before any tenant's second.
+fn take_turns(groups: &mut [Group]) {
+    let mut counts = HashMap::<String, u32>::default();
+    groups.sort_by_cached_key(|group| {
+        let count = counts.entry(group.party().to_owned()).or_default();
+        *count += 1;
+        *count
+    });
+}
+
+/// Whether the groups are of so few tenants that their trouble need not be the receiver's.
+fn are_few_tenants(groups: &[Group]) -> bool {
+    HashSet::from_iter(groups.iter().map(Group::party)).len() <= FEW_CLIENTS
 }
 
 /// The group's failures, if they repeat and may be due to its events.

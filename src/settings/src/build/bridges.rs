@@ -105,6 +105,9 @@ fn bridge(
             secs => to(secs),
         },
         sees_tenants: values.text(&key("tenant")).is_some(),
+        is_shared_by_tenants: values
+            .text(&key("tenant"))
+            .is_some_and(|name| name == EVERY_TENANT),
         has_via: values.bool(&key("via")),
         bytes_per_sec: values.above_zero(&key("rate-bytes")),
         is_state_local: values.bool(&key("notifications-local-only")),

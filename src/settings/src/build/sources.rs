@@ -92,6 +92,16 @@ impl Builder<'_> {
             if let Some(tenant) = self.tenant(values, "mqtt.listeners[].tenant", false) {
                 all.tenants.insert(listener.id.clone(), tenant);
             }
+            let key = "mqtt.listeners[].require-tenant";
+            if let Some(named) = values.named(key).filter(|_| values.bool(key)) {
+                all.requiring_tenant.insert(listener.id.clone());
+                if listener.auth.unwrap_or(way) == AuthWay::Anonymous
+                    && !all.tenants.contains_key(&listener.id)
+                {
+                    let problem = "this listener checks no logins, so no client has a tenant; remove auth: 0, or set auth.way or tenant";
+                    self.problems.push(named.origin.problem(problem));
+                }
+            }
             let names = values.texts("mqtt.listeners[].sources");
             let Some(named) = values
                 .named("mqtt.listeners[].sources")

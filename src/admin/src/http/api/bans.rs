@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Bans by client id, user name and address range, with a reason and an expiry.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -14,16 +15,18 @@ use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::bans::{self, BanRecord};
+use super::local::evidence::Evidence;
 use super::paging::{Found, Page, Paging};
 use super::peers::{Unanswered, gather};
 use super::values::network;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params};
-use crate::http::scoped::{Scoped, enter};
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 const NAME_BYTES_MAX: usize = 60_000;
 const REASON_BYTES_MAX: usize = 1000;
+const TENANTS_SHOWN_MAX: usize = 20;
 const SECONDS_MAX: u64 = 100 * 365 * 86_400;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -53,6 +56,7 @@ async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<BanRe
 #[serde(deny_unknown_fields)]
 struct BanOrder {
     /// In place of the parameter.
+    #[expect(dead_code, reason = "the middleware reads it")]
     tenant: Option<String>,
     /// `client_id`, `username` or `address`.
     kind: String,
@@ -78,7 +82,6 @@ async fn add(
     Scoped(sources): Scoped,
     JsonBody(order): JsonBody<BanOrder>,
 ) -> Result<Json<AddedBan>, Failure> {
-    let sources = enter(sources, order.tenant.as_deref())?;
     let (target, reason, now_ms) = (
         target(&order.kind, order.value)?,
         order.reason.unwrap_or_default(),
@@ -97,6 +100,7 @@ async fn add(
             "seconds must be 1 to {SECONDS_MAX}; without it, the ban does not expire"
         )));
     }
+    check_reach(&sources, &target).await?;
     // a bare client id is also enforced by older releases
     let is_bare = matches!(target, BanTarget::ClientId(_))
         && reason.is_empty()
@@ -122,6 +126,63 @@ async fn add(
         ban: ban.into(),
         missing_nodes: confirmed.missing,
     }))
+}
+
+/// Refuses a ban without a tenant if only tenants have such a user or client id. It would keep out nobody.
+async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> Result<(), Failure> {
+    if sources.scope.namespace().is_some()
+        || sources.api.tenants().is_none_or(|all| all.count() == 0)
+    {
+        return Ok(());
+    }
+    let mut tenants = BTreeSet::<Option<String>>::new();
+    match target {
+        BanTarget::Username(name) => {
+            tenants.extend(
+                gather::<Vec<_>>(sources, &NodeRequest::TenantsOfUser(name.clone()))
+                    .await
+                    .items(),
+            );
+            if let Some(admin) = &sources.auth_admin {
+                // An account without a tenant may get one from its listener. A source that fails must not prevent a ban.
+                let accounts = admin.tenants_of(name).await.unwrap_or_default();
+                tenants.extend(accounts.into_iter().filter(Option::is_some));
+            }
+        }
+        BanTarget::ClientId(id) => {
+            tenants.extend(
+                gather::<Vec<_>>(sources, &NodeRequest::TenantsOf(id.clone()))
+                    .await
+                    .items(),
+            );
+            if !tenants.is_empty() {
+                let outside = gather::<Evidence>(sources, &NodeRequest::Evidence(id.clone())).await;
+                tenants.extend(
+                    outside
+                        .answers
+                        .iter()
+                        .any(|(_, of)| of.was_admitted())
+                        .then_some(None),
+                );
+            }
+        }
+        _ => {}
+    }
+    let Some(Some(first)) = tenants.first() else {
+        return Ok(());
+    };
+    let names = Vec::from_iter(
+        tenants
+            .iter()
+            .flatten()
+            .take(TENANTS_SHOWN_MAX)
+            .map(String::as_str),
+    );
+    Err(Failure::conflict(format!(
+        "{:?} is known only in the tenant {}, where this ban would not hold; name the tenant, as with --tenant {first}",
+        target.describe().1,
+        names.join(", ")
+    )))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -51,7 +51,7 @@ struct SinkTrial {
 }
 
 /// The row or point that a message would give. Nothing is written.
-#[utoipa::path(post, path = "/api/v1/sinks/{name}/try", tag = "bridges", params(("name" = String, Path)), request_body = SinkTrial, responses((status = OK, body = Preview)))]
+#[utoipa::path(post, path = "/api/v1/sinks/{name}/try", tag = "bridges", params(Scoped, ("name" = String, Path)), request_body = SinkTrial, responses((status = OK, body = Preview)))]
 async fn try_sink(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,

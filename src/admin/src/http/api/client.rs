@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One client, on whichever node it is. The id is a query parameter, because browsers resolve `.` and `..` in a path.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -17,13 +17,14 @@ use super::clients::at_owner;
 use super::diagnosis::{Case, Finding, Severity};
 use super::local::NodeRequest;
 use super::local::bans::{self, BanRecord};
-use super::local::clients::ClientId;
+use super::local::clients::{ClientId, Disconnect};
 use super::local::evidence::Evidence;
 use super::local::queue::{Purge, QueuePage};
 use super::local::topics::Fit;
 use super::peers::{gather, members};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
+use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
@@ -82,6 +83,11 @@ async fn diagnose(
         evidence.bridge_problems.extend(part.bridge_problems);
         evidence.disconnects.extend(part.disconnects);
     }
+    if sources.scope.tenant().is_some() {
+        evidence
+            .disconnects
+            .extend(refused_logins(&sources, &id).await);
+    }
     evidence
         .disconnects
         .sort_by(|one, other| other.at.cmp(&one.at));
@@ -131,6 +137,40 @@ async fn diagnose(
         missing_nodes: gathered.missing,
         in_tenants: in_tenants.into_iter().take(TENANTS_MAX).collect(),
     }))
+}
+
+/// The refused logins under a client id that may have been meant for the request's tenant. A login that fails names none.
+async fn refused_logins(sources: &Arc<Sources>, id: &str) -> Vec<Disconnect> {
+    let Some(admin) = &sources.auth_admin else {
+        return Vec::new();
+    };
+    let outside = gather::<Evidence>(
+        &sources.within(Scope::default()),
+        &NodeRequest::Evidence(id.to_owned()),
+    )
+    .await;
+    let all = outside
+        .answers
+        .into_iter()
+        .flat_map(|(_, part)| part.disconnects);
+    let (mut is_meant, mut found) = (BTreeMap::new(), Vec::new());
+    for refusal in all.filter(Disconnect::is_denial).take(DISCONNECTS_MAX) {
+        if !is_meant.contains_key(&refusal.username) {
+            let accounts = admin
+                .tenants_of(&refusal.username)
+                .await
+                .unwrap_or_default();
+            let is_own = accounts.is_empty()
+                || accounts
+                    .iter()
+                    .any(|of| of.as_deref() == sources.scope.tenant());
+            is_meant.insert(refusal.username.clone(), is_own);
+        }
+        if is_meant[&refusal.username] {
+            found.push(refusal);
+        }
+    }
+    found
 }
 
 fn holder(sources: &Sources, id: &str) -> Option<String> {

@@ -18,6 +18,7 @@ pub(super) mod scrub;
 pub(super) mod system;
 pub(super) mod tenants;
 pub(super) mod topics;
+pub(crate) mod totals;
 pub(super) mod traces;
 pub(super) mod tree;
 pub(super) mod webhooks;
@@ -138,6 +139,12 @@ pub(crate) enum NodeRequest {
     },
     /// The tenants in which a client id is known.
     TenantsOf(String),
+    /// The tenants in which a user name has a session; null stands for the clients without one.
+    TenantsOfUser(String),
+    /// Queued bytes that a peer has freed, by namespace. It only saves a round, so a node need not understand it.
+    Freed(Vec<(String, u64)>),
+    /// The node's own totals of one tenant, or of all.
+    TenantTotals(Option<String>),
 }
 
 impl NodeRequest {
@@ -170,6 +177,8 @@ impl NodeRequest {
                 | Self::ConfirmTenant(_)
                 | Self::Profile { .. }
                 | Self::TenantsOf(_)
+                | Self::Freed(_)
+                | Self::TenantTotals(_)
         )
     }
 
@@ -301,6 +310,9 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
             json!(Some(sources.profile()).filter(|own| own.digest() != *unless))
         }
         NodeRequest::TenantsOf(id) => json!(tenants::of_client(sources, id).await?),
+        NodeRequest::TenantsOfUser(name) => json!(tenants::of_user(sources, name).await?),
+        NodeRequest::Freed(freed) => json!(tenants::take_freed(sources, freed)),
+        NodeRequest::TenantTotals(name) => json!(totals::own(sources, name.as_deref()).await?),
         NodeRequest::System => json!(system::describe(sources).await?),
     })
 }

@@ -38,6 +38,7 @@ mod stores;
 mod stream;
 mod subscriptions;
 mod system;
+mod tenant_logins;
 mod tenants;
 mod topics;
 pub(crate) mod traces;
@@ -60,6 +61,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(blacklist::routes())
         .merge(client::routes())
         .merge(tenants::routes())
+        .merge(tenant_logins::routes())
         .merge(topics::routes())
         .merge(traces::routes())
         .merge(system::routes())

@@ -20,7 +20,7 @@ use super::local::publish::{check_topic, submit};
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
 use crate::http::scope::Scope;
-use crate::http::scoped::{Scoped, enter};
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -91,7 +91,6 @@ async fn publish(
     Scoped(sources): Scoped,
     JsonBody(publication): JsonBody<Publication>,
 ) -> Result<Json<Published>, Failure> {
-    let sources = enter(sources, publication.tenant.as_deref())?;
     submit(
         &sources,
         &Request::Publish(Arc::new(publication.message(&sources.scope)?)),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::Proposer;
+use corqtt_cluster::{NodeRow, Proposer};
 use corqtt_shards::Probe;
 use corqtt_shards::tenants::{Holding, Peers, Round, Tenant};
 use futures_util::future::join_all;
@@ -22,18 +22,26 @@ use crate::http::sources::Sources;
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: u32 = 6;
 const BATCH_MAX: usize = 1000;
-/// The pause after a round that has found a quota used up. It bounds what a tenant's refused clients cost the cluster.
+/// A tenant's pause after a round that has found a quota used up. It bounds what a tenant's refused clients cost the cluster.
 const PAUSE: Duration = Duration::from_millis(10);
 const REFRESH_PERIOD: Duration = Duration::from_millis(500);
 
-/// The channel has each tenant at most once.
+/// The first channel has each tenant at most once. The second gets a report only after a peer's round, and then a few dozen.
 #[derive(Debug)]
-struct Cluster(Proposer, UnboundedSender<Arc<Tenant>>);
+struct Cluster(
+    Proposer,
+    UnboundedSender<Arc<Tenant>>,
+    UnboundedSender<(String, u64)>,
+);
 
 impl Peers for Cluster {
     fn ask_for_round(&self, tenant: Arc<Tenant>) {
         // fails only while the broker stops
         let _ = self.1.send(tenant);
+    }
+
+    fn report_freed(&self, namespace: Arc<str>, bytes: u64) {
+        let _ = self.2.send((namespace.to_string(), bytes));
     }
 
     fn find_client(&self, client_id: &str) -> (bool, bool) {
@@ -44,13 +52,43 @@ impl Peers for Cluster {
 
 pub(crate) fn start(sources: &Arc<Sources>, cluster: &Proposer) {
     if let Some(tenants) = sources.api.tenants() {
-        let (sender, wanted) = unbounded_channel();
-        tenants.connect(Box::new(Cluster(cluster.clone(), sender)));
-        tokio::spawn(run(sources.clone(), cluster.clone(), wanted));
+        let ((sender, wanted), (reports, freed)) = (unbounded_channel(), unbounded_channel());
+        tenants.connect(Box::new(Cluster(cluster.clone(), sender.clone(), reports)));
+        tokio::spawn(run(sources.clone(), cluster.clone(), (sender, wanted)));
+        tokio::spawn(report(sources.clone(), freed));
     }
 }
 
-async fn run(sources: Arc<Sources>, cluster: Proposer, mut wanted: UnboundedReceiver<Arc<Tenant>>) {
+/// Tells all peers of the queued bytes that this node has freed.
+async fn report(sources: Arc<Sources>, mut freed: UnboundedReceiver<(String, u64)>) {
+    let mut batch = Vec::new();
+    while freed.recv_many(&mut batch, BATCH_MAX).await > 0
+        && let Some(cluster) = &sources.cluster
+    {
+        let (request, peers) = (
+            NodeRequest::Freed(std::mem::take(&mut batch)),
+            peers_of(cluster),
+        );
+        join_all(
+            peers
+                .iter()
+                .map(|peer| timeout(ANSWER_MAX, ask::<()>(&sources, peer, &request))),
+        )
+        .await;
+    }
+}
+
+fn peers_of(cluster: &Proposer) -> Vec<NodeRow> {
+    let mut peers = members(cluster);
+    peers.retain(|member| member.node != cluster.me());
+    peers
+}
+
+type Channel = (UnboundedSender<Arc<Tenant>>, UnboundedReceiver<Arc<Tenant>>);
+
+async fn run(sources: Arc<Sources>, cluster: Proposer, (again, mut wanted): Channel) {
+    // the tenants that have found a quota used up, each with the end of its pause
+    let mut paused = BTreeMap::<Arc<str>, Instant>::new();
     // the tenants that need another round although no client asks, each with whether its last one has lacked a peer
     let mut watched = BTreeMap::<Arc<str>, (Arc<Tenant>, bool)>::new();
     let mut refresh_at = Instant::now();
@@ -75,9 +113,21 @@ async fn run(sources: Arc<Sources>, cluster: Proposer, mut wanted: UnboundedRece
             due.extend(stale.map(|(_, (tenant, _))| tenant));
             refresh_at = Instant::now() + REFRESH_PERIOD;
         }
+        paused.retain(|_, until| Instant::now() < *until);
+        let later =
+            Vec::from_iter(due.extract_if(.., |tenant| paused.contains_key(tenant.namespace())));
+        if !later.is_empty() {
+            let again = again.clone();
+            tokio::spawn(async move {
+                sleep(PAUSE).await;
+                later
+                    .into_iter()
+                    .for_each(|tenant| drop(again.send(tenant)));
+            });
+        }
         for batch in due.chunks(BATCH_MAX) {
             let rounds = batch.iter().cloned().filter_map(Round::begin).collect();
-            let (is_partial, is_short) = negotiate(&sources, &cluster, rounds).await;
+            let (is_partial, short) = negotiate(&sources, &cluster, rounds).await;
             sources.api.probes.tell_each(|| Probe::Quotas);
             for tenant in batch
                 .iter()
@@ -85,22 +135,23 @@ async fn run(sources: Arc<Sources>, cluster: Proposer, mut wanted: UnboundedRece
             {
                 watched.insert(tenant.namespace().clone(), (tenant.clone(), is_partial));
             }
-            if is_short {
-                sleep(PAUSE).await;
-            }
+            paused.extend(
+                short
+                    .into_iter()
+                    .map(|namespace| (namespace, Instant::now() + PAUSE)),
+            );
         }
     }
 }
 
-/// Returns whether a peer has not answered, and whether a tenant has got less than it wanted.
+/// Returns whether a peer has not answered, and the tenants that have got less than they wanted.
 async fn negotiate(
     sources: &Arc<Sources>,
     cluster: &Proposer,
     mut rounds: Vec<Round>,
-) -> (bool, bool) {
-    let mut peers = members(cluster);
-    peers.retain(|member| member.node != cluster.me());
-    let (mut is_partial, mut is_short) = (false, false);
+) -> (bool, Vec<Arc<str>>) {
+    let peers = peers_of(cluster);
+    let (mut is_partial, mut short) = (false, Vec::new());
     for attempt in 0..ATTEMPTS_MAX {
         let claim = |round: &Round| {
             (
@@ -120,7 +171,7 @@ async fn negotiate(
             let is_settled = round.settle(&Vec::from_iter(
                 answers.iter().filter_map(|all| all.get(at).copied()),
             ));
-            is_short |= round.is_short();
+            short.extend(round.is_short().then(|| round.tenant().namespace().clone()));
             !is_settled
         });
         if rounds.is_empty() {
@@ -129,5 +180,5 @@ async fn negotiate(
         // lets the round of another node finish
         sleep(Duration::from_millis(1 << attempt)).await;
     }
-    (is_partial, is_short)
+    (is_partial, short)
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Creates, changes and deletes tenants, and shows what they use.
 
+use std::array;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use corqtt_platform::random;
 use corqtt_port::inspect::Search;
 use corqtt_port::kernel::wall_ms;
 use corqtt_shards::Probe;
-use corqtt_shards::tenants::{Quota, TenantRecord, TenantState, Tenants};
+use corqtt_shards::tenants::{Bucket, Quota, TenantRecord, TenantState, Tenants};
+use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use utoipa::{IntoParams, ToSchema};
@@ -24,19 +26,21 @@ use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::local::tenants::{ByQuota, Usage};
-use super::local::{NodeRequest, bans};
+use super::local::{NodeRequest, bans, totals};
 use super::paging::{Found, Page, Paging};
 use super::peers::{Unanswered, gather, list_headers};
 use crate::http::error::Failure;
 use crate::http::extract::{Params, PathParts, parse_body};
 use crate::http::scoped::{check_name, no_tenant};
 use crate::http::sources::Sources;
+use crate::http::totals::{ByTenant, raise};
 
 const TENANTS_MAX: usize = 50_000;
 /// So many deletions are remembered, for a node that has been down meanwhile.
 const DELETED_MAX: usize = 10_000;
 /// Leaves room for the sums of all nodes, and is exact in JavaScript.
 const QUOTA_MAX: u64 = 1 << 53;
+const FORGOTTEN: &str = "with storage-way memory, a restart forgets this tenant and locks its users out; set storage-way to fjall";
 
 type Shared = State<Arc<Sources>>;
 /// By `connections`, `sessions`, `subscriptions`, `queued_bytes`, `retained_bytes`, `messages_per_second` and `bytes_per_second`.
@@ -65,6 +69,18 @@ struct Tenant {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<BTreeMap<String, u64>>)]
     reached: Option<Amounts>,
+    /// On all nodes together, since the tenant was created. Not in the answer to a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    totals: Option<TenantTotals>,
+}
+
+/// What a tenant's clients have published, and were sent. Bytes are those of payloads.
+#[derive(Debug, Serialize, ToSchema)]
+struct TenantTotals {
+    messages_received: u64,
+    bytes_received: u64,
+    messages_sent: u64,
+    bytes_sent: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -72,10 +88,14 @@ struct OneTenant {
     #[serde(flatten)]
     tenant: Tenant,
     missing_nodes: Vec<String>,
+    /// What an operator should know about a change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<&'static str>,
 }
 
 impl Tenant {
-    fn new(record: &TenantRecord, usage: Option<Usage>) -> Self {
+    fn new(record: &TenantRecord, usage: Option<(Usage, &ByTenant)>) -> Self {
         let named = |amounts: ByQuota| {
             Quota::ALL
                 .into_iter()
@@ -92,8 +112,18 @@ impl Tenant {
             },
             created_at: rfc3339(record.created_at_ms()),
             quotas: named(record.quotas),
-            usage: usage.map(|usage| named(usage.0)),
-            reached: usage.map(|usage| named(usage.1)),
+            usage: usage.map(|(usage, _)| named(usage.0)),
+            reached: usage.map(|(usage, _)| named(usage.1)),
+            totals: usage.map(|(_, all)| {
+                let [messages_received, bytes_received, messages_sent, bytes_sent] =
+                    all.get(&record.namespace()).copied().unwrap_or_default();
+                TenantTotals {
+                    messages_received,
+                    bytes_received,
+                    messages_sent,
+                    bytes_sent,
+                }
+            }),
         }
     }
 }
@@ -133,6 +163,22 @@ async fn usage(
     (sums, gathered.missing)
 }
 
+/// The cluster's totals of one tenant or of all. A node that does not answer counts with what it has stored.
+async fn totals(sources: &Arc<Sources>, only: Option<&str>) -> Result<ByTenant, Failure> {
+    let live =
+        gather::<ByTenant>(sources, &NodeRequest::TenantTotals(only.map(str::to_owned))).await;
+    let mut by_node = BTreeMap::from_iter(live.answers);
+    for record in totals::records(sources, only.map(Bucket::of)).await? {
+        raise(by_node.entry(record.node).or_default(), record.totals);
+    }
+    let mut sums = ByTenant::new();
+    for (namespace, counts) in by_node.into_values().flatten() {
+        let sum = sums.entry(namespace).or_default();
+        *sum = array::from_fn(|at| sum[at] + counts[at]);
+    }
+    Ok(sums)
+}
+
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Order {
@@ -162,10 +208,11 @@ async fn list(
             all.push(record.clone());
         }
     });
-    let (sums, missing) = if all.is_empty() {
+    let ((sums, missing), totals) = if all.is_empty() {
         Default::default()
     } else {
-        usage(&sources, None).await
+        let (usage, totals) = join(usage(&sources, None), totals(&sources, None)).await;
+        (usage, totals?)
     };
     let used = |record: &TenantRecord| sums.get(&record.name).copied().unwrap_or_default();
     if let Some(at) = sort {
@@ -175,7 +222,7 @@ async fn list(
     paging.cut(&mut all);
     let items = all
         .iter()
-        .map(|record| Tenant::new(record, Some(used(record))))
+        .map(|record| Tenant::new(record, Some((used(record), &totals))))
         .collect();
     Ok((
         list_headers(total, &missing),
@@ -194,11 +241,19 @@ async fn one(
         .record(&name)
         .filter(|record| record.state != TenantState::Deleted);
     let record = record.ok_or_else(|| no_tenant(&name))?;
-    let (mut sums, missing_nodes) = usage(&sources, Some(name)).await;
-    let tenant = Tenant::new(&record, Some(sums.remove(&record.name).unwrap_or_default()));
+    let ((mut sums, missing_nodes), totals) = join(
+        usage(&sources, Some(name)),
+        totals(&sources, Some(&record.name)),
+    )
+    .await;
+    let tenant = Tenant::new(
+        &record,
+        Some((sums.remove(&record.name).unwrap_or_default(), &totals?)),
+    );
     Ok(Json(OneTenant {
         tenant,
         missing_nodes,
+        warnings: Vec::new(),
     }))
 }
 
@@ -257,8 +312,15 @@ async fn put(
     };
     change.apply(&mut record)?;
     let tenant = Tenant::new(&record, None);
+    let is_forgotten = stored.live().is_none()
+        && sources.cluster.is_none()
+        && sources.settings.borrow()["storage-way"] == "memory";
+    if is_forgotten {
+        log::warn!(tenant = name; "{FORGOTTEN}");
+    }
     Ok(Json(OneTenant {
         tenant,
+        warnings: Vec::from_iter(is_forgotten.then_some(FORGOTTEN)),
         missing_nodes: stored.replace(&sources, record).await?,
     }))
 }

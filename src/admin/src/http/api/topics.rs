@@ -81,8 +81,11 @@ async fn judge_offline(sources: &Sources, subscriber: &mut Subscriber, topic: &s
     {
         (subscriber.allowed, subscriber.rule) = match admin
             .explain(
-                &subscriber.client_id,
-                &subscriber.username,
+                (
+                    &subscriber.client_id,
+                    &subscriber.username,
+                    sources.scope.tenant(),
+                ),
                 Action::Read,
                 topic,
             )

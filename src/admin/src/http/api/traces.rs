@@ -29,7 +29,7 @@ use super::values::check_filter;
 use crate::http::error::Failure;
 use crate::http::extract::{JsonBody, Params, PathParts};
 use crate::http::login::Identity;
-use crate::http::scoped::{Scoped, enter};
+use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 use crate::http::trace_table::{TraceOrder, TraceSpec};
 use crate::shard_queries::Phase;
@@ -136,10 +136,22 @@ async fn status(sources: &Arc<Sources>, id: &str) -> Result<TraceStatus, Failure
         .ok_or_else(no_trace)
 }
 
-/// The traces, newest first.
-#[utoipa::path(get, path = "/api/v1/traces", tag = "traces", responses((status = OK, body = Vec<TraceStatus>)))]
-async fn list(State(sources): Shared) -> Response {
-    let (all, missing) = statuses(&sources).await;
+/// Whether a trace is of the request's tenant.
+pub(crate) async fn is_in_scope(sources: &Arc<Sources>, id: &str) -> bool {
+    let found = status(sources, id).await;
+    found.is_ok_and(|trace| trace.order.tenant.as_deref() == sources.scope.tenant())
+}
+
+/// The traces, newest first: all, or those of one tenant.
+#[utoipa::path(get, path = "/api/v1/traces", tag = "traces", params(Scoped), responses((status = OK, body = Vec<TraceStatus>)))]
+async fn list(Scoped(sources): Scoped) -> Response {
+    let (mut all, missing) = statuses(&sources).await;
+    all.retain(|trace| {
+        sources
+            .scope
+            .tenant()
+            .is_none_or(|name| trace.order.tenant.as_deref() == Some(name))
+    });
     (list_headers(all.len() as u64, &missing), Json(all)).into_response()
 }
 
@@ -150,7 +162,6 @@ async fn start(
     Extension(caller): Extension<Identity>,
     JsonBody(mut order): JsonBody<TraceOrder>,
 ) -> Result<Json<TraceStatus>, Failure> {
-    let sources = enter(sources, order.tenant.as_deref())?;
     order.tenant = sources.scope.tenant().map(str::to_owned);
     check(&mut order)?;
     let id = random::draw()
@@ -201,7 +212,7 @@ fn check(order: &mut TraceOrder) -> Result<(), Failure> {
 }
 
 /// Stops a trace, and keeps its events.
-#[utoipa::path(post, path = "/api/v1/traces/{id}/stop", tag = "traces", params(("id" = String, Path)), responses((status = OK, body = Unanswered)))]
+#[utoipa::path(post, path = "/api/v1/traces/{id}/stop", tag = "traces", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Unanswered)))]
 async fn stop(
     State(sources): Shared,
     PathParts(id): PathParts<String>,
@@ -210,7 +221,7 @@ async fn stop(
 }
 
 /// Stops a trace, and deletes its events.
-#[utoipa::path(delete, path = "/api/v1/traces/{id}", tag = "traces", params(("id" = String, Path)), responses((status = OK, body = Unanswered)))]
+#[utoipa::path(delete, path = "/api/v1/traces/{id}", tag = "traces", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Unanswered)))]
 async fn delete(
     State(sources): Shared,
     PathParts(id): PathParts<String>,

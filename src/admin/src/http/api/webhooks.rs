@@ -42,7 +42,7 @@ struct WebhookTests {
 }
 
 /// Sends the event `webhook.test` from each node, once and ahead of any backlog.
-#[utoipa::path(post, path = "/api/v1/webhooks/{name}/test", tag = "webhooks", params(("name" = String, Path)), responses((status = OK, body = WebhookTests)))]
+#[utoipa::path(post, path = "/api/v1/webhooks/{name}/test", tag = "webhooks", params(Scoped, ("name" = String, Path)), responses((status = OK, body = WebhookTests)))]
 async fn test(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,

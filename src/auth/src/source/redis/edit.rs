@@ -120,7 +120,7 @@ impl Editable for Redis {
                         )
                         .await;
                 }
-                Edit::DeleteUser => {
+                Edit::DeleteUser | Edit::DeleteUserOf(_) => {
                     self.query::<()>(cmd("HDEL").arg(&self.auth_prefix).arg(key))
                         .await?;
                     self.query::<()>(cmd("DEL").arg(rules)).await?;

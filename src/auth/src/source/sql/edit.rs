@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::{Database, Row, RuleRows, Select, Sql, Table, is_true, tenant_of};
+use super::{Database, Row, RuleRows, Select, Sql, Table, is_true, spelling, tenant_of};
 use crate::edit::{Edit, Listed};
-use crate::source::{Account, Editable, Failure, Lookup};
+use crate::source::{Account, Editable, Failure, Forbidden, Lookup};
 
 /// The statements of a change; `None` if it updates something that does not exist.
 type Plan = Option<Vec<String>>;
@@ -73,7 +73,26 @@ impl<D: Database> Sql<D> {
                 password, allow, ..
             } => exists(&account().await?)
                 .then(|| self.update_user(key, password.as_deref(), *allow, edit)),
-            Edit::DeleteUser => {
+            Edit::DeleteUserOf(tenant)
+                if account().await? == Account::Forbidden(Forbidden::Ambiguous) =>
+            {
+                let rows = self.rows(users, key, deadline).await?;
+                let is_own = |row: &Row| {
+                    spelling(row) == Some(key) && tenant_of(row).as_ref() == Some(tenant)
+                };
+                users
+                    .tenant
+                    .as_ref()
+                    .filter(|_| rows.iter().any(is_own))
+                    .map(|column| {
+                        let of_tenant = self.pool.database().is_exactly(column, tenant);
+                        vec![delete(
+                            users,
+                            &format!("{} AND {of_tenant}", self.key_condition(users, key)),
+                        )]
+                    })
+            }
+            Edit::DeleteUser | Edit::DeleteUserOf(_) => {
                 let of_rules = self.rule_conditions(&rule_rows().await?, None);
                 let mut statements: Vec<_> = of_rules.iter().map(|of| delete(rules, of)).collect();
                 if exists(&account().await?) {

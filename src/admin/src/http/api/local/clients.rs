@@ -113,6 +113,10 @@ pub(crate) struct Disconnect {
 }
 
 impl Disconnect {
+    pub(crate) fn is_denial(&self) -> bool {
+        self.reason.starts_with("access: ")
+    }
+
     pub(super) fn new(of: &inspect::Disconnect, node: &str) -> Self {
         Self {
             id: of.id.to_string(),

@@ -197,7 +197,7 @@ pub(super) async fn send(sources: &Sources, source: &str, letter: &str) -> Resul
         Content::Event { id, .. } => {
             let webhook =
                 webhooks::find(sources, name).ok_or("the settings no longer have this webhook")?;
-            webhook.send_once(id, &letter.payload).await.map(drop)
+            webhook.resend(id, &letter.payload).await.map(drop)
         }
         Content::Message {
             is_outbound,

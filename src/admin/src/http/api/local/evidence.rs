@@ -20,6 +20,13 @@ pub(crate) struct Evidence {
     pub(crate) bridge_problems: Vec<String>,
 }
 
+impl Evidence {
+    /// Whether the client has a session, or has ended a connection by other than a refused login.
+    pub(crate) fn was_admitted(&self) -> bool {
+        self.client.is_some() || self.disconnects.iter().any(|of| !of.is_denial())
+    }
+}
+
 /// A client's drops or refusals for one reason, and the last of them.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Problem {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_codec::namespace;
+use corqtt_port::inspect::{Scan, Search};
 use corqtt_shards::Probe;
 use corqtt_shards::tenants::{Holding, Quota, Tenant, TenantRecord, TenantState, Wants};
 use serde::{Deserialize, Serialize};
@@ -98,6 +99,44 @@ pub(super) async fn of_client(sources: &Sources, id: &str) -> Result<BTreeSet<St
         found.extend(names.map(str::to_owned));
     }
     Ok(found)
+}
+
+pub(super) async fn of_user(
+    sources: &Sources,
+    name: &str,
+) -> Result<BTreeSet<Option<String>>, Failure> {
+    let mut found = BTreeSet::new();
+    for shard in 0..sources.queries.requests().shards() {
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let scan = Scan {
+                from,
+                search: Search::of_user(name),
+                skip: 0,
+                take: u64::MAX,
+            };
+            let step = sources
+                .api
+                .probes
+                .ask(shard, |to| Probe::Clients(scan, to))
+                .await?;
+            found.extend(
+                step.rows
+                    .into_iter()
+                    .map(|row| row.tenant.map(String::from)),
+            );
+            cursor = step.next;
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn take_freed(sources: &Sources, freed: &[(String, u64)]) {
+    if let Some(tenants) = sources.api.tenants() {
+        for (namespace, bytes) in freed {
+            tenants.of_namespace(namespace).handle_freed(*bytes);
+        }
+    }
 }
 
 pub(super) async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The tenants, with what they use of their quotas.
 
-import { context, list, path, send } from '../lib/api.js';
+import { context, get, list, path, send } from '../lib/api.js';
 import { find, h } from '../lib/dom.js';
 import { bytes, count } from '../lib/format.js';
 import { field, notify, onSubmit, openDialog, optionalForm, parameter, setParameters } from '../lib/forms.js';
@@ -28,8 +28,8 @@ const QUOTAS = {
  * @param {object} [body]
  */
 async function change(method, name, body) {
-  const { missing_nodes } = await send(method, path`/api/v1/tenants/${name}`, body);
-  notify(method === 'DELETE' ? 'Deleted ' : 'Saved ', literal(name), missing_nodes.length > 0 && `, but ${missing_nodes.join(', ')} did not confirm that`);
+  const { missing_nodes, warnings } = await send(method, path`/api/v1/tenants/${name}`, body);
+  notify(method === 'DELETE' ? 'Deleted ' : 'Saved ', literal(name), missing_nodes.length > 0 && `, but ${missing_nodes.join(', ')} did not confirm that`, warnings && `. Note: ${warnings.join('; ')}`);
   refreshAll();
 }
 
@@ -60,7 +60,7 @@ function controls(tenant) {
     state === 'active'
       ? control('Suspend', 'Its clients are disconnected and refused. Its data stays.', () => change('PUT', name, { state: 'suspended' }))
       : control('Resume', 'Its clients can connect again.', () => change('PUT', name, { state: 'active' })),
-    control('Delete', 'Its sessions, queued and retained messages and bans are lost.', () => change('DELETE', name)),
+    control('Delete', 'Its sessions, queued and retained messages, bans and totals are lost. Its users stay.', () => change('DELETE', name)),
   ];
 }
 
@@ -98,7 +98,14 @@ sort.onchange = () => {
 const form = optionalForm('#add-tenant');
 if (form) {
   onSubmit(form, async ({ name }) => {
-    await change('PUT', name, {});
-    form.reset();
+    const add = async () => {
+      await change('PUT', name, {});
+      form.reset();
+    };
+    const { was_deleted, users, listeners, unlisted_sources, by_certificate } = await get(path`/api/v1/tenants/${name}/logins`);
+    if (!was_deleted || !(by_certificate || [users, listeners, unlisted_sources].flat().length > 0)) return add();
+    const effect = 'A deleted tenant had this name. Its clients get into the new one while their logins hold, even if they were banned.';
+    const named = users.length > 0 && h('p', {}, `It has left ${count(users.length)} of its users: `, literal(users.slice(0, 20).join(', ')));
+    openDialog({ title: 'Use this name again?', body: [literal(name), h('p', {}, effect), named], verb: 'Add', action: add });
   });
 }

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Who would be admitted to a tenant of a name. Users stay in their sources when their tenant is deleted.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_shards::tenants::TenantState;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::http::error::Failure;
+use crate::http::extract::PathParts;
+use crate::http::scoped::check_name;
+use crate::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new().routes(routes!(logins))
+}
+
+#[derive(Debug, Default, Serialize, ToSchema)]
+struct TenantLogins {
+    /// A tenant of this name was deleted, and none has been created since.
+    was_deleted: bool,
+    /// The users, of all sources, whose account names the tenant.
+    users: Vec<String>,
+    /// The ids of the listeners whose `tenant` it is.
+    listeners: Vec<String>,
+    /// The sources whose logins may name the tenant, and whose users cannot be listed.
+    unlisted_sources: Vec<String>,
+    /// Whether a client certificate may name the tenant.
+    by_certificate: bool,
+}
+
+/// The logins that lead to a tenant of this name, whether or not it exists.
+#[utoipa::path(get, path = "/api/v1/tenants/{name}/logins", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = TenantLogins)))]
+async fn logins(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+) -> Result<Json<TenantLogins>, Failure> {
+    check_name(&name)?;
+    let record = sources.api.tenants().and_then(|all| all.record(&name));
+    let mut found = {
+        let settings = sources.settings.borrow();
+        let listeners = settings["mqtt"]["listeners"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let listeners = listeners.filter(|block| block["tenant"] == name);
+        TenantLogins {
+            was_deleted: record.is_some_and(|record| record.state == TenantState::Deleted),
+            listeners: listeners
+                .map(|block| block["id"].as_str().unwrap_or_default().to_owned())
+                .collect(),
+            by_certificate: settings["auth"]["certificate-tenant"]
+                .as_str()
+                .is_some_and(|part| part != "off"),
+            ..TenantLogins::default()
+        }
+    };
+    if let Some(admin) = &sources.auth_admin {
+        let (others, own) = admin.other_users().await?;
+        let users = admin
+            .users()
+            .await
+            .map_err(|_| found.unlisted_sources.push(own))
+            .unwrap_or_default();
+        let all = users
+            .into_iter()
+            .chain(others.users.into_iter().map(|(_, user)| user));
+        found.users = all
+            .filter(|(.., tenant)| tenant.as_ref() == Some(&name))
+            .map(|(user, ..)| user)
+            .collect();
+        found.users.sort_unstable();
+        let unlisted = others
+            .unlisted
+            .into_iter()
+            .filter(|(_, has_tenants)| *has_tenants);
+        found
+            .unlisted_sources
+            .extend(unlisted.map(|(source, _)| source));
+    }
+    Ok(Json(found))
+}

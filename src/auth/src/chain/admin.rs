@@ -1,0 +1,202 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers those requests of the HTTP API that concern all sources: which one has a user, and in which tenant.
+
+use corqtt_topics::acl::Action;
+
+use super::Chain;
+use crate::edit::{Edit, EditError, OtherUsers};
+use crate::policy::{Client, Explanation, Reply};
+use crate::source::{Account, Forbidden};
+
+pub(crate) enum Inquiry {
+    /// Fails unless the source that the API changes may be asked this about a key, within a tenant or without one.
+    Permit(String, Intent, Option<String>, Reply<()>),
+    /// The users of the other sources, and the name of the one that the API changes.
+    OtherUsers(Reply<(OtherUsers, String)>),
+    /// The tenant of each account of this name.
+    Tenants(String, Reply<Vec<Option<String>>>),
+    /// Answered with the index of the source.
+    Explain(Client, Action, String, Reply<(Explanation, usize)>),
+}
+
+/// What a request does with a key.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Intent {
+    /// Adds or replaces the user, in the tenant that the request's body names.
+    Add(Option<String>),
+    AddRule,
+    Delete,
+    /// Reads, or changes what exists.
+    Other,
+}
+
+impl Intent {
+    pub(crate) fn of(edit: &Edit) -> Self {
+        match edit {
+            Edit::PutUser { .. } => Self::Add(edit.tenant().map(str::to_owned)),
+            Edit::PutRule { .. } => Self::AddRule,
+            Edit::DeleteUser | Edit::DeleteUserOf(_) => Self::Delete,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl Chain {
+    pub(crate) async fn serve(&self, inquiry: Inquiry) {
+        // a caller that has gone needs no answer
+        match inquiry {
+            Inquiry::Permit(key, intent, tenant, reply) => {
+                drop(reply.send(self.permit(&key, &intent, tenant.as_deref()).await))
+            }
+            Inquiry::OtherUsers(reply) => drop(reply.send(Ok((
+                self.other_users().await,
+                self.sources[self.primary].0.to_string(),
+            )))),
+            Inquiry::Tenants(key, reply) => drop(reply.send(self.tenants_of(&key).await)),
+            Inquiry::Explain(client, action, topic, reply) => {
+                drop(reply.send(self.explain(&client, action, &topic).await))
+            }
+        }
+    }
+
+    fn others(&self) -> impl Iterator<Item = (usize, &super::Named)> {
+        self.sources
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != self.primary)
+    }
+
+    async fn permit(
+        &self,
+        key: &str,
+        intent: &Intent,
+        tenant: Option<&str>,
+    ) -> Result<(), EditError> {
+        if self.sources.len() == 1 && tenant.is_none() && !self.primary().has_tenants() {
+            return Ok(());
+        }
+        // a source without accounts refuses the request itself
+        let Some(account) = self.primary().current_account(key).await? else {
+            return Ok(());
+        };
+        if account == Account::Unknown {
+            self.permit_unknown(key, intent).await?;
+        }
+        let whose = account.named_tenant().map_or_else(
+            || "has no tenant".to_owned(),
+            |name| format!("is of the tenant {name}"),
+        );
+        match (&account, intent) {
+            (Account::Forbidden(Forbidden::Ambiguous), Intent::Delete) if tenant.is_some() => {
+                Ok(())
+            }
+            (Account::Forbidden(Forbidden::Ambiguous), _) => Err(EditError::Unsupported(format!(
+                "the source has the user {key:?} in several tenants; name a tenant, and delete that one's user"
+            ))),
+            (Account::Unknown, Intent::Add(_)) => Ok(()),
+            (_, Intent::Add(named))
+                if account.is_foreign(named.as_deref())
+                    || tenant.is_some() && account.named_tenant() != tenant =>
+            {
+                Err(EditError::Unsupported(format!(
+                    "the user {key:?} exists, and {whose}; all tenants share the names of users, so choose another"
+                )))
+            }
+            _ => match tenant.filter(|name| account.named_tenant() != Some(name)) {
+                None => Ok(()),
+                Some(name) if account == Account::Unknown => Err(EditError::NotInTenant(format!(
+                    "the tenant {name} has no user {key:?}; add the user first"
+                ))),
+                Some(name) => Err(EditError::NotInTenant(format!(
+                    "the tenant {name} has no user {key:?}; that user {whose}"
+                ))),
+            },
+        }
+    }
+
+    /// Refuses a request that would seem to change a user of another source, or would lock that user out.
+    async fn permit_unknown(&self, key: &str, intent: &Intent) -> Result<(), EditError> {
+        let (own, mut unlisted) = (&self.sources[self.primary].0, Vec::new());
+        let is_new_user = matches!(intent, Intent::Add(_));
+        for (at, (name, policy)) in self.others() {
+            if is_new_user && !self.listeners.ask_both([self.primary, at]) {
+                continue;
+            }
+            match policy.current_account(key).await? {
+                None => unlisted.push(&**name),
+                Some(Account::Unknown) => {}
+                Some(_) => {
+                    return Err(EditError::Unsupported(format!(
+                        "the user {key:?} is in the source {name}, and the broker changes only the source {own}; change the user in {name} itself"
+                    )));
+                }
+            }
+        }
+        let may_mislead = *intent == Intent::Delete
+            || *intent == Intent::AddRule && !self.primary().has_rules_without_accounts();
+        if may_mislead && !unlisted.is_empty() {
+            return Err(EditError::Unsupported(format!(
+                "the source {own} has no user {key:?}, and the broker cannot change the users of {}; change the user there, or ban it",
+                unlisted.join(" or ")
+            )));
+        }
+        Ok(())
+    }
+
+    async fn other_users(&self) -> OtherUsers {
+        let mut all = OtherUsers::default();
+        for (_, (name, policy)) in self.others() {
+            match policy.users().await {
+                Ok(users) => all
+                    .users
+                    .extend(users.into_iter().map(|user| (name.to_string(), user))),
+                Err(_) => all.unlisted.push((name.to_string(), policy.has_tenants())),
+            }
+        }
+        all
+    }
+
+    async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
+        let mut tenants = Vec::new();
+        for policy in self.policies().filter(|policy| policy.has_tenants()) {
+            let account = policy
+                .current_account(key)
+                .await?
+                .filter(|account| *account != Account::Unknown);
+            tenants.extend(account.map(|account| account.named_tenant().map(str::to_owned)));
+        }
+        Ok(tenants)
+    }
+
+    /// Asks the source that would answer the client's login with a password.
+    async fn explain(
+        &self,
+        client: &Client,
+        action: Action,
+        topic: &str,
+    ) -> Result<(Explanation, usize), EditError> {
+        let mut source = self.primary;
+        for (at, (_, policy)) in self
+            .sources
+            .iter()
+            .enumerate()
+            .filter(|_| self.sources.len() > 1)
+        {
+            if policy
+                .knows_name(client)
+                .await
+                .map_err(|refusal| EditError::Failed(refusal.cause().to_owned()))?
+            {
+                source = at;
+                break;
+            }
+        }
+        Ok((
+            self.sources[source]
+                .1
+                .explain(client, action, topic)
+                .await?,
+            source,
+        ))
+    }
+}

@@ -1,0 +1,186 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A quota means the same on three nodes as on one."""
+
+import os
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from cluster.sessions import leave
+from cluster.testbed import running
+from harness import V5, Deadline, unique
+from harness.broker import SpawnedBroker
+from harness.http import Api
+from harness.redis import store_flags
+from harness.wire import PUBACK, SUBACK, persistent, properties, publish, subscribe
+from tenants.site import QUOTA_EXCEEDED, Clients, await_usage, listeners, put
+
+SEEDS = range(int(os.environ.get("CORQTT_TEST_ROUNDS", "2")))
+# what a message counts beside its payload: its topic and its tenant's namespace
+OVERHEAD = 40
+CLIENTS = 6
+
+
+@pytest.fixture(scope="module", params=[1, 3], ids=["one-node", "three-nodes"])
+def started(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("quotas")
+    if request.param == 1:
+        node = SpawnedBroker(listeners=listeners(), arguments=store_flags("fjall", directory / "store"))
+        yield [node] * 3
+        node.stop()
+    else:
+        with running(directory, listeners=listeners(), store="fjall") as cluster:
+            cluster.await_ready()
+            yield cluster.nodes
+
+
+@pytest.fixture
+def nodes(started):
+    """Three nodes, or one node three times. Each test has a new generation of acme."""
+    put(started[0], "acme")
+    yield started
+    Api(started[0]).delete("/api/v1/tenants/acme")
+
+
+def each_at_once(work, items):
+    with ThreadPoolExecutor(len(items)) as pool:
+        return list(pool.map(work, items))
+
+
+def burst(wire, messages, **settings):
+    """Publishes topics with payloads at QoS 1, a hundred at a time. Returns those that were accepted."""
+    accepted = []
+    for start in range(0, len(messages), 100):
+        some = {wire.pid(): message for message in messages[start : start + 100]}
+        wire.send(b"".join(publish(V5, *message, qos=1, pid=pid, **settings) for pid, message in some.items()))
+        for _ in some:
+            answer = wire.expect(PUBACK)
+            assert answer.reason < 0x80 or answer.reason == QUOTA_EXCEEDED
+            accepted += [some[answer.pid]] * (answer.reason < 0x80)
+    return accepted
+
+
+def draw_load(draw, topic_of):
+    """For each publisher, its topics and payloads."""
+
+    def message(number):
+        return topic_of(number), unique("m").encode().ljust(draw.choice((20, 300, 1000, 3000)), b".")
+
+    return [[message(at * 1000 + number) for number in range(draw.randint(50, 200))] for at in range(CLIENTS)]
+
+
+def size_of(messages):
+    return sum(len(payload) + OVERHEAD for _, payload in messages)
+
+
+def drain(wire, count):
+    return [(message.topic, message.payload) for message in (wire.expect_message() for _ in range(count))]
+
+
+def test_a_burst_below_the_quota_reaches_a_slow_subscriber_on_another_node(nodes, clients):
+    put(nodes[0], "acme", queued_bytes=1 << 20)
+    subscriber = clients.connect(nodes[1], "acme", "subscriber", block=properties(receive_maximum=20))
+    subscriber.subscribe("t", 1)
+    messages = [("t", b"%1000d" % number) for number in range(700)]
+    assert burst(clients.connect(nodes[0], "acme", "publisher"), messages) == messages
+    assert drain(subscriber, 700) == messages
+
+
+@pytest.mark.parametrize("part", [1.02, 0.3], ids=["below", "above"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_queued_bytes(nodes, clients, seed, part):
+    draw = random.Random(seed)
+    publishers = [clients.connect(draw.choice(nodes), "acme", f"publisher{at}") for at in range(CLIENTS)]
+    for at in range(CLIENTS):
+        sleeper = clients.connect(draw.choice(nodes), "acme", f"sleeper{at}", **persistent(V5))
+        sleeper.subscribe(f"t/{at}", 1)
+        leave(sleeper)
+    loads = [draw_load(draw, lambda _, some=some: f"t/{draw.choice(some)}") for some in (range(CLIENTS), [0], [1, 2])]
+    quota = int(max(sum(map(size_of, load)) for load in loads) * part)
+    put(draw.choice(nodes), "acme", queued_bytes=quota)
+    # each load fills other nodes, at once after the last has been read
+    for load in loads:
+        accepted = each_at_once(lambda pair: burst(*pair), list(zip(publishers, load, strict=True)))
+        if part > 1:
+            assert accepted == load
+        else:
+            assert quota * 0.9 <= sum(map(size_of, accepted)) <= quota * 1.5
+        for at in range(CLIENTS):
+            wanted = [message for some in accepted for message in some if message[0] == f"t/{at}"]
+            sleeper = clients.connect(draw.choice(nodes), "acme", f"sleeper{at}", **persistent(V5))
+            assert sorted(drain(sleeper, len(wanted))) == sorted(wanted)
+            leave(sleeper)
+
+
+@pytest.mark.parametrize("part", [1.02, 0.3], ids=["below", "above"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_retained_bytes(nodes, clients, seed, part):
+    load = draw_load(random.Random(seed), "kept/{}".format)
+    quota = int(sum(map(size_of, load)) * part)
+    put(nodes[0], "acme", retained_bytes=quota)
+    publishers = [clients.connect(nodes[at % 3], "acme", f"publisher{at}") for at in range(CLIENTS)]
+    accepted = each_at_once(lambda pair: burst(*pair, retain=True), list(zip(publishers, load, strict=True)))
+    assert accepted == load or part < 1
+    assert quota * 0.9 <= await_usage(nodes[0], "acme")["retained_bytes"] <= quota * 1.1 + 3 * (3000 + OVERHEAD)
+
+    # at the quota too, a new value replaces the old one on all nodes
+    changed = [(topic, payload[::-1]) for some in accepted for topic, payload in some]
+    assert burst(publishers[1], changed, retain=True) == changed
+    for at, node in enumerate(nodes):
+        reader = clients.connect(node, "acme", f"reader{at}")
+        reader.subscribe("kept/#", amid_traffic=True)
+        found, deadline = {}, Deadline("the retained messages arrive")
+        while not set(changed) <= found.items():
+            deadline.left()
+            found |= dict(drain(reader, 1))
+
+
+def test_retained_messages_of_qos_0_and_of_operators_stay_within_the_quota(nodes, clients):
+    put(nodes[0], "acme", retained_bytes=50_000)
+
+    def flood(at):
+        wire = clients.connect(nodes[at % 3], "acme", f"publisher{at}")
+        wire.send(b"".join(publish(V5, f"kept/{at}/{number}", bytes(1000), retain=True) for number in range(200)))
+        wire.publish("end", qos=1)
+
+    each_at_once(flood, range(CLIENTS))
+    for number in range(30):
+        body = {"topic_name": f"more/{number}", "payload": "x" * 2000, "retain": True, "qos": 1}
+        assert Api(nodes[number % 3]).request("POST", "/api/v1/mqtt/message", body, tenant="acme").status != 200
+    assert 45_000 <= await_usage(nodes[0], "acme")["retained_bytes"] <= 55_000 + 3 * (1000 + OVERHEAD)
+
+
+@pytest.mark.parametrize("more", [0, 7], ids=["below", "above"])
+@pytest.mark.parametrize("quota", ["connections", "sessions", "subscriptions"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_counted_quotas(nodes, seed, quota, more):
+    draw = random.Random(seed)
+    limit = draw.randint(5, 30)
+    put(nodes[0], "acme", **{quota: limit})
+    for favoured in nodes[:2]:
+        with Clients() as clients:
+
+            def is_admitted(node, clients=clients):
+                wire = clients.attempt(node, "acme", unique("c"))
+                if wire.connack.reason:
+                    return False
+                wire.send(subscribe(V5, 1, ("t", 0)))
+                return wire.expect(SUBACK).codes == [0]
+
+            assert sum(each_at_once(is_admitted, [draw.choice([favoured, *nodes]) for _ in range(limit + more)])) == limit
+        await_usage(nodes[0], "acme", sessions=0)
+
+
+@pytest.mark.parametrize("quota", [{"messages_per_second": 2000}, {"bytes_per_second": 2_000_000}], ids=["messages", "bytes"])
+@pytest.mark.parametrize("factor", [100, 1], ids=["below", "above"])
+def test_rates(nodes, clients, quota, factor):
+    put(nodes[0], "acme", **{name: limit * factor for name, limit in quota.items()})
+    draw = random.Random(factor)
+    subscriber = clients.connect(draw.choice(nodes), "acme", "subscriber", **persistent(V5))
+    subscriber.subscribe("t", 1)
+    load = draw_load(draw, lambda _: "t")
+    publishers = [clients.connect(draw.choice(nodes), "acme", f"publisher{at}") for at in range(CLIENTS)]
+    assert each_at_once(lambda pair: burst(*pair), list(zip(publishers, load, strict=True))) == load
+    wanted = sorted(message for some in load for message in some)
+    assert sorted(drain(subscriber, len(wanted))) == wanted
