@@ -6,9 +6,10 @@ import signal
 
 import pytest
 
-from cluster.sessions import admitted, resumed
+from cluster.sessions import admitted, leave, resumed
 from cluster.testbed import await_equal_tables
 from harness import V5, Deadline, unique
+from harness.http import Api
 from harness.redis import Redis
 from harness.wire import PUBREC, opened, publish
 
@@ -71,6 +72,21 @@ def test_a_killed_nodes_share_of_a_group_goes_to_live_members_once(own_cluster, 
 
 
 @pytest.mark.full
+def test_what_a_member_leaves_behind_waits_for_an_offline_member_on_another_node(own_cluster):
+    cluster = own_cluster()
+    for node in cluster.nodes[::2]:
+        topic, name = unique("jobs/"), unique("absent")
+        absent, _ = admitted(cluster.nodes[1], V5, name)
+        absent.subscribe(f"$share/workers/{topic}", 1)
+        leave(absent)
+        worker = member(node, f"$share/workers/{topic}")
+        publish_jobs(opened(cluster.nodes[1])[0], topic)
+        worker.reset()
+        deadline = Deadline("all jobs wait for the offline member")
+        while Api(cluster.nodes[1]).get("/api/v1/client", id=name)["client"]["queue"] < len(JOBS):
+            deadline.pause()
+
+
 def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_cluster):
     cluster, topic = own_cluster(), unique("jobs/")
     doomed = member(cluster.nodes[2], f"$share/workers/{topic}")

@@ -15,6 +15,7 @@ from bridges.operator import LETTERS, letters
 from cluster.sessions import HASTY, leave
 from harness import V5, unique
 from harness.backup import Operator
+from harness.http import Api
 from harness.login import bearer
 from harness.receiver import Receiver
 from harness.wire import disconnect, opened, persistent, properties, publish, will_of
@@ -41,6 +42,32 @@ def test_a_device_that_publishes_and_leaves_at_the_rate_loses_nothing(node, clie
     clients.connect(node, "acme", "device")
     put(node, "acme", **dict.fromkeys(quota, 0))
     assert received(listener) == [("reading", b"21")]
+
+
+def test_a_device_whose_disconnect_is_still_unread_loses_nothing(node, clients):
+    put(node, "acme", messages_per_second=1)
+    listener = clients.connect(node, "acme", "listener")
+    for topic in ("reading", "will"):
+        listener.subscribe(topic)
+    device = clients.connect(node, "acme", "device", will=will_of(V5, "will", b"x"))
+    device.send(publish(V5, "reading", b"21") * 4)
+    eventually(lambda: node.metric("corqtt_tenant_quota_reached_total"), bool, "the tenant is at its rate")
+    device.send(disconnect(V5))
+    device.socket.shutdown(socket.SHUT_WR)
+    clients.connect(node, "acme", "device")
+    put(node, "acme", messages_per_second=0)
+    assert received(listener) == [("reading", b"21")] * 4
+
+
+def test_a_change_that_only_a_tenant_could_mean_is_no_success(node, clients):
+    clients.connect(node, "bolt", "pump").publish("state", b"on", qos=1, retain=True)
+    api, path = Api(node), "/api/v1/mqtt/retained/state"
+    assert [api.request("DELETE", path, **query).status for query in ({}, {"tenant": "acme"}, {"tenant": "bolt"})] == [
+        404,
+        404,
+        200,
+    ]
+    assert api.request("POST", "/api/v1/mqtt/blacklist/pump").status == 409
 
 
 def test_the_retries_of_a_suspended_tenant_leave_the_connect_rate_to_the_others(spawn, clients, operator, tmp_path):  # noqa: F811
@@ -92,6 +119,13 @@ def test_a_shared_bridge_sets_aside_the_commands_of_a_full_tenant(spawn, clients
     api = bearer(node, operator.token)
     queued = api.get("/api/v1/mqtt/clients/c", tenant="acme")["queue"]
     eventually(lambda: [each["bytes"] for each in letters(api, "bridge/hub")], commands[queued:].__eq__, "the rest is set aside")
+    put(node, "acme", queued_bytes=0, token=operator.token)
+    outsider = clients.connect(node, None, "outsider")
+    outsider.subscribe("$tenants/#")
+    assert api.post("/api/v1/dead-letters/resend", source="bridge/hub")["sent"] == len(commands) - queued
+    sleeper = clients.connect(node, "acme", "c", **persistent(V5))
+    assert [sleeper.expect_message().payload for _ in commands] == commands
+    assert received(outsider) == []
 
 
 @pytest.mark.parametrize("batch", [1, 50])
@@ -161,6 +195,10 @@ def test_an_answer_at_the_response_topic_reaches_only_the_asker(spawn, clients, 
         assert request.properties["correlation_data"] == b"7"
         back_end.publish(request.properties["response_topic"], b"answer", qos=1)
         assert [received(wire) for wire in wires.values()] == [[], [(topic, b"answer")], []]
+
+    back_end.subscribe("request")
+    wires[None].publish("request", qos=1, block=properties(response_topic="$tenants/bolt/reply", correlation_data=b"7"))
+    assert back_end.expect_message().properties == {"correlation_data": b"7"}
 
     back_end.subscribe("$tenants/acme/result")
     back_end.publish("$tenants/acme/reply", qos=1, block=properties(response_topic="$tenants/acme/result"))

@@ -139,6 +139,7 @@ def test_ctl_changes_no_user_of_another_tenant(start, ctl_of, clients):
     ctl = ctl_of(node := start())
     for words in (["delete", "pump", "--yes"], ["passwd", "pump", "--generate"], ["acl", "pump", "--acl=#=0"], ["acl", "plain"]):
         assert "the tenant bolt has no user" in ctl.run("users", *words, "--tenant=bolt", status=5).stderr
+    assert "the tenant bolt has no user" in ctl.run("ban", "--user", "pump", "--tenant=bolt", status=5).stderr
     assert "outside this tenant" in ctl.run("users", "add", "pump", "--generate", "--tenant=bolt", status=1).stderr
     assert clients.connect(node, None, "c", **PUMP).publish("t", qos=1).reason < 0x80
     ctl.run("users", "acl", "pump", "--acl=a=1", "--tenant=acme")

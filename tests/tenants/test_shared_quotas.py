@@ -136,6 +136,45 @@ def test_retained_bytes(nodes, clients, seed, part):
             found |= dict(drain(reader, 1))
 
 
+@pytest.mark.parametrize("qos", [1, 2])
+def test_what_was_on_its_way_to_a_killed_node_is_kept_whatever_the_quota_says(tmp_path, clients, qos):
+    with running(tmp_path, listeners=listeners(), store="fjall") as cluster:
+        cluster.await_ready()
+        first, _, last = cluster.nodes
+        put(first, "acme", queued_bytes=100_000)
+        for node, name in ((first, "near"), (last, "far")):
+            sleeper = clients.connect(node, "acme", name, **persistent(V5))
+            sleeper.subscribe("t", 1)
+            leave(sleeper)
+        publishers = [clients.connect(first, "acme", f"p{number}") for number in range(8)]
+        assert publishers[0].publish("t", b"first", qos=qos).reason == 0
+        last.kill()
+
+        def send(wire):
+            payloads = [unique("m").encode().ljust(1000) for _ in range(16)]
+            return [payload for payload in payloads if wire.publish("t", payload, qos=qos).reason == 0]
+
+        accepted = each_at_once(send, publishers)
+        assert 40 < sum(map(len, accepted)) < 128
+        cluster.bring_back(2)
+        cluster.await_ready()
+        sleeper = clients.connect(cluster.nodes[2], "acme", "far", **persistent(V5))
+        missing, arrived = {payload for own in accepted for payload in own}, []
+        while missing:
+            arrived.append(sleeper.expect_message().payload)
+            missing.discard(arrived[-1])
+        assert [[payload for payload in arrived if payload in own] for own in accepted] == accepted
+
+
+def test_a_reader_gets_retained_messages_of_several_times_its_queued_bytes(nodes, clients):
+    put(nodes[0], "acme", queued_bytes=10_000)
+    messages = [(f"t/{number}", bytes(1000)) for number in range(50)]
+    assert burst(clients.connect(nodes[0], "acme", "publisher"), messages, retain=True) == messages
+    reader = clients.connect(nodes[1], "acme", "reader", **persistent(V5))
+    reader.subscribe("t/#", 1)
+    assert sorted(drain(reader, 50)) == sorted(messages)
+
+
 def test_retained_messages_of_qos_0_and_of_operators_stay_within_the_quota(nodes, clients):
     put(nodes[0], "acme", retained_bytes=50_000)
 

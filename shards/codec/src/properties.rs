@@ -412,7 +412,7 @@ impl<'a> PublishProperties<'a> {
         }
     }
 
-    /// The forwarded bytes, with another value of the Response Topic that they have. They lose it if `topic` is too long.
+    /// The forwarded bytes, with another value of the Response Topic that they have. They lose it if `topic` is empty or too long.
     #[doc(hidden)]
     #[must_use]
     pub fn with_response_topic(&self, topic: &str) -> Vec<u8> {
@@ -420,7 +420,7 @@ impl<'a> PublishProperties<'a> {
         for property in RawProperties(self.raw).filter(|property| !is_own(property.id)) {
             if property.id != id::RESPONSE_TOPIC {
                 bytes.extend_from_slice(property.whole);
-            } else if let Ok(length) = u16::try_from(topic.len()) {
+            } else if let Ok(length @ 1..) = u16::try_from(topic.len()) {
                 bytes.push(property.id);
                 bytes.extend_from_slice(&length.to_be_bytes());
                 bytes.extend_from_slice(topic.as_bytes());

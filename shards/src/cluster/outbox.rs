@@ -17,7 +17,7 @@ mod stored;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corqtt_codec::{MessageId, QoS};
+use corqtt_codec::{MessageId, QoS, namespace};
 use corqtt_port::outbox::{Backlog, OutboxEntry, page};
 use corqtt_port::paging::{Page, QueueName, QueueOp, Read, StoredRange};
 use corqtt_port::replica::ReplicaState;
@@ -84,6 +84,10 @@ struct Outbox {
     sent: usize,
     /// How many of the first entries are spilled: written to the store, whose commit acknowledges their publishers.
     spilled: usize,
+    /// How many of the sent entries have a [`Doubt`], and how many of those are refused. No further entry is sent meanwhile, so
+    /// that none overtakes them.
+    doubts: usize,
+    refusals: usize,
     /// The size of all entries, including those in the gap.
     bytes: u64,
     sent_bytes: u64,
@@ -113,7 +117,17 @@ pub(super) struct Entry {
     place: Place,
     /// The message can no longer be refused to its publisher.
     pub(super) is_accepted: bool,
+    doubt: Option<Doubt>,
     waiter: Option<Waiter>,
+}
+
+/// A tenant's entry was spilled after it was sent. Its publisher is acknowledged, but the peer may still refuse it for a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Doubt {
+    Sent,
+    Refused,
+    /// As accepted, which no quota refuses.
+    SentAgain,
 }
 
 /// Where the store has an entry.
@@ -406,11 +420,25 @@ impl Outboxes {
         let Some(outbox) = self.peers.get_mut(&peer) else {
             return;
         };
-        while outbox.sent > 0
-            && outbox.entries[0].item <= ack.kept
-            && let Some(entry) = outbox.remove(0, persistence)
-        {
+        let mut at = 0;
+        while at < outbox.sent {
+            let entry = &mut outbox.entries[at];
             let is_refused = ack.refused.binary_search(&entry.item).is_ok();
+            match entry.doubt {
+                None | Some(Doubt::Sent) if entry.item > ack.kept => break,
+                Some(Doubt::Sent) if is_refused => {
+                    (entry.doubt, entry.item) = (Some(Doubt::Refused), u64::MAX);
+                    outbox.refusals += 1;
+                }
+                _ => {}
+            }
+            if entry.item > ack.kept {
+                at += 1;
+                continue;
+            }
+            let Some(entry) = outbox.remove(at, persistence) else {
+                break;
+            };
             match entry.waiter {
                 Some(waiter) => resolved.push((waiter, is_refused)),
                 None if is_refused => drops.count(DropReason::OutboxRefused),
@@ -545,6 +573,7 @@ impl Entry {
             after: Token(0),
             place: Place::Nowhere,
             is_accepted: false,
+            doubt: None,
             waiter: None,
         }
     }
@@ -568,6 +597,8 @@ impl Outbox {
         self.indexes.remove(entry.record.index);
         self.spilled -= usize::from(at < self.spilled);
         self.gap_at -= usize::from(at < self.gap_at);
+        self.doubts -= usize::from(entry.doubt.is_some());
+        self.refusals -= usize::from(entry.doubt == Some(Doubt::Refused));
         if at < self.sent {
             self.sent -= 1;
             self.sent_bytes -= entry.bytes();
@@ -588,6 +619,10 @@ impl Outbox {
 
     /// Sends the next entry. Returns false if none may go.
     fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
+        if self.doubts > 0 {
+            self.send_refused(me, stream);
+            return false;
+        }
         let has_room = self.sent < WINDOW_ENTRIES
             && self.sent_bytes < WINDOW_BYTES
             && self.sent < self.head_len();
@@ -604,6 +639,25 @@ impl Outbox {
         true
     }
 
+    #[cold]
+    fn send_refused(&mut self, me: ShardId, stream: &mut Stream) {
+        let refused = self
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.doubt == Some(Doubt::Refused));
+        for entry in refused.take(std::mem::take(&mut self.refusals)) {
+            // the peer would take its serial for a repeat
+            let record = OutboxEntry {
+                serial: None,
+                ..entry.record.clone()
+            };
+            (entry.item, entry.doubt) = (
+                stream.push_outbox_entry(me, &record, true),
+                Some(Doubt::SentAgain),
+            );
+        }
+    }
+
     /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if there is no
     /// next entry, it was added after `upto_ms`, or the store is full.
     fn spill_next(&mut self, upto_ms: u64, me: ShardId, persistence: &mut Persistence) -> bool {
@@ -613,7 +667,14 @@ impl Outbox {
         }
         self.store(self.spilled, me, persistence);
         let entry = &mut self.entries[self.spilled];
-        entry.is_accepted = true;
+        if !std::mem::replace(&mut entry.is_accepted, true)
+            && self.spilled < self.sent
+            && entry.record.publisher != 0
+            && namespace::without_marker(&entry.record.message.topic).is_some()
+        {
+            entry.doubt = Some(Doubt::Sent);
+            self.doubts += 1;
+        }
         if let Some(waiter) = entry.waiter.take() {
             persistence.wait(waiter);
         }

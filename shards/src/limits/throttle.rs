@@ -14,6 +14,8 @@ use crate::slot::ConnectionSlot;
 
 /// A client counts as leaving if its DISCONNECT is among so many packets.
 const LAST_PACKETS_MAX: usize = 32;
+/// A client that has hung up counts as leaving if at most so much is unread.
+const LAST_BYTES_MAX: u64 = 4096;
 /// A tenant's client is read again after this time, whatever its wait, since its DISCONNECT may have come (ns).
 const TENANT_WAIT_NS_MAX: u64 = 300_000_000;
 
@@ -32,14 +34,18 @@ fn ends_soon(mut input: &[u8]) -> bool {
 
 impl Shard {
     /// Whether a client's last messages and its DISCONNECT wait for a rate of its tenant.
-    pub(crate) fn is_leaving_slowly(&self, slot: ConnectionSlot) -> bool {
-        self.connections.get(slot).is_some_and(|connection| {
+    pub(crate) fn is_leaving_slowly(&mut self, slot: ConnectionSlot) -> bool {
+        let Some(connection) = self.connections.get(slot).filter(|connection| {
             connection.throttled
                 && connection.stage == Stage::Live
                 && !connection.closing
                 && self.has_tenant_rate(connection.session)
-                && matches!(&connection.carry, Carry::Small(input) if ends_soon(input))
-        })
+        }) else {
+            return false;
+        };
+        // the DISCONNECT may still be in the socket
+        matches!(&connection.carry, Carry::Small(input) if ends_soon(input))
+            || connection.unread_bytes() <= LAST_BYTES_MAX && self.connections.has_hung_up(slot)
     }
 
     /// Counts the PUBLISH of `bytes` at the start of `input` against the rates. If one is exceeded, returns false and stops decoding the

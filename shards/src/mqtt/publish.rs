@@ -303,6 +303,8 @@ impl Shard {
             if !properties.is_empty() {
                 self.localize_response_topic(slot, name, &mut properties);
             }
+        } else if !properties.is_empty() && self.access.has_tenants() {
+            self.confine_response_topic(slot, &mut properties);
         }
         let large = received
             .whole

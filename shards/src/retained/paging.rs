@@ -402,7 +402,7 @@ impl Shard {
             self.connections.output_len(slot) <= self.config.session.out_buffer_bytes_max / 4
                 && out.is_none_or(|out| out.has_room(self.limits.session()))
         };
-        if connection.stage != Stage::Live || !has_room {
+        if connection.stage != Stage::Live || !has_room || self.is_near_quota(connection.session) {
             return false;
         }
         let session = &self.sessions[connection.session].session;

@@ -49,7 +49,9 @@ impl Shard {
             // prefer this node, then other peers, and last the sender, which chose this node although it may have members
             let sender = StreamSet::of(from);
             let mut ways = [local_shards, others - sender, others & sender].into_iter();
-            let online = ways.find(|among| !(*among & online).is_empty());
+            // on its last step, a message could reach a node whose member has just left, so an offline member here is better
+            let may_return = routed.passed_on < PASSED_ON_MAX;
+            let online = ways.find(|among| may_return && !(*among & online).is_empty());
             let mut among = [
                 online.unwrap_or(local_shards),
                 local_shards,

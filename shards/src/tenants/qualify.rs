@@ -66,6 +66,24 @@ impl Shard {
         }
     }
 
+    /// Removes a Response Topic below `$tenants/` from the message of a client that cannot reach tenants. A back end's answer
+    /// would go into a tenant.
+    #[inline(never)]
+    pub(crate) fn confine_response_topic(
+        &self,
+        slot: ConnectionSlot,
+        properties: &mut Cow<'_, [u8]>,
+    ) {
+        let block = PublishProperties::from_forwarded(properties);
+        if block
+            .response_topic()
+            .is_some_and(|topic| topic.as_str().starts_with(ALL_TENANTS))
+            && self.sessions[self.connections[slot].session].session.view() != View::AllTenants
+        {
+            *properties = block.with_response_topic("").into();
+        }
+    }
+
     /// `None` as in [`Self::qualify_topic`], or if a back end's will is for a tenant's `$SYS`.
     pub(crate) fn qualify_will(
         &mut self,

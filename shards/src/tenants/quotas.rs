@@ -229,6 +229,16 @@ impl Shard {
         fits
     }
 
+    /// Whether a session should get its next retained message only after it has acknowledged the others.
+    pub(crate) fn is_near_quota(&self, session: SessionSlot) -> bool {
+        let (entry, quota) = (&self.sessions[session], Quota::QueuedBytes);
+        entry.member.as_ref().is_some_and(|member| {
+            let tenant = member.tenant();
+            entry.session.message_bytes() > 0
+                && (1..2 * tenant.total(quota)).contains(&tenant.limit(quota))
+        })
+    }
+
     /// Whether a session's tenant has more queued than its quota, as after that was lowered. For this, the queue of a back
     /// end or bridge that subscribes within one tenant counts as that tenant's.
     pub(crate) fn is_over_quota(&self, session: SessionSlot) -> bool {

@@ -24,18 +24,28 @@ impl Sources {
 
     /// Whether `bridge/NAME`, `sink/NAME` or `webhook/NAME` belongs to a tenant.
     pub(crate) fn is_receiver_of(&self, tenant: &str, receiver: &str) -> bool {
+        self.tenant_of_receiver(receiver).flatten().as_deref() == Some(tenant)
+    }
+
+    /// Its key `tenant`. `None`: the settings have no such receiver.
+    pub(crate) fn tenant_of_receiver(&self, receiver: &str) -> Option<Option<String>> {
         let settings = self.settings.borrow();
         let (blocks, name) = match receiver.split_once('/') {
             Some(("bridge", name)) => (&settings["mqtt"]["bridges"], name),
             Some(("sink", name)) => (&settings["sinks"], name),
             Some(("webhook", name)) => (&settings["events"]["webhooks"], name),
-            _ => return false,
+            _ => return None,
         };
-        blocks
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|block| block["name"] == name && block["tenant"] == tenant)
+        let block = blocks
+            .as_array()?
+            .iter()
+            .find(|block| block["name"] == name)?;
+        Some(
+            block["tenant"]
+                .as_str()
+                .filter(|of| !of.is_empty())
+                .map(str::to_owned),
+        )
     }
 }
 

@@ -129,10 +129,10 @@ async fn add(
 }
 
 /// Refuses a ban without a tenant if only tenants have such a user or client id. It would keep out nobody.
-async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> Result<(), Failure> {
-    if sources.scope.namespace().is_some()
-        || sources.api.tenants().is_none_or(|all| all.count() == 0)
-    {
+pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> Result<(), Failure> {
+    if let Some(tenant) = sources.scope.tenant() {
+        return check_user_of(tenant, sources, target).await;
+    } else if sources.api.tenants().is_none_or(|all| all.count() == 0) {
         return Ok(());
     }
     let mut tenants = BTreeSet::<Option<String>>::new();
@@ -183,6 +183,33 @@ async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> Result<(), F
         target.describe().1,
         names.join(", ")
     )))
+}
+
+/// Refuses a tenant's ban of a user that is another tenant's, unless a client of this one has that name too.
+async fn check_user_of(
+    tenant: &str,
+    sources: &Arc<Sources>,
+    target: &BanTarget,
+) -> Result<(), Failure> {
+    let (BanTarget::Username(name), Some(admin)) = (target, &sources.auth_admin) else {
+        return Ok(());
+    };
+    let accounts = admin.tenants_of(name).await.unwrap_or_default();
+    if accounts.is_empty()
+        || accounts
+            .iter()
+            .any(|of| of.as_deref().is_none_or(|of| of == tenant))
+    {
+        return Ok(());
+    }
+    let mut seen =
+        gather::<Vec<Option<String>>>(sources, &NodeRequest::TenantsOfUser(name.clone())).await;
+    match seen.items().any(|of| of.as_deref() == Some(tenant)) {
+        true => Ok(()),
+        false => Err(Failure::not_found(format!(
+            "the tenant {tenant} has no user {name:?}; check the tenant"
+        ))),
+    }
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -10,6 +10,7 @@ use corqtt_shards::{Ban, BanTarget};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::bans::check_reach;
 use super::local::{NodeRequest, bans};
 use super::peers::{Envelope, ask_all, envelopes, gather};
 use crate::http::error::Failure;
@@ -97,6 +98,9 @@ async fn set(sources: &Arc<Sources>, id: &str, is_banned: bool) -> Result<(), Fa
     }
     if Ban::of_entry(id).target != target || id.starts_with(RECORD_PREFIX) {
         return Err(Failure::bad_request("a client id has no U+0000"));
+    }
+    if is_banned {
+        check_reach(sources, &target).await?;
     }
     bans::set(sources, id, is_banned).await?;
     if !is_banned {

@@ -17,7 +17,7 @@ use super::local::membership::own_name;
 use super::local::publish::{check_topic, submit};
 use super::local::retained::{Merge, Retained};
 use super::local::{NodeRequest, answer_as};
-use super::paging::{Found, Page, Paging};
+use super::paging::{Found, Page, Paging, Window};
 use super::peers::{self, ask_all};
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
@@ -60,8 +60,26 @@ async fn remove(
         expires_at_ms: None,
         payload: Bytes::new(),
     };
+    // where there are tenants, the caller may have meant another one's topic
+    let has_tenants = sources.api.tenants().is_some_and(|all| all.count() > 0);
+    let is_absent = has_tenants && !may_be_retained(&sources, &topic).await?;
     submit(&sources, &Request::RemoveRetained(Arc::new(removal))).await?;
-    Ok(Json(RemovedTopic { topic }))
+    match is_absent {
+        true => Err(Failure::not_found(format!(
+            "{topic:?} has no retained message here; check the topic and the tenant"
+        ))),
+        false => Ok(Json(RemovedTopic { topic })),
+    }
+}
+
+async fn may_be_retained(sources: &Arc<Sources>, topic: &str) -> Result<bool, Failure> {
+    let window = Window {
+        search: topic.to_owned(),
+        skip: 0,
+        take: 100,
+    };
+    let found: Found<Retained> = answer_as(sources, &NodeRequest::Retained(window)).await?;
+    Ok(found.total > found.items.len() as u64 || found.items.iter().any(|of| of.topic == topic))
 }
 
 /// The retained messages of the cluster: the whole list, unless `page` or `page_size` is given.

@@ -26,7 +26,7 @@ struct TenantLogins {
     was_deleted: bool,
     /// The users, of all sources, whose account names the tenant.
     users: Vec<String>,
-    /// The ids of the listeners whose `tenant` it is.
+    /// The ids, or else the addresses, of the listeners whose `tenant` it is.
     listeners: Vec<String>,
     /// The sources whose logins may name the tenant, and whose users cannot be listed.
     unlisted_sources: Vec<String>,
@@ -52,7 +52,15 @@ async fn logins(
         TenantLogins {
             was_deleted: record.is_some_and(|record| record.state == TenantState::Deleted),
             listeners: listeners
-                .map(|block| block["id"].as_str().unwrap_or_default().to_owned())
+                .map(|block| {
+                    let mut names = ["id", "address"]
+                        .iter()
+                        .filter_map(|key| block[key].as_str());
+                    names
+                        .find(|name| !name.is_empty())
+                        .unwrap_or_default()
+                        .to_owned()
+                })
                 .collect(),
             by_certificate: settings["auth"]["certificate-tenant"]
                 .as_str()

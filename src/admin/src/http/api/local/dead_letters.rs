@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use corqtt_codec::namespace::ALL_TENANTS;
 use corqtt_codec::{Message, QoS};
 use corqtt_events::dead_letters::{Content, DeadLetter, DeadLetters};
 use corqtt_port::inspect::Request;
@@ -18,6 +19,8 @@ use super::publish::{check_topic, submit};
 use super::webhooks;
 use crate::http::api::values::Payload;
 use crate::http::error::Failure;
+use crate::http::scope::Scope;
+use crate::http::scoped::no_tenant;
 use crate::http::sources::Sources;
 
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
@@ -82,6 +85,9 @@ struct Letter {
     direction: Option<String>,
     /// At the receiving broker; `null` for an event.
     topic: Option<String>,
+    /// If it is sent again, it replaces its topic's retained message, which may be newer.
+    #[serde(default)]
+    retain: bool,
     /// Of an event.
     client_id: Option<String>,
     #[serde(flatten)]
@@ -129,6 +135,7 @@ pub(super) async fn read(
         PAYLOAD_BYTES_MAX
     };
     let describe = |(id, letter): (u64, DeadLetter)| {
+        let retain = matches!(letter.content, Content::Message { retain: true, .. });
         let (direction, topic, client_id) = match letter.content {
             Content::Message {
                 is_outbound, topic, ..
@@ -149,6 +156,7 @@ pub(super) async fn read(
             reason: letter.reason,
             direction,
             topic,
+            retain,
             client_id,
             payload,
         }
@@ -207,7 +215,7 @@ pub(super) async fn send(sources: &Sources, source: &str, letter: &str) -> Resul
             properties,
         } => {
             let qos = QoS::from_bits(qos).unwrap_or(QoS::AtLeastOnce);
-            let message = Message {
+            let mut message = Message {
                 topic: topic.into(),
                 qos,
                 retain,
@@ -218,12 +226,34 @@ pub(super) async fn send(sources: &Sources, source: &str, letter: &str) -> Resul
             match sources.mqtt_bridges.as_ref().filter(|_| is_outbound) {
                 Some(bridges) => bridges.resend(source, message).await,
                 None => {
-                    check_topic(&message.topic).map_err(|failure| failure.detail)?;
+                    let topic = local_topic(sources, source, &message.topic);
+                    message.topic = topic.map_err(|failure| failure.detail)?.into();
                     submit(sources, &Request::Publish(Arc::new(message)))
                         .await
                         .map_err(|failure| failure.detail)
                 }
             }
+        }
+    }
+}
+
+/// The qualified topic of a bridge's incoming letter. Only a bridge with a `tenant` means a tenant by `$tenants/NAME/`.
+fn local_topic(sources: &Sources, source: &str, topic: &str) -> Result<Box<str>, Failure> {
+    let below = topic
+        .strip_prefix(ALL_TENANTS)
+        .and_then(|below| below.split_once('/'));
+    let Some((name, own)) = below else {
+        return check_topic(topic).map(|()| topic.into());
+    };
+    match sources.tenant_of_receiver(source) {
+        None => Err(Failure::not_found(
+            "the settings no longer have this bridge",
+        )),
+        Some(None) => check_topic(topic).map(|()| topic.into()),
+        Some(Some(_)) => {
+            check_topic(own)?;
+            let tenant = sources.api.tenants().and_then(|all| all.named(name));
+            Scope::of(tenant.ok_or_else(|| no_tenant(name))?.namespace()).subject(own)
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::http::sources::Sources;
 /// A retained message.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Retained {
-    topic: String,
+    pub(crate) topic: String,
     #[serde(flatten)]
     payload: Payload,
     qos: u8,
