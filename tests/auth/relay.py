@@ -4,6 +4,7 @@
 import contextlib
 import socket
 import threading
+import time
 
 from harness.transport import LOOPBACK
 
@@ -17,6 +18,8 @@ class Relay:
         self.fatal = None
         # The first connection that carries these bytes is closed when their answer arrives.
         self.unanswered = None
+        # The speed of each direction; None is unlimited.
+        self.bytes_per_second = None
         self._listener = socket.create_server((LOOPBACK, 0))
         self.port = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
@@ -42,6 +45,7 @@ class Relay:
     def _forward(self, pair, source, sink):
         with contextlib.suppress(OSError):
             while (data := source.recv(1 << 16)) and self._fates.get(pair) != "closed":
+                time.sleep(len(data) / (self.bytes_per_second or float("inf")))
                 if self.fatal and self.fatal in data:
                     self.fatal, self._fates[pair] = None, "silent"
                 if self.unanswered and self.unanswered in data:

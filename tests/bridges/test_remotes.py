@@ -5,12 +5,16 @@ import contextlib
 import time
 
 import pytest
+import yaml
 
 from bridges.brokers import bridge, report, rule
 from bridges.operator import LETTERS, await_fact, await_green, await_problem, findings, letters
 from bridges.testbed import three_nodes, until
 from bridges.unruly import CLOSE, IGNORE, REFUSE, Remote
 from harness import V5, V311, wire
+from harness.backup import Operator, url
+from harness.broker import SpawnedBroker
+from harness.ctl import Ctl
 from harness.http import Api
 from harness.login import first_login, log_in
 from harness.proxy import Proxy
@@ -237,6 +241,22 @@ def test_a_proxy_carries_the_connection(bed, login):
     else:
         await_problem(site, "the proxy answers 407")
     assert "s%2Dfe" not in site.log_tail() + str(Api(site).get("/api/v1/mqtt/config"))
+
+
+def test_ctl_asks_before_it_sends_a_retained_letter_again(bed, tmp_path):
+    remote, operator = unruly(bed, judge=at_topic("no", REFUSE)), Operator(tmp_path)
+    conf = yaml.safe_dump({"mqtt": {"bridges": [bridge(remote.bridge_port, rule("#"))]}, **operator.settings})
+    site = SpawnedBroker(conf=conf, arguments=[f"--storage-path={tmp_path}/data"])
+    bed.callback(site.kill)
+    report(site)
+    ctl, here = Ctl(tmp_path, url(site), "--token-file", operator.token_file), wire.opened(site)[0]
+    bed.callback(here.close)
+    for topic in ("no", "yes"):
+        here.publish(topic, b"old", qos=1, retain=True)
+    await_fact(lambda: ctl.json("dead-letters"), "a letter is listed")
+    remote.judge = lambda _packet: None
+    assert "replace any newer value" in ctl.run("dead-letters", HUB, "--resend", status=6).stderr
+    assert (remote.payloads("no"), ctl.json("dead-letters", HUB, "--resend", "--yes")["sent"]) == ([], 1)
 
 
 def test_rate_bytes_spaces_large_messages(bed):

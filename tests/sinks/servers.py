@@ -32,9 +32,9 @@ class Table:
     def create(self, statement):
         self.server.sql(f"{statement}; GRANT INSERT ON {self.name} TO {LOGIN}")
 
-    def sink(self, columns=None, *, port=None, host=LOOPBACK, query="", **keys):
+    def sink(self, columns=None, *, port=None, host=LOOPBACK, query="", postgresql=None, **keys):
         url = f"postgresql://{LOGIN}@{host}:{port or self.server.port}/{DATABASE}{query}"
-        target = {"url": url, "password-file": str(self.password_file), "table": self.name}
+        target = {"url": url, "password-file": str(self.password_file), "table": self.name, **(postgresql or {})}
         return {"name": "readings", "topics": ["plant/#"], "postgresql": target, "columns": columns, **keys}
 
     def rows(self, select="*", rest=""):
@@ -91,9 +91,9 @@ class Measurement:
         self.password_file = directory / "influx.pass"
         self.password_file.write_text(PASSWORD)
 
-    def sink(self, *, port=None, influxdb=None, **keys):
+    def sink(self, *, port=None, influxdb=None, more=None, **keys):
         login = influxdb or {"database": DATABASE, "username": LOGIN, "password-file": str(self.password_file)}
-        target = {"url": f"http://{LOOPBACK}:{port or self.server.port}", "measurement": self.name, **login}
+        target = {"url": f"http://{LOOPBACK}:{port or self.server.port}", "measurement": self.name, **login, **(more or {})}
         return {"name": "readings", "topics": ["plant/#"], "influxdb": target, **keys}
 
     def rows(self):
@@ -106,12 +106,25 @@ class Measurement:
 class Version2(http.server.ThreadingHTTPServer):
     """Holds requests to the documents of `/api/v2/write`, and passes their bodies to InfluxDB 1.6, which lacks that route."""
 
-    def __init__(self, influx):
+    def __init__(self, influx=None):
         super().__init__((LOOPBACK, 0), Version2Handler)
         self.influx, self.port = influx, self.server_address[1]
         # the status of a proxy that answers by itself
         self.obstacle = None
+        # a function from the lines to a status, a message and headers, in place of InfluxDB
+        self.answer = None
         threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def sink(self, **keys):
+        return {
+            "name": "readings",
+            "topics": ["plant/#"],
+            "influxdb": {"url": f"http://{LOOPBACK}:{self.port}", "bucket": "b"},
+            **keys,
+        }
+
+    def handle_error(self, *_):
+        """A sink that has given up a request has closed its connection."""
 
     def close(self):
         self.shutdown()
@@ -120,9 +133,16 @@ class Version2(http.server.ThreadingHTTPServer):
 
 class Version2Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        status, message = self.judge(urlsplit(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0))))
+        lines = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        status, message, headers = (
+            self.server.answer(lines) if self.server.answer else (*self.judge(urlsplit(self.path), lines), {})
+        )
+        if status is None:
+            return
         body = json.dumps({"code": "invalid", "message": message}).encode() if message else b""
         self.send_response(status)
+        for header in headers.items():
+            self.send_header(*header)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

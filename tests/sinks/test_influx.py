@@ -59,9 +59,9 @@ def test_a_partial_write_costs_only_the_points_at_fault(start, measurement):
     messages = [b'{"n": %d}' % number for number in range(6000)]
     for at, payload in enumerate(bad * 15):
         messages.insert(100 * at, payload)
-    flood(site.broker, [*messages, b'{"long": "%s"}' % (b"x" * 1_000_000)])
+    flood(site.broker, [*messages, b'{"long": "%s"}' % (b"x" * 1_000_000), b'{"n": 6000}'])
     site.drain()
-    assert [point["n"] for point in measurement.rows()] == list(range(-1, 6000))
+    assert [point["n"] for point in measurement.rows()] == list(range(-1, 6001))
     parts = ["field type conflict", "field type conflict", "no JSON object", "not UTF-8"] * 15 + ["status 413"]
     for letter, part in zip(site.letters(), parts, strict=True):
         assert part in letter["reason"]

@@ -97,6 +97,19 @@ def test_a_name_that_is_used_again_inherits_no_dead_letter(start, new_table):
     until(lambda: [letter["payload"] for letter in site.letters()], ["later"].__eq__, "only the later tenant has a letter")
 
 
+def test_what_waits_for_a_former_tenant_becomes_dead_letters(start, new_table):
+    table = new_table()
+    site = start(table.sink(WHO) | {"tenant": "acme"}, listeners=listeners())
+    for name in TENANTS[1:]:
+        site.api.put(f"/api/v1/tenants/{name}", {})
+    site.publish("plant/a", "1", to=door(site.broker, "acme"))
+    site.reload(table.sink(WHO) | {"tenant": "bolt"})
+    site.publish("plant/a", "2", to=door(site.broker, "bolt"))
+    table.create(f"CREATE TABLE {table.name} ({', '.join(f'{name} text' for name in WHO)})")
+    await_rows(table, ("plant/a", "2", "sensor", "bolt"))
+    assert [letter["topic"] for letter in site.letters()] == ["$tenants/acme/plant/a"]
+
+
 def test_ctl_lists_sinks_and_tries_a_message(start, new_table, measurement, tmp_path):
     table = new_table("sensor text, celsius real")
     site = start(table.sink({"sensor": "topic.2", "celsius": "payload.value"}), measurement.sink(name="points"))
@@ -123,6 +136,13 @@ POSTGRES, INFLUX = {"postgresql": {"url": "postgresql://u:hush@h/d"}}, {"influxd
         (POSTGRES | {"topics": ["$tenants/#"]}, "needs tenant"),
         (POSTGRES | {"columns": {"a": "topic.0"}}, "columns.a: the first level"),
         (POSTGRES | {"columns": {"a": "paylod"}}, "expected arrived"),
+        (POSTGRES | {"columns": {"a": "payload.values.*.id"}}, "name the array in each"),
+        (POSTGRES | {"columns": {"a": "item.id"}}, "name it in each"),
+        (POSTGRES | {"each": "values"}, "each: expected"),
+        (POSTGRES | {"only": {"has": ["temperature"]}}, "is no source"),
+        ({"postgresql": {"url": "postgresql://u@h/d", "unique": ["sensor"]}}, "add it to columns"),
+        ({"postgresql": {"url": "postgresql://u@h/d", "keep-last-by": "time"}}, "needs postgresql.unique"),
+        ({"influxdb": INFLUX["influxdb"] | {"line-protocol": True}, "each": "payload"}, "with line-protocol"),
         (POSTGRES | {"time-zone": "Mars/Base"}, "Mars/Base"),
         ({"postgresql": {"url": "postgresql://u:hush@h/d?sslmode=always"}}, "sslmode is one of"),
         ({"postgresql": {"url": "postgresql://u:hush@h:x/d"}}, "port"),

@@ -126,13 +126,13 @@ def test_a_bad_message_costs_only_itself(start, new_table, port):
     messages = numbered(range(6000))
     for at, payload in enumerate([*bad] * 5):
         messages.insert(100 * at + at % 7 + 1, payload)
-    flood(site.broker, [*messages, b'{"n": -2}', b'{"n": -3}'])
+    flood(site.broker, [*messages, b'{"n": -2}', b'{"n": -3}', b'{"n": 6000}'])
     site.drain()
-    assert [row["n"] for row in table.rows("n", "ORDER BY n")] == list(range(6000))
+    assert [row["n"] for row in table.rows("n", "ORDER BY n")] == list(range(6001))
     reasons = [letter["reason"] for letter in site.letters()]
     for reason, part in zip(reasons, [*bad.values()] * 5 + ["check constraint"] * 2, strict=True):
         assert part in reason
-    report = until(site.report, lambda report: report["out"]["messages"] == 6000, "the rows are counted")
+    report = until(site.report, lambda report: report["out"]["messages"] == 6001, "the rows are counted")
     assert (report["failures"], report["out"]["skipped"]["refused"]) == (0, 62)
 
 

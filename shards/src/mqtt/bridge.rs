@@ -65,6 +65,7 @@ impl Shard {
                 }
             }
             BridgeRequest::Sinks(sinks) => self.set_sinks(&sinks),
+            BridgeRequest::ExpectReplays(client_id) => self.expect_replays(&client_id),
             BridgeRequest::Configured(client_ids) => {
                 for client in self
                     .sessions

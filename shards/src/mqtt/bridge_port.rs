@@ -37,6 +37,9 @@ pub enum BridgeRequest {
     /// Replaces the sinks.
     #[doc(hidden)]
     Sinks(Arc<[Capture]>),
+    /// This bridge's remote is about to send its retained messages again.
+    #[doc(hidden)]
+    ExpectReplays(Arc<str>),
 }
 
 /// What a bridge's local session remembers.

@@ -7,6 +7,7 @@ use corqtt_codec::{TopicFilter, TopicName};
 use smallvec::SmallVec;
 
 use super::queue_topic;
+use super::replays::Replays;
 use super::stamp::Id;
 
 /// A stamp's time is unique in the cluster, because its lowest bits are the node's rank and the shard.
@@ -44,6 +45,7 @@ pub(crate) struct Captures {
     /// Each with the id of its last copy.
     sinks: Vec<(Capture, Id)>,
     last_tick: u64,
+    pub(super) replays: Replays,
 }
 
 impl Captures {

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_codec::{MessageRef, Publish, QoS, TopicName, namespace};
+use corqtt_port::handover::BRIDGE_ID_PREFIX;
 use corqtt_port::kernel;
 use corqtt_port::store::IntentRecord;
 use corqtt_session::DropReason;
@@ -37,6 +38,12 @@ impl Shard {
         }
     }
 
+    pub(crate) fn expect_replays(&mut self, bridge: &str) {
+        if let Some(captures) = self.observers.captures() {
+            captures.replays.expect(bridge);
+        }
+    }
+
     /// Routes the sinks' copies of a message that was just `routed`, and makes its acknowledgement wait for them too.
     /// Returns the intent records of a client's copies, for [`Self::acknowledge_with_copies`].
     pub(crate) fn copy_to_sinks(
@@ -53,6 +60,17 @@ impl Shard {
         let is_told = matches!(sender, Sender::Client(..)) && message.qos > QoS::AtMostOnce;
         let topics = captures.topics_for(message.topic);
         if topics.is_empty() || routed.refused && is_told {
+            return intents;
+        }
+        let is_replay = match sender {
+            Sender::Client(session, _) => {
+                let client_id = self.sessions[session].session.client_id();
+                client_id.starts_with(BRIDGE_ID_PREFIX) && captures.replays.note(client_id, message)
+            }
+            _ => false,
+        };
+        // an empty one only clears the retained message
+        if is_replay || message.retain && message.payload.bytes.is_empty() {
             return intents;
         }
         let node_rank = self.limits.admission().node_rank().load(Relaxed);

@@ -3,6 +3,7 @@
 
 mod capture;
 mod copies;
+mod replays;
 mod stamp;
 
 pub use self::capture::Capture;

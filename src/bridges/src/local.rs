@@ -107,6 +107,12 @@ impl Local {
         }
     }
 
+    /// Keeps the remote's retained messages from reaching sinks a second time.
+    pub(super) fn expect_replays(&self) {
+        let request = BridgeRequest::ExpectReplays(self.window.client_id.clone());
+        self.window.shard.push(Probe::Bridge(request));
+    }
+
     pub(super) fn change(&mut self, change: &Change, retain_as_published: bool) {
         // the shard answers in order, and does not compare these packet ids
         change.encode(

@@ -2,6 +2,7 @@
 //! Runs a sink for one local connection: takes its messages, hands them to the worker in batches, and acknowledges each batch
 //! once the database has it.
 
+mod batch;
 mod worker;
 
 use std::collections::VecDeque;
@@ -15,11 +16,12 @@ use corqtt_codec::{Ack, Packet, PacketId, QoS, ReasonCode};
 use corqtt_platform::backoff::Backoff;
 use corqtt_port::kernel;
 use corqtt_settings::sinks::SinkSettings;
-use corqtt_sinks::Entry;
+use corqtt_sinks::{Entry, Failure};
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
+use self::batch::{BATCH_MAX, Batch};
 use self::worker::{Work, Worker};
 use super::handshake::{self, disconnect};
 use super::host::Host;
@@ -32,14 +34,14 @@ use super::status::{Counts, Status};
 use super::subscriptions::Change;
 
 const TICK: Duration = Duration::from_millis(100);
-/// Half of the usual `maximum-inflight`, so that the next batch arrives while one is written.
-const BATCH_MAX: usize = 4096;
 /// The session sends nothing more while so many bytes wait beside the batch.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The least time between the starts of two batches, unless the second is full.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an idle sink asks whether its database is still there.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A refused message is usually judged by the next batch, so it is no problem at once.
+const OBSTACLE_PATIENCE: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff {
     min: Duration::from_millis(250),
     max: Duration::from_secs(8),
@@ -56,11 +58,11 @@ pub(super) struct Sink<'a> {
     waiting: VecDeque<(Entry, QoS, PacketId)>,
     waiting_bytes: usize,
     arena: BytesMut,
-    /// Of the worker's batch.
-    unacknowledged: Vec<(QoS, PacketId)>,
+    /// Why the database takes none of the oldest messages, and since when.
+    obstacle: Option<(String, Instant)>,
     /// The worker is either here or in `job`.
     idle: Option<Worker>,
-    job: Option<BoxFuture<'static, (Worker, Result<(), String>)>>,
+    job: Option<BoxFuture<'static, (Worker, Result<(), Failure>)>>,
     /// When the last job began, or the end of the pause after a failure.
     began: Instant,
     failures: u32,
@@ -87,7 +89,7 @@ impl<'a> Sink<'a> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             arena: BytesMut::new(),
-            unacknowledged: Vec::new(),
+            obstacle: None,
             job: None,
             began: Instant::now(),
             failures: 0,
@@ -123,6 +125,7 @@ impl<'a> Sink<'a> {
                 Ok(()) = orders.changed() => match orders.borrow_and_update().clone() {
                     Order::RunSink(settings) if settings == self.settings => {
                         (self.failures, self.began) = (0, self.began.min(Instant::now()));
+                        self.idle.iter_mut().for_each(|worker| worker.batch.hurry());
                         self.status.settle();
                     }
                     order => return Ok(order),
@@ -211,13 +214,16 @@ impl<'a> Sink<'a> {
     fn next_work(&self) -> (Work, Instant) {
         let is_full =
             self.waiting.len() >= BATCH_MAX / 4 || self.waiting_bytes >= WAITING_BYTES_MAX;
-        match self.is_connected {
+        let batch = self.idle.as_ref().map(|worker| &worker.batch);
+        let pause = batch.and_then(|batch| batch.fruitless_rounds(!self.waiting.is_empty()));
+        match (self.is_connected, pause) {
             // `connected` tells an operator that messages are collected
             _ if self.local.changes_open > 0 => (Work::Connect, Instant::now() + TICK),
-            false => (Work::Connect, self.began),
-            true if is_full || !self.unacknowledged.is_empty() => (Work::Write, self.began),
-            true if self.waiting.is_empty() => (Work::Probe, self.began + PROBE_INTERVAL),
-            true => (Work::Write, self.began + BATCH_INTERVAL),
+            (false, _) => (Work::Connect, self.began),
+            (true, Some(rounds)) => (Work::Write, self.began + BACKOFF.pause(rounds)),
+            _ if is_full || batch.is_some_and(Batch::has_untried) => (Work::Write, self.began),
+            _ if self.waiting.is_empty() => (Work::Probe, self.began + PROBE_INTERVAL),
+            _ => (Work::Write, self.began + BATCH_INTERVAL),
         }
     }
 
@@ -225,12 +231,12 @@ impl<'a> Sink<'a> {
         let Some(mut worker) = self.idle.take() else {
             return;
         };
-        if matches!(work, Work::Write) && self.unacknowledged.is_empty() {
-            for (entry, qos, id) in self.waiting.drain(..self.waiting.len().min(BATCH_MAX)) {
-                self.waiting_bytes -= entry.size();
-                self.unacknowledged.push((qos, id));
-                worker.push(entry);
-            }
+        while matches!(work, Work::Write)
+            && worker.batch.has_room()
+            && let Some((entry, qos, id)) = self.waiting.pop_front()
+        {
+            self.waiting_bytes -= entry.size();
+            worker.batch.push(entry, (qos, id));
         }
         self.began = Instant::now();
         self.job = Some(Box::pin(async move {
@@ -239,25 +245,35 @@ impl<'a> Sink<'a> {
         }));
     }
 
-    fn end(&mut self, mut worker: Worker, outcome: Result<(), String>) {
+    fn end(&mut self, mut worker: Worker, outcome: Result<(), Failure>) {
         worker.take_counts(&mut self.counts);
-        if worker.is_empty() {
-            for (qos, id) in self.unacknowledged.drain(..) {
-                let ack = Ack::new(id, ReasonCode::SUCCESS);
-                self.local.link.send(&match qos {
-                    QoS::ExactlyOnce => Packet::PubRec(ack),
-                    _ => Packet::PubAck(ack),
-                });
-            }
+        let done = worker.batch.take_done();
+        let since = self.obstacle.take().filter(|_| worker.batch.is_stuck());
+        let since = since.map_or_else(Instant::now, |(_, since)| since);
+        self.obstacle = worker.batch.obstacle().map(|why| (why, since));
+        if self.obstacle.is_some() {
+            // a round may be long, and its pause follows it
+            self.began = Instant::now();
+        }
+        for (qos, id) in done {
+            let ack = Ack::new(id, ReasonCode::SUCCESS);
+            self.local.link.send(&match qos {
+                QoS::ExactlyOnce => Packet::PubRec(ack),
+                _ => Packet::PubAck(ack),
+            });
         }
         (self.idle, self.job) = (Some(worker), None);
         let was_connected = std::mem::replace(&mut self.is_connected, outcome.is_ok());
         match outcome {
             Ok(()) if was_connected => self.failures = 0,
             Ok(()) => self.status.connected(self.settings.address()),
-            Err(why) => {
-                self.status.failed(why);
-                let pause = BACKOFF.jittered(self.failures, kernel::random().unwrap_or_default());
+            Err(failure) => {
+                let mut pause =
+                    BACKOFF.jittered(self.failures, kernel::random().unwrap_or_default());
+                if let Failure::RetryAfter(_, wanted) = failure {
+                    pause = pause.max(wanted);
+                }
+                self.status.failed(failure.into());
                 (self.failures, self.began) =
                     (self.failures.saturating_add(1), Instant::now() + pause);
             }
@@ -267,6 +283,11 @@ impl<'a> Sink<'a> {
     fn report(&mut self) {
         self.status
             .add(&std::mem::take(&mut self.counts), &Counts::default());
-        self.status.set_problems(Vec::new());
+        let lasting = self
+            .obstacle
+            .iter()
+            .filter(|(_, since)| since.elapsed() >= OBSTACLE_PATIENCE);
+        self.status
+            .set_problems(lasting.map(|(why, _)| why.clone()).collect());
     }
 }

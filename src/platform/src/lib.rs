@@ -3,6 +3,7 @@
 
 pub mod backoff;
 pub mod blocking;
+pub mod delivery;
 pub mod ending;
 pub mod logging;
 pub mod memory;

@@ -12,8 +12,20 @@ use url::Url;
 use super::sources::EVERY_TENANT;
 use super::value::Secret;
 
-const SOURCES: &str =
-    "arrived, topic, topic.N, payload, payload.PATH, property.NAME, publisher or tenant";
+const SOURCES: &str = "arrived, topic, topic.N, payload, payload.PATH, item, item.PATH, property.NAME, constant.TEXT, publisher or tenant";
+
+/// The tag that keeps apart the items of one message that would be one point.
+pub const ITEM_TAG: &str = "item_index";
+
+/// The name, source and type of each column of a sink without `columns`. It takes every message.
+pub const DEFAULT_COLUMNS: [(&str, Source, &str); 6] = [
+    ("time", Source::Arrived, "timestamptz NOT NULL"),
+    ("topic", Source::Topic, "text NOT NULL"),
+    ("publisher", Source::Publisher, "text"),
+    ("tenant", Source::Tenant, "text"),
+    ("payload", Source::PayloadIfText, "text"),
+    ("binary_payload", Source::PayloadIfBinary, "bytea"),
+];
 
 /// One block of `sinks`.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +34,7 @@ pub struct SinkSettings {
     pub topics: Vec<String>,
     /// A tenant's name, or [`EVERY_TENANT`]. `None` selects the clients without one.
     pub tenant: Option<String>,
+    pub selection: Selection,
     pub target: Target,
     pub time_zone: String,
     pub timeout: Duration,
@@ -30,10 +43,33 @@ pub struct SinkSettings {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
+/// Which rows or points a message gives. By default, each gives one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub each: Option<Items>,
+    /// All have to hold.
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Items {
+    /// At this path in the payload.
+    Array(Vec<String>),
+    /// The resolved records of RFC 8428.
+    Senml,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    pub source: Source,
+    /// None accepts every value but `null`.
+    pub values: Vec<String>,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Target {
     Postgres(PostgresTarget),
-    Influx(InfluxTarget),
+    Influx(Box<InfluxTarget>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -43,6 +79,10 @@ pub struct PostgresTarget {
     pub table: String,
     /// None selects the default layout.
     pub columns: Vec<Column>,
+    /// The columns of a unique index. With any, rows are upserted.
+    pub unique: Vec<String>,
+    /// The column by which a later row replaces an earlier one. Without it, the first row stays.
+    pub keep_last_by: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -52,10 +92,15 @@ pub struct InfluxTarget {
     pub username: Option<String>,
     /// With that user's password, or else with a token.
     pub secret_file: Option<PathBuf>,
-    pub measurement: String,
+    pub measurement: Source,
     pub tags: Vec<Column>,
-    /// None selects every member of the payload.
     pub fields: Vec<Column>,
+    /// The object whose members all become fields.
+    pub fields_from: Option<Source>,
+    /// The name that the field `value` gets instead.
+    pub field_name: Option<Source>,
+    /// Payloads are line protocol.
+    pub takes_lines: bool,
     pub time: Column,
 }
 
@@ -114,9 +159,14 @@ pub enum Source {
     Topic,
     /// Counted from 0.
     Level(usize),
+    /// Counted from 0 at the last level.
+    LevelFromEnd(usize),
     Payload,
     /// Member names and array indices in a JSON payload.
     Path(Vec<String>),
+    /// As `Path`, in the item of [`Selection::each`]. An empty path is the item.
+    Item(Vec<String>),
+    Constant(String),
     Property(String),
     Publisher,
     Tenant,
@@ -171,42 +221,73 @@ impl Column {
             }
             _ => (text.trim(), None),
         };
-        let source = match (text, text.split_once('.')) {
-            ("arrived", _) => Source::Arrived,
-            ("topic", _) => Source::Topic,
-            ("payload", _) => Source::Payload,
-            ("publisher", _) => Source::Publisher,
-            ("tenant", _) => Source::Tenant,
-            (_, Some(("topic", level))) => {
-                let index = level.parse().ok().and_then(|n: usize| n.checked_sub(1));
-                Source::Level(index.ok_or("the first level of a topic is topic.1")?)
-            }
-            (_, Some(("payload", path))) => Source::Path(read_path(path).ok_or(
-                "expected a path like payload.sensors.0.value; put a name with a dot or a bracket in double quotes",
-            )?),
-            (_, Some(("property", name))) if !name.is_empty() => Source::Property(name.to_owned()),
-            _ => return Err(format!("{text:?} is no source; expected {SOURCES}")),
-        };
         Ok(Self {
             cast,
-            ..Self::new(name, source)
+            ..Self::new(name, Source::read(text)?)
         })
     }
 }
 
-fn read_path(mut text: &str) -> Option<Vec<String>> {
+impl Source {
+    /// # Errors
+    /// What is expected.
+    pub fn read(text: &str) -> Result<Self, String> {
+        Ok(match (text, text.split_once('.')) {
+            ("arrived", _) => Self::Arrived,
+            ("topic", _) => Self::Topic,
+            ("payload", _) => Self::Payload,
+            ("item", _) => Self::Item(Vec::new()),
+            ("publisher", _) => Self::Publisher,
+            ("tenant", _) => Self::Tenant,
+            (_, Some(("topic", level))) => match level.parse::<isize>() {
+                Ok(number @ 1..) => Self::Level(number.unsigned_abs() - 1),
+                Ok(number @ ..=-1) => Self::LevelFromEnd(number.unsigned_abs() - 1),
+                _ => {
+                    return Err(
+                        "the first level of a topic is topic.1, and the last is topic.-1"
+                            .to_owned(),
+                    );
+                }
+            },
+            (_, Some(("payload", path))) => Self::Path(read_path(path)?),
+            (_, Some(("item", path))) => Self::Item(read_path(path)?),
+            (_, Some(("constant", text))) => {
+                let quoted = text
+                    .strip_prefix('"')
+                    .and_then(|rest| rest.strip_suffix('"'));
+                Self::Constant(quoted.unwrap_or(text).to_owned())
+            }
+            (_, Some(("property", name))) if !name.is_empty() => Self::Property(name.to_owned()),
+            _ => return Err(format!("{text:?} is no source; expected {SOURCES}")),
+        })
+    }
+
+    pub const fn is_of_item(&self) -> bool {
+        matches!(self, Self::Item(_))
+    }
+}
+
+fn read_path(mut text: &str) -> Result<Vec<String>, &'static str> {
+    const EXPECTED: &str = "expected a path like payload.sensors.0.value; put a name with a dot or a bracket in double quotes";
     let mut path = Vec::new();
     loop {
         let (name, rest) = match text.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"')?,
-            None => Some(text.split_at(text.find(['.', '[']).unwrap_or(text.len())))
-                .filter(|(name, _)| !name.is_empty())?,
+            Some(quoted) => quoted.split_once('"').ok_or(EXPECTED)?,
+            None => match text.split_at(text.find(['.', '[']).unwrap_or(text.len())) {
+                ("", _) => return Err(EXPECTED),
+                ("*", _) => {
+                    return Err(
+                        "a path has no wildcard; name the array in each, as in each: payload.values, and write item.id",
+                    );
+                }
+                parts => parts,
+            },
         };
         path.push(name.to_owned());
         if rest.is_empty() {
-            return Some(path);
+            return Ok(path);
         }
-        text = rest.strip_prefix('.')?;
+        text = rest.strip_prefix('.').ok_or(EXPECTED)?;
     }
 }
 
@@ -219,6 +300,11 @@ mod tests {
         let read = |text| Column::read("c", text).map(|column| (column.source, column.cast));
         let path = |names: &[&str]| Source::Path(names.iter().map(|&name| name.into()).collect());
         assert_eq!(read("topic.2"), Ok((Source::Level(1), None)));
+        assert_eq!(read("topic.-1"), Ok((Source::LevelFromEnd(0), None)));
+        assert_eq!(
+            read("constant.\"a as b\""),
+            Ok((Source::Constant("a as b".into()), None))
+        );
         assert_eq!(
             read("payload.switch:0.\"a.b as c\".0 as epoch-ms"),
             Ok((
@@ -229,6 +315,7 @@ mod tests {
         for wrong in [
             "topic.0",
             "payload.",
+            "payload.values.*.id",
             "payload.a..b",
             "payload.a[0]",
             "payload.\"a",

@@ -203,7 +203,11 @@ fn full_with_sources() -> Tree {
 fn full_with_sink(key: &str) -> Tree {
     let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
     let target: &[_] = if has(&["postgresql", "columns"]) {
-        &[("postgresql.url", "postgresql://u@a")]
+        &[
+            ("postgresql.url", "postgresql://u@a"),
+            ("columns", "{a: payload, b: topic}"),
+            ("postgresql.unique", "a"),
+        ]
     } else if has(&["bucket", "org", "token"]) {
         &[("influxdb.url", "https://b"), ("influxdb.bucket", "b")]
     } else {
@@ -239,7 +243,15 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Some("mqtt.listeners[].sources") => return "file".into(),
         Some("sinks[].postgresql.url") => return "postgresql://u@b".into(),
         Some("sinks[].columns" | "sinks[].tags" | "sinks[].fields") => return "{a: topic}".into(),
-        Some("sinks[].time") => return "payload.time".into(),
+        Some(
+            "sinks[].time"
+            | "sinks[].each"
+            | "sinks[].only.has"
+            | "sinks[].fields-from"
+            | "sinks[].field-name",
+        ) => return "payload.a".into(),
+        Some("sinks[].only.equals") => return "{topic: [a, b]}".into(),
+        Some("sinks[].postgresql.unique" | "sinks[].postgresql.keep-last-by") => return "b".into(),
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
         Some(key) if key.ends_with("proxy") => return "http://a.example:3128".into(),

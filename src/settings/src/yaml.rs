@@ -140,7 +140,14 @@ impl Walk<'_> {
                 .map(Raw::List),
             Content::Map(pairs) => pairs
                 .into_iter()
-                .map(|(name, node)| Some((name, node.scalar()?)))
+                .map(|(name, node)| match node.content {
+                    // the only block whose values may be lists
+                    Content::List(items) if key == "sinks[].only.equals" && !items.is_empty() => {
+                        let texts = items.into_iter().map(Node::scalar);
+                        Some((name, texts.collect::<Option<Vec<_>>>()?.join("\n")))
+                    }
+                    _ => Some((name, node.scalar()?)),
+                })
                 .collect::<Option<_>>()
                 .map(Raw::Map),
         };

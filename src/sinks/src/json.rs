@@ -39,6 +39,24 @@ pub(crate) fn whole(text: &str) -> Result<&str, String> {
         .map_err(invalid)
 }
 
+pub(crate) fn items(array: &str) -> Result<Vec<&RawValue>, String> {
+    serde_json::from_str(array).map_err(invalid)
+}
+
+/// What lies at `path` below `json`.
+pub(crate) fn descend<'a>(
+    mut json: Option<&'a str>,
+    path: &[String],
+) -> Result<Option<&'a str>, String> {
+    for name in path {
+        json = match json.filter(|json| is_nested(json)) {
+            Some(json) => Members::read(json)?.get(name),
+            None => None,
+        };
+    }
+    Ok(json)
+}
+
 pub(crate) fn is_nested(json: &str) -> bool {
     json.starts_with(['{', '['])
 }

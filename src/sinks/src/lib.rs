@@ -3,15 +3,18 @@
 //!
 //! The bridges' thread runs each sink, and owns its session, state and dead letters.
 
+mod encoded;
 mod influx;
 mod json;
 mod postgres;
 mod preview;
 mod progress;
 mod reading;
+mod senml;
 mod value;
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
@@ -37,6 +40,9 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// So many entries may be in a batch whatever their size.
+    pub const COMPANY_MIN: usize = 8;
+
     /// Entries that follow each other share the allocations of `arena`.
     pub fn new(properties: &[u8], payload: &[u8], arena: &mut BytesMut) -> Self {
         let size = properties.len() + payload.len();
@@ -75,27 +81,41 @@ impl Entry {
 /// What a batch comes to, if it is committed.
 #[derive(Debug, Default)]
 pub struct Staged {
+    /// How many entries were looked at. The others are left for the next batch.
+    pub taken: usize,
     pub written: u64,
+    /// Entries that give no row or point.
+    pub unselected: u64,
     /// Entries that the database had before.
     pub repeats: u64,
     /// The index of each entry that is at fault, with the reason.
     pub refused: Vec<(usize, String)>,
+    /// The entries that the database has not taken, and that may be good all the same. In order.
+    pub waiting: Vec<usize>,
+    /// What the database says of those.
+    pub obstacle: String,
+    /// The server has refused a request of several messages for its size.
+    pub is_too_large: bool,
 }
 
 /// Why a batch has to be written again. No message is at fault.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Failure {
     /// Another writer has recorded progress for this sink meanwhile. The connection can be used again.
     Overtaken,
     /// With the next step. The connection is to be dropped.
     NotNow(String),
+    /// As `NotNow`; a smaller batch may be in time.
+    TimedOut(String),
+    /// As `NotNow`, with the pause that the server asks for.
+    RetryAfter(String, Duration),
 }
 
 impl From<Failure> for String {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Overtaken => "another broker keeps writing as a sink of this name; give each broker's sink a name of its own".to_owned(),
-            Failure::NotNow(why) => why,
+            Failure::NotNow(why) | Failure::TimedOut(why) | Failure::RetryAfter(why, _) => why,
         }
     }
 }
@@ -126,10 +146,11 @@ impl Writer {
     }
 
     /// Writes a batch, which [`Self::commit`] or [`Self::roll_back`] has to follow. Dead letters are stored in between.
-    pub async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
+    /// `round` counts the attempts for entries that wait.
+    pub async fn stage(&mut self, batch: &[Entry], round: usize) -> Result<Staged, Failure> {
         match &mut self.0 {
-            Database::Postgres(database) => database.stage(batch).await,
-            Database::Influx(database) => database.write(batch).await,
+            Database::Postgres(database) => database.stage(batch, round).await,
+            Database::Influx(database) => database.write(batch, round).await,
         }
     }
 

@@ -2,29 +2,33 @@
 //! Writes batches to PostgreSQL. Each is one transaction, which reads the sink's progress, copies the new rows, and replaces
 //! the progress unless another writer has done so meanwhile.
 
-mod copy;
 pub(crate) mod dial;
 mod field;
+mod hosts;
+mod insert;
 pub(crate) mod layout;
 mod names;
 mod rows;
 
-use corqtt_settings::sinks::{PostgresTarget, SinkSettings, Target};
+use corqtt_settings::sinks::{DEFAULT_COLUMNS, PostgresTarget, Selection, SinkSettings, Target};
 use jiff::tz::TimeZone;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 
-use self::copy::copy;
 use self::dial::{Connection, Dialer, advise};
-use self::layout::{DEFAULT, Layout, describe};
-use self::names::{literal, progress_name, table_name};
+use self::insert::{Insert, is_passing};
+use self::layout::{Format, Layout, describe};
+use self::names::{PROGRESS_TABLE, literal, progress_name, table_name};
 use self::rows::Rows;
 use crate::progress::Progress;
-use crate::{Entry, Failure, Staged, not_now, zone};
+use crate::{Entry, Failure, Staged, not_now, shown, zone};
 
 pub(crate) struct Postgres {
     connection: Connection,
     target: PostgresTarget,
+    selection: Selection,
     zone: TimeZone,
+    progress_table: String,
     /// The sink's name, as a literal.
     sink: String,
     /// Of the open transaction: the number of the last batch that it has seen, and its own progress.
@@ -37,21 +41,20 @@ pub fn create_statements(settings: &SinkSettings) -> Vec<String> {
     let Target::Postgres(target) = &settings.target else {
         return Vec::new();
     };
-    let columns = DEFAULT
+    let columns = DEFAULT_COLUMNS
         .map(|(name, _, kind)| format!("{name} {kind}"))
         .join(", ");
     let default = format!("CREATE TABLE {} ({columns});", table_name(&target.table));
     let default = target.columns.is_empty().then_some(default);
     default
         .into_iter()
-        .chain([create_progress(target)])
+        .chain([create_progress(&progress_name(&target.table))])
         .collect()
 }
 
-fn create_progress(target: &PostgresTarget) -> String {
+fn create_progress(name: &str) -> String {
     format!(
-        "CREATE TABLE IF NOT EXISTS {} (sink text PRIMARY KEY, batch bigint NOT NULL, written bytea NOT NULL);",
-        progress_name(&target.table)
+        "CREATE TABLE IF NOT EXISTS {name} (sink text PRIMARY KEY, batch bigint NOT NULL, written bytea NOT NULL);"
     )
 }
 
@@ -68,6 +71,8 @@ impl Postgres {
                 .connect()
                 .await?,
             target: target.clone(),
+            selection: settings.selection.clone(),
+            progress_table: progress_name(&target.table),
             sink: literal(&settings.name),
             last_batch: 0,
             progress: Progress::default(),
@@ -81,13 +86,8 @@ impl Postgres {
         let mut this = Self::dial(settings, target).await?;
         this.layout().await?;
         // IF NOT EXISTS alone would need the right to create tables
-        let name = literal(&progress_name(&target.table));
-        let found = this
-            .connection
-            .query(&format!("SELECT 1 WHERE to_regclass({name}) IS NOT NULL"))
-            .await?;
-        if found.is_empty() {
-            let create = create_progress(target);
+        if !this.find_progress().await? {
+            let create = create_progress(&this.progress_table);
             let created = this.connection.client.batch_execute(&create);
             match this.connection.wait(created).await? {
                 Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -99,7 +99,7 @@ impl Postgres {
             }
         }
         // an empty batch needs the rights that any other does
-        let tried = match this.stage(&[]).await {
+        let tried = match this.stage(&[], 0).await {
             Ok(_) => this.end("ROLLBACK").await,
             Err(failure) => Err(failure),
         };
@@ -109,8 +109,53 @@ impl Postgres {
         }
     }
 
+    /// Returns whether the table of progress exists. One on the search path stays in use, since it may have this sink's row.
+    async fn find_progress(&mut self) -> Result<bool, Failure> {
+        let query = format!(
+            "SELECT to_regclass({}) IS NOT NULL, beside, to_regclass(beside) IS NOT NULL \
+             FROM pg_catalog.pg_class, concat(relnamespace::regnamespace, '.{PROGRESS_TABLE}') beside WHERE oid = {}::regclass",
+            literal(&self.progress_table),
+            literal(&table_name(&self.target.table)),
+        );
+        match self.connection.query(&query).await?.concat().as_slice() {
+            [is_found, beside, is_beside] if is_found == "f" => {
+                if self.target.table.contains('.') {
+                    return Ok(false);
+                }
+                self.progress_table.clone_from(beside);
+                Ok(is_beside == "t")
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Why the columns' types would not take these rows, which are in [`Format::Json`].
+    pub(crate) async fn try_rows(
+        &self,
+        layout: &Layout,
+        rows: &[u8],
+    ) -> Result<Option<String>, Failure> {
+        let (query, array) = (layout.trial(), Format::json_array(rows));
+        let tried = self.connection.wait(async {
+            self.connection
+                .client
+                .query_typed(&query, &[(&array, Type::TEXT)])
+                .await
+        });
+        let Err(error) = tried.await? else {
+            return Ok(None);
+        };
+        match error.as_db_error().filter(|reply| !is_passing(reply)) {
+            Some(reply) => Ok(Some(shown(reply.message(), 300))),
+            None => Err(advise(error)),
+        }
+    }
+
+    /// For [`Self::try_rows`].
     pub(crate) async fn layout(&self) -> Result<Layout, Failure> {
-        self.layout_of(&self.connection.query(&describe(&self.target)).await?)
+        let mut layout = self.layout_of(&self.connection.query(&describe(&self.target)).await?)?;
+        layout.format = Format::Json;
+        Ok(layout)
     }
 
     fn layout_of(&self, described: &[Vec<String>]) -> Result<Layout, Failure> {
@@ -122,15 +167,14 @@ impl Postgres {
     }
 
     /// Reads the types for each batch, so that a changed table makes no dead letters.
-    pub(crate) async fn stage(&mut self, batch: &[Entry]) -> Result<Staged, Failure> {
+    pub(crate) async fn stage(&mut self, batch: &[Entry], round: usize) -> Result<Staged, Failure> {
         let select = format!(
             "SELECT batch, encode(written, 'hex') FROM {} WHERE sink = {}",
-            progress_name(&self.target.table),
-            self.sink
+            self.progress_table, self.sink
         );
-        // no type may change between its description and COPY
+        // no type may change between its description and the rows
         let lock = format!(
-            "LOCK TABLE {} IN ROW EXCLUSIVE MODE",
+            "LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE",
             table_name(&self.target.table)
         );
         let statements = [
@@ -143,14 +187,21 @@ impl Postgres {
         let answer = self.connection.query(&statements).await?;
         (self.last_batch, self.progress) = self.read_progress(answer.last())?;
         let layout = self.layout_of(&answer)?;
-        let mut rows = Rows::new(&layout, batch, &mut self.progress, self.last_batch + 1);
-        copy(
-            &self.connection,
-            &layout.copy_statement(&self.target),
-            &mut rows,
-        )
-        .await?;
-        let staged = rows.into_staged();
+        let mut rows = Rows::new(
+            (&layout, &self.selection),
+            batch,
+            &self.progress,
+            self.last_batch + 1,
+        );
+        let insert = Insert {
+            connection: &self.connection,
+            format: layout.format,
+            has_one_row_each: self.selection.each.is_none(),
+        };
+        insert
+            .run(&layout.statement(&self.target), &mut rows, batch, round)
+            .await?;
+        let staged = rows.into_staged(&mut self.progress);
         if !staged.refused.is_empty() {
             // a unique index also refuses the rows that a former owner has just committed
             let now = self.connection.query(&select).await?;
@@ -172,7 +223,7 @@ impl Postgres {
         batch.parse().ok().zip(progress).ok_or_else(|| {
             Failure::NotNow(format!(
                 "the sink's row in {} has an unknown format; upgrade this node, or delete the row",
-                progress_name(&self.target.table)
+                self.progress_table
             ))
         })
     }
@@ -194,7 +245,7 @@ impl Postgres {
             "INSERT INTO {} AS known (sink, batch, written) VALUES ({}, {next}, decode('{}', 'hex')) \
              ON CONFLICT (sink) DO UPDATE SET batch = CASE known.batch WHEN {last} THEN {next} END, \
              written = excluded.written; {command}",
-            progress_name(&self.target.table),
+            self.progress_table,
             self.sink,
             hex::encode(self.progress.encode()),
         );

@@ -5,20 +5,21 @@ use std::time::Duration;
 
 use corqtt_codec::{TopicFilter, TopicName, namespace};
 use corqtt_port::kernel::wall_ns;
-use corqtt_settings::sinks::{SinkSettings, Target};
+use corqtt_settings::sinks::{PostgresTarget, SinkSettings, Target};
 use corqtt_shards::sinks::{Id, Stamped};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::influx::line::push_point;
+use crate::influx::line::Points;
 use crate::postgres::Postgres;
 use crate::postgres::layout::Layout;
-use crate::reading::Reading;
-use crate::zone;
+use crate::reading::select;
+use crate::{Failure, zone};
 
 /// An operator waits for the table's types.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
+const ROWS_MAX: usize = 100;
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = SinkPreview)]
@@ -27,7 +28,11 @@ pub struct Preview {
     is_selected: bool,
     /// The row, for PostgreSQL. Constraints are not checked.
     columns: Vec<Cell>,
-    /// The point, for InfluxDB.
+    /// With `each`, up to 100 further rows.
+    more_rows: Vec<Vec<Cell>>,
+    /// The message gives no row or point, because of `only` or `each`.
+    is_skipped: bool,
+    /// The points, for InfluxDB.
     line: Option<String>,
     /// Why the message would become a dead letter.
     refusal: Option<String>,
@@ -74,36 +79,68 @@ pub async fn preview(settings: &SinkSettings, topic: TopicName<'_>, payload: &[u
         ..Preview::default()
     };
     let zone = zone(settings).unwrap_or(TimeZone::UTC);
+    let (message, selection) = ((stamp, payload), &settings.selection);
     let made = match &settings.target {
-        Target::Postgres(target) => {
-            let settings = SinkSettings {
-                timeout: ANSWER_MAX,
-                ..settings.clone()
-            };
-            let layout = async { Postgres::dial(&settings, target).await?.layout().await };
-            let layout = layout.await.unwrap_or_else(|failure| {
-                preview.warning = Some(failure.into());
-                Layout::untyped(target, zone)
-            });
-            layout
-                .fields(Reading::new(stamp, payload))
-                .try_for_each(|cell| {
-                    let (name, value) = cell?;
-                    preview.columns.push(Cell {
-                        name: name.to_owned(),
-                        value: value.text().map(Into::into),
-                    });
-                    Ok(())
-                })
-        }
+        Target::Postgres(target) => preview.add_rows(settings, target, zone, message).await,
         Target::Influx(target) => {
-            let mut line = String::new();
-            let pushed = push_point(target, &zone, (stamp, payload), &mut line);
-            pushed.map(|_| preview.line = Some(line.trim_end().to_owned()))
+            let mut lines = String::new();
+            let count = Points::new(target, &zone).push_all(selection, message, &mut lines);
+            count.inspect(|count| preview.line = (*count > 0).then(|| lines.trim_end().to_owned()))
         }
     };
-    if let Err(why) = made {
-        (preview.columns, preview.refusal) = (Vec::new(), Some(why));
+    match made {
+        Ok(count) => preview.is_skipped = count == 0,
+        Err(why) => {
+            (preview.columns, preview.more_rows, preview.refusal) =
+                (Vec::new(), Vec::new(), Some(why))
+        }
     }
     preview
+}
+
+impl Preview {
+    /// Returns their number.
+    async fn add_rows(
+        &mut self,
+        settings: &SinkSettings,
+        target: &PostgresTarget,
+        zone: TimeZone,
+        message: (Stamped<'_>, &[u8]),
+    ) -> Result<usize, String> {
+        let settings = SinkSettings {
+            timeout: ANSWER_MAX,
+            ..settings.clone()
+        };
+        let described = async {
+            let database = Postgres::dial(&settings, target).await?;
+            Ok((database.layout().await?, Some(database)))
+        };
+        let (layout, database) = described.await.unwrap_or_else(|failure: Failure| {
+            self.warning = Some(failure.into());
+            (Layout::untyped(target, zone), None)
+        });
+        let mut encoded = Vec::new();
+        let count = select(&settings.selection, message, |reading| {
+            let mut row = Vec::new();
+            layout.read_fields(reading, |_, name, value| {
+                row.push(Cell {
+                    name: name.to_owned(),
+                    value: value.text().map(Into::into),
+                });
+            })?;
+            match self.columns.is_empty() {
+                true => self.columns = row,
+                false if self.more_rows.len() < ROWS_MAX => self.more_rows.push(row),
+                false => {}
+            }
+            layout.push_row(reading, &mut encoded)
+        })?;
+        if let Some(database) = database {
+            match database.try_rows(&layout, &encoded).await {
+                Ok(refusal) => return refusal.map_or(Ok(count), Err),
+                Err(failure) => self.warning = Some(failure.into()),
+            }
+        }
+        Ok(count)
+    }
 }

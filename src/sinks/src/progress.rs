@@ -25,7 +25,7 @@ struct Range {
 }
 
 /// Sorted by origin and first number. Ranges of one origin neither overlap nor touch.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress(Vec<Range>);
 
 impl Progress {

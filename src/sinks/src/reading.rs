@@ -1,46 +1,114 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Takes the values of columns from one message.
 
-use corqtt_settings::sinks::{Cast, Column, Source};
+use corqtt_settings::sinks::{Cast, Column, Condition, Items, Selection, Source};
 use corqtt_shards::sinks::Stamped;
 use jiff::Timestamp;
 
 use crate::json::{self, Members};
-use crate::value::{Value, trimmed, utf8};
+use crate::senml;
+use crate::value::{Value, switch, trimmed, utf8};
 
 /// The member that a plain payload stands for.
 pub(crate) const PLAIN_MEMBER: &str = "value";
+/// What the items of one message may come to. Each can repeat the whole payload.
+pub(crate) const ITEMS_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Reading<'a> {
-    stamp: Stamped<'a>,
+    pub(crate) stamp: Stamped<'a>,
     payload: &'a [u8],
     /// The payload's, once a path has needed them.
     members: Option<Members<'a>>,
+    /// With its index in the array.
+    item: Option<(usize, &'a str)>,
+    /// What paths in the payload have given, so that it is not parsed for each item.
+    found: Vec<(Vec<String>, Option<&'a str>)>,
+}
+
+/// Calls `push` for each row or point that the message gives, and returns their number. `push` returns the size of its output.
+pub(crate) fn select(
+    selection: &Selection,
+    (stamp, payload): (Stamped<'_>, &[u8]),
+    mut push: impl FnMut(&mut Reading<'_>) -> Result<usize, String>,
+) -> Result<usize, String> {
+    let resolved;
+    let mut reading = Reading {
+        stamp,
+        payload,
+        members: None,
+        item: None,
+        found: Vec::new(),
+    };
+    if !reading.meets(&selection.conditions) {
+        return Ok(0);
+    }
+    let array = match &selection.each {
+        None => return push(&mut reading).map(|_| 1),
+        Some(Items::Array(path)) if path.is_empty() => Value::Payload(payload).plain()?,
+        Some(Items::Array(path)) => reading.at(path)?,
+        Some(Items::Senml) => {
+            resolved = senml::resolve(trimmed(payload)?, stamp.at_ns)?;
+            Value::Nested(&resolved)
+        }
+    };
+    let items = match array {
+        Value::Null => return Ok(0),
+        Value::Nested(json) if json.starts_with('[') => json::items(json)?,
+        other => return Err(format!("each: {}", other.is_no("JSON array"))),
+    };
+    let (mut count, mut bytes) = (0, 0);
+    for (index, item) in items.into_iter().enumerate() {
+        reading.item = Some((index, item.get()));
+        if reading.meets(&selection.conditions) {
+            count += 1;
+            bytes += push(&mut reading).map_err(|why| format!("item {index}: {why}"))?;
+        }
+        if bytes > ITEMS_BYTES_MAX {
+            return Err(format!(
+                "its items come to more than {} MiB",
+                ITEMS_BYTES_MAX >> 20
+            ));
+        }
+    }
+    Ok(count)
 }
 
 impl<'a> Reading<'a> {
-    pub(crate) const fn new(stamp: Stamped<'a>, payload: &'a [u8]) -> Self {
-        Self {
-            stamp,
-            payload,
-            members: None,
+    pub(crate) fn item_index(&self) -> Option<usize> {
+        self.item.map(|(index, _)| index)
+    }
+
+    pub(crate) fn value<'v>(&mut self, column: &'v Column) -> Result<Value<'v>, String>
+    where
+        'a: 'v,
+    {
+        match (self.get(&column.source)?, column.cast) {
+            (value @ (Value::Null | Value::Time(_)), _) => Ok(value),
+            (value, Some(Cast::Epoch(unit_ns))) => value.plain()?.epoch(unit_ns).map(Value::Time),
+            (value, _) => Ok(value),
         }
     }
 
     /// What the message lacks is [`Value::Null`].
-    pub(crate) fn value(&mut self, column: &Column) -> Result<Value<'a>, String> {
+    pub(crate) fn get<'v>(&mut self, source: &'v Source) -> Result<Value<'v>, String>
+    where
+        'a: 'v,
+    {
         let Stamped { at_ns, topic, .. } = self.stamp;
         let text =
-            |text: Option<&'a str>| text.map_or(Value::Null, |text| Value::Text(text.into()));
+            |text: Option<&'v str>| text.map_or(Value::Null, |text| Value::Text(text.into()));
         let is_text = |payload| utf8(payload).is_ok() && !payload.contains(&0);
-        let value = match &column.source {
+        Ok(match source {
             Source::Arrived => {
-                let time = Timestamp::from_nanosecond(at_ns.into());
-                return Ok(time.map_or(Value::Null, Value::Time));
+                Timestamp::from_nanosecond(at_ns.into()).map_or(Value::Null, Value::Time)
             }
             Source::Topic => text(Some(topic)),
             Source::Level(index) => text(topic.split(['/']).nth(*index)),
+            Source::LevelFromEnd(index) => text(topic.rsplit(['/']).nth(*index)),
             Source::Path(path) => self.at(path)?,
+            Source::Item(path) => json::descend(self.item.map(|(_, json)| json), path)?
+                .map_or(Ok(Value::Null), Value::of_json)?,
+            Source::Constant(constant) => text(Some(constant)),
             Source::Property(name) => text(self.stamp.user_property(name)),
             Source::Publisher => text(Some(self.stamp.publisher).filter(|id| !id.is_empty())),
             Source::Tenant => text(self.stamp.tenant),
@@ -49,13 +117,19 @@ impl<'a> Reading<'a> {
             Source::Payload | Source::PayloadIfText | Source::PayloadIfBinary => {
                 Value::Payload(self.payload)
             }
-        };
-        match column.cast {
-            Some(Cast::Epoch(unit_ns)) if value != Value::Null => {
-                value.plain()?.epoch(unit_ns).map(Value::Time)
-            }
-            _ => Ok(value),
-        }
+        })
+    }
+
+    /// Checks the conditions on the item, or before the first item all others. What cannot be read meets none.
+    fn meets(&mut self, conditions: &[Condition]) -> bool {
+        let has_item = self.item.is_some();
+        let mut own = conditions
+            .iter()
+            .filter(|of| of.source.is_of_item() == has_item);
+        own.all(|Condition { source, values }| match self.get(source) {
+            Ok(Value::Null | Value::Payload([])) | Err(_) => false,
+            Ok(value) => values.is_empty() || values.iter().any(|wanted| value.equals(wanted)),
+        })
     }
 
     fn at(&mut self, path: &[String]) -> Result<Value<'a>, String> {
@@ -64,23 +138,28 @@ impl<'a> Reading<'a> {
             None => {
                 let text = trimmed(self.payload)?;
                 if !json::is_nested(text) {
-                    let value = Value::Payload(self.payload).plain()?;
-                    return match value {
-                        Value::Number(_) | Value::Bool(_) if path == [PLAIN_MEMBER] => Ok(value),
-                        _ => Err(value.is_no("JSON object")),
+                    return match Value::Payload(self.payload).plain()? {
+                        Value::Bool(_) if path == [PLAIN_MEMBER] && switch(text).is_some() => {
+                            Ok(Value::Switch(text))
+                        }
+                        value @ Value::Number(_) if path == [PLAIN_MEMBER] => Ok(value),
+                        value => Err(value.is_no("JSON object")),
                     };
                 }
                 self.members.insert(Members::read(text)?)
             }
         };
-        let mut names = path.iter();
-        let mut found = names.next().and_then(|name| members.get(name));
-        for name in names {
-            found = match found.filter(|json| json::is_nested(json)) {
-                Some(json) => Members::read(json)?.get(name),
-                None => None,
-            };
-        }
+        let found = match (self.found.iter().find(|(known, _)| known == path), path) {
+            (Some((_, found)), _) => *found,
+            (None, []) => None,
+            (None, [first, rest @ ..]) => {
+                let found = json::descend(members.get(first), rest)?;
+                if self.item.is_some() {
+                    self.found.push((path.to_vec(), found));
+                }
+                found
+            }
+        };
         found.map_or(Ok(Value::Null), Value::of_json)
     }
 }

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 
 use crate::json::{self, Text};
@@ -17,6 +17,8 @@ const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 pub(crate) enum Value<'a> {
     Null,
     Bool(bool),
+    /// A plain `ON` or the like. It is a boolean, except where text is wanted.
+    Switch(&'a str),
     /// As JSON writes it.
     Number(&'a str),
     Text(Cow<'a, str>),
@@ -69,8 +71,10 @@ impl<'a> Value<'a> {
 
     /// Reads a whole payload as JSON, as a number or a switch, or else as text.
     pub(crate) fn plain(self) -> Result<Self, String> {
-        let Self::Payload(payload) = self else {
-            return Ok(self);
+        let payload = match self {
+            Self::Payload(payload) => payload,
+            Self::Switch(text) => text.as_bytes(),
+            _ => return Ok(self),
         };
         let text = trimmed(payload)?;
         match (switch(text), json::whole(text)) {
@@ -85,7 +89,7 @@ impl<'a> Value<'a> {
         let text = match self {
             Self::Null => "".into(),
             Self::Bool(is_on) => if is_on { "true" } else { "false" }.into(),
-            Self::Number(text) | Self::Nested(text) => text.into(),
+            Self::Switch(text) | Self::Number(text) | Self::Nested(text) => text.into(),
             Self::Text(text) => text,
             Self::Time(time) => time.to_string().into(),
             Self::Payload(payload) => utf8(payload)?.into(),
@@ -107,7 +111,7 @@ impl<'a> Value<'a> {
             Self::Text(_) | Self::Time(_) => {
                 serde_json::Value::from(self.text()?).to_string().into()
             }
-            _ => self.text()?,
+            _ => self.plain()?.text()?,
         };
         Ok(json)
     }
@@ -164,6 +168,25 @@ impl<'a> Value<'a> {
                 let time = text.and_then(|text| text.parse().ok().or_else(|| local(text)));
                 time.ok_or_else(|| self.is_no("ISO 8601 time"))
             }
+        }
+    }
+
+    /// A text without an offset keeps its own day. Any other time has that of UTC.
+    pub(crate) fn date(&self) -> Result<Date, String> {
+        Ok(TimeZone::UTC.to_datetime(self.time(&TimeZone::UTC)?).date())
+    }
+
+    /// Whether it is written so, or is the same number.
+    pub(crate) fn equals(&self, wanted: &str) -> bool {
+        let is_same = |digits: &str| {
+            wanted
+                .parse::<f64>()
+                .is_ok_and(|wanted| wanted.abs() < EXACT_MAX && digits.parse() == Ok(wanted))
+        };
+        match self {
+            Self::Number(digits) => *digits == wanted || is_same(digits),
+            Self::Payload(payload) => trimmed(payload) == Ok(wanted),
+            _ => self.clone().text().is_ok_and(|text| text == wanted),
         }
     }
 

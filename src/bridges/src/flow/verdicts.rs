@@ -7,6 +7,7 @@
 //!   suspect, and on the next connection another message. If that is accepted, the suspect's next failure sets it aside.
 
 use corqtt_codec::{Message, ReasonCode};
+use corqtt_platform::delivery::{Answer, Verdict, judge};
 
 use super::topics::{Forbidden, Tried};
 use super::{Entry, Flow, Step};
@@ -174,10 +175,11 @@ impl Flow {
 
     pub(super) fn judge_refusal(&mut self, at: usize, reason: ReasonCode) {
         let (verdicts, entry) = (&mut self.verdicts, &mut self.begun[at]);
-        if self.trusts_refusals
-            || entry.seq < verdicts.accepted_seq
-            || verdicts.forbidden.has(&entry.message)
-        {
+        let answer = match self.trusts_refusals || verdicts.forbidden.has(&entry.message) {
+            true => Answer::Invalid,
+            false => Answer::Refused,
+        };
+        if judge(answer, 1, entry.seq < verdicts.accepted_seq) == Verdict::SetAside {
             return self.set_aside(at, Skip::Refused, Some(reason));
         }
         (entry.step, entry.dup) = (Step::Refused(reason), false);
@@ -197,9 +199,9 @@ impl Flow {
                 };
                 self.verdicts.refused -= 1;
                 // a repeat would reorder the topic
-                if accepted.sent_ms <= entry.sent_ms + TOGETHER_MS
-                    || accepted.message.topic == entry.message.topic
-                {
+                let is_together = accepted.sent_ms <= entry.sent_ms + TOGETHER_MS
+                    || accepted.message.topic == entry.message.topic;
+                if judge(Answer::Refused, 1, is_together) == Verdict::SetAside {
                     self.verdicts.forbidden.note_refusal(&entry.message);
                     self.set_aside(earlier, Skip::Refused, Some(reason));
                 } else {
@@ -247,9 +249,12 @@ impl Flow {
         };
         let (verdicts, entry) = (&mut self.verdicts, &self.begun[at]);
         let is_suspect = entry.closes >= CLOSES_SUSPECT;
-        if is_suspect && entry.seq < verdicts.accepted_seq
-            || verdicts.forbidden.causes_close(&entry.message)
-        {
+        let answer = match is_suspect {
+            _ if verdicts.forbidden.causes_close(&entry.message) => Answer::Invalid,
+            true => Answer::Refused,
+            false => Answer::NotNow,
+        };
+        if judge(answer, 1, entry.seq < verdicts.accepted_seq) == Verdict::SetAside {
             verdicts.forbidden.note_close(&entry.message, now_ms);
             verdicts.rounds = Rounds::default();
             self.set_aside(at, Skip::Undeliverable, None);

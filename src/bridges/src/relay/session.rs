@@ -62,6 +62,9 @@ impl Relay<'_> {
             self.subscriptions.set_owes_retained(true);
             self.flush(now_ms).await;
         }
+        if !is_present {
+            self.local.expect_replays();
+        }
         (self.remote, self.connected_ms, self.is_draining) = (Some(remote), now_ms, false);
         self.subscribe(!is_present || self.settings.version.is_v5(), now_ms);
         self.publish_remote_state("1", now_ms);

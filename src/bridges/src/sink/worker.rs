@@ -2,6 +2,7 @@
 //! A sink's connection to its database, and the batch that it is writing.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use corqtt_codec::{Message, namespace};
@@ -12,6 +13,7 @@ use corqtt_settings::sources::EVERY_TENANT;
 use corqtt_shards::sinks::Stamped;
 use corqtt_sinks::{Entry, Failure, Writer};
 
+use super::batch::Batch;
 use crate::letters::Resend;
 use crate::status::{Counts, Skip};
 
@@ -30,7 +32,7 @@ pub(super) struct Worker {
     letters: Arc<DeadLetters>,
     writer: Option<Writer>,
     /// Stays until it is committed, also through a new connection.
-    batch: Vec<Entry>,
+    pub(super) batch: Batch,
     counts: Counts,
 }
 
@@ -40,17 +42,9 @@ impl Worker {
             settings,
             letters,
             writer: None,
-            batch: Vec::new(),
+            batch: Batch::new(),
             counts: Counts::default(),
         }
-    }
-
-    pub(super) fn push(&mut self, entry: Entry) {
-        self.batch.push(entry);
-    }
-
-    pub(super) const fn is_empty(&self) -> bool {
-        self.batch.is_empty()
     }
 
     pub(super) fn take_counts(&mut self, sum: &mut Counts) {
@@ -62,7 +56,7 @@ impl Worker {
     }
 
     /// After an error there is no connection.
-    pub(super) async fn run(&mut self, work: Work) -> Result<(), String> {
+    pub(super) async fn run(&mut self, work: Work) -> Result<(), Failure> {
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => Writer::connect(&self.settings).await?,
@@ -74,15 +68,14 @@ impl Worker {
                 let mut attempts = 1..OVERTAKEN_MAX;
                 while let Err(failure) = self.write(&mut writer).await {
                     if !matches!(failure, Failure::Overtaken) || attempts.next().is_none() {
-                        return Err(failure.into());
+                        self.batch.failed(&failure);
+                        return Err(failure);
                     }
                 }
             }
             Work::Resend(Resend { message, reply_to }) => {
-                let outcome = resend(&mut writer, &self.settings, &message)
-                    .await
-                    .map_err(String::from);
-                drop(reply_to.send(outcome.clone().flatten()));
+                let outcome = resend(&mut writer, &self.settings, &message).await;
+                drop(reply_to.send(outcome.clone().map_err(String::from).flatten()));
                 drop(outcome?);
             }
         }
@@ -93,6 +86,7 @@ impl Worker {
     async fn write(&mut self, writer: &mut Writer) -> Result<(), Failure> {
         let foreign = self
             .batch
+            .due()
             .iter()
             .enumerate()
             .filter(|(_, entry)| !entry.is_set_aside && !covers(&self.settings, entry));
@@ -102,13 +96,16 @@ impl Worker {
                 .collect(),
         )
         .await;
-        let staged = writer.stage(&self.batch).await?;
+        let began = Instant::now();
+        let mut staged = writer.stage(self.batch.due(), self.batch.round()).await?;
+        let is_quick = began.elapsed() < self.settings.timeout / 4;
         // before the commit, after which these messages count as written
-        self.set_aside(staged.refused).await;
+        self.set_aside(std::mem::take(&mut staged.refused)).await;
         writer.commit().await?;
         self.counts.forwarded += staged.written;
         self.counts.skipped[Skip::Duplicate as usize] += staged.repeats;
-        self.batch.clear();
+        self.counts.skipped[Skip::NoRule as usize] += staged.unselected;
+        self.batch.committed(staged, is_quick);
         Ok(())
     }
 
@@ -116,10 +113,9 @@ impl Worker {
     async fn set_aside(&mut self, refused: Vec<(usize, String)>) {
         if !refused.is_empty() {
             self.counts.skipped[Skip::Refused as usize] += refused.len() as u64;
-            let letters = refused.into_iter().map(|(index, reason)| {
-                self.batch[index].is_set_aside = true;
-                letter(&self.batch[index], reason)
-            });
+            let letters = refused
+                .into_iter()
+                .map(|(index, reason)| letter(self.batch.set_aside(index), reason));
             let source = format!("sink/{}", self.settings.name);
             self.letters.clone().put(source, letters.collect()).await;
         }
@@ -170,9 +166,10 @@ async fn resend(
     if !covers(settings, &entry) {
         return Ok(Err(OTHER_TENANT.to_owned()));
     }
-    let mut staged = writer.stage(&[entry]).await?;
-    match staged.refused.pop() {
-        Some((_, why)) => writer.roll_back().await.map(|()| Err(why)),
+    let mut staged = writer.stage(&[entry], 0).await?;
+    let obstacle = (!staged.waiting.is_empty()).then_some(staged.obstacle);
+    match staged.refused.pop().map(|(_, why)| why).or(obstacle) {
+        Some(why) => writer.roll_back().await.map(|()| Err(why)),
         None => writer.commit().await.map(Ok),
     }
 }

@@ -85,7 +85,14 @@ pub(super) fn try_sink(ctl: &Context, order: &SinkOrder) -> anyhow::Result<()> {
     let answer = ctl.ask(Method::POST, &path, Some(&body))?;
     ctl.show(&answer, || match answer["line"].as_str() {
         Some(line) => drop(print(line)),
-        None if answer["refusal"].is_null() => print_table(CELLS, items(&answer["columns"])),
+        None if answer["refusal"].is_null() && answer["is_skipped"] != true => {
+            for row in [&answer["columns"]]
+                .into_iter()
+                .chain(items(&answer["more_rows"]))
+            {
+                print_table(CELLS, items(row));
+            }
+        }
         None => {}
     });
     if let Some(warning) = answer["warning"].as_str() {
@@ -98,6 +105,9 @@ pub(super) fn try_sink(ctl: &Context, order: &SinkOrder) -> anyhow::Result<()> {
         Some(why) => {
             Err(Exit::Failed.because(format!("this message would become a dead letter: {why}")))
         }
+        None if answer["is_skipped"] == true => Err(Exit::Failed.because(format!(
+            "{name} would skip this message: it does not meet only, or each finds no item"
+        ))),
         None => Ok(()),
     }
 }
@@ -161,6 +171,9 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> anyhow::Result
     }
     let incomplete = ctl.check_complete();
     if order.resend {
+        if source.starts_with("bridge/") && has_retained(ctl, &holders)? {
+            ctl.confirm("some of these letters are retained messages, which replace any newer value of their topics")?;
+        }
         resend(ctl, &holders)?;
     } else if order.delete {
         ctl.confirm(&format!("this deletes {count} dead letters of {source}"))?;
@@ -204,6 +217,22 @@ fn read(ctl: &Context, holders: &[Holder], limit: usize) -> anyhow::Result<Vec<V
     }
     rows.truncate(limit);
     Ok(rows)
+}
+
+fn has_retained(ctl: &Context, holders: &[Holder]) -> anyhow::Result<bool> {
+    for Holder { query, .. } in holders {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let page = ctl.get(&format!(
+                "{LETTERS_ROUTE}/messages{query}&from={from}&page_size=1000"
+            ))?;
+            if items(&page["items"]).iter().any(|of| of["retain"] == true) {
+                return Ok(true);
+            }
+            next = page["next"].as_u64();
+        }
+    }
+    Ok(false)
 }
 
 fn resend(ctl: &Context, holders: &[Holder]) -> anyhow::Result<()> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use corqtt_platform::delivery::{Answer, Verdict, judge};
 use corqtt_port::kernel::wall_ms;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -109,17 +110,16 @@ impl<'a> Courier<'a> {
                 }
                 continue;
             };
-            if failure.is_rejection() && count > 1 {
-                // halves the batch until the event at fault is alone
+            let answer = failure.answer();
+            if judge(answer, count, false) == Verdict::Split {
                 count_max = count.div_ceil(2);
                 continue;
             }
             let failing = self.failed(group, failure, was_stopping);
-            if !failing.last.is_rejection() {
-                return;
-            }
             let (mut reasons, attempts) = (vec![failing.last.to_string()], failing.count);
-            if accepted <= failing.accepted && !self.probe(group, attempts, &mut reasons).await {
+            let takes_others = accepted > failing.accepted
+                || answer == Answer::Refused && self.probe(group, attempts, &mut reasons).await;
+            if judge(answer, count, takes_others) == Verdict::Wait {
                 return;
             }
             self.set_aside(group, reasons).await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
+use corqtt_platform::delivery::{self, Answer};
 use corqtt_port::kernel::wall_ms;
 use corqtt_settings::WebhookSettings;
 use corqtt_tls as tls;
@@ -21,7 +22,6 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIME_MAX: Duration = Duration::from_secs(1);
 /// Below the keep-alive time of common servers, so that few requests meet a connection that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// An operator waits for the answer to a test.
 const TEST_MAX: Duration = Duration::from_secs(10);
 
@@ -124,7 +124,9 @@ impl Endpoint {
             .send()
             .await?;
         let status = response.status();
-        let retry_after = response.headers().get(RETRY_AFTER).and_then(delay);
+        let retry_after = response.headers().get(RETRY_AFTER);
+        let retry_after =
+            retry_after.and_then(|of| delivery::retry_after(of.as_bytes(), SystemTime::now()));
         let _ = tokio::time::timeout(BODY_TIME_MAX, discard(response)).await;
         match status.is_success() {
             true => Ok(status.as_u16()),
@@ -151,19 +153,6 @@ async fn discard(mut response: Response) {
     }
 }
 
-/// Reads `Retry-After`: seconds, or a date.
-fn delay(value: &HeaderValue) -> Option<Duration> {
-    let text = value.to_str().ok()?;
-    let delay = match text.parse() {
-        Ok(secs) => Duration::from_secs(secs),
-        Err(_) => httpdate::parse_http_date(text)
-            .ok()?
-            .duration_since(SystemTime::now())
-            .ok()?,
-    };
-    Some(delay.min(RETRY_AFTER_MAX))
-}
-
 /// Why a request has failed. It holds neither the URL nor the receiver's answer.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -182,6 +171,13 @@ impl Failure {
     /// Whether the answer says that the body is wrong. A wrong secret can get the same answer.
     pub(super) const fn is_rejection(&self) -> bool {
         matches!(self, Self::Status { status, .. } if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+
+    pub(super) const fn answer(&self) -> Answer {
+        match self.is_rejection() {
+            true => Answer::Refused,
+            false => Answer::NotNow,
+        }
     }
 
     /// Whether the receiver wants no further request.

@@ -7,7 +7,10 @@ use url::Url;
 use super::{Builder, is_node_name, seconds};
 use crate::bridges::MqttBridgeSettings;
 use crate::layers::Values;
-use crate::sinks::{Cast, Column, InfluxTarget, PostgresTarget, SinkSettings, Source, Target};
+use crate::sinks::{
+    Cast, Column, Condition, DEFAULT_COLUMNS, ITEM_TAG, InfluxTarget, Items, PostgresTarget,
+    Selection, SinkSettings, Source, Target,
+};
 use crate::sources::EVERY_TENANT;
 use crate::value::Secret;
 
@@ -80,21 +83,82 @@ fn sink(name: &str, tenant: Option<String>, values: &Values) -> Result<SinkSetti
         keys.any(|own| starts.iter().any(|start| own.starts_with(&key(start))))
     };
     let is_influx =
-        names_any(&["influxdb.", "tags", "fields"]) || values.text(&key("time")).is_some();
+        names_any(&["influxdb.", "tags", "field"]) || values.text(&key("time")).is_some();
     let target = match (names_any(&["postgresql.", "columns"]), is_influx) {
         (true, false) => Target::Postgres(postgres(name, values)?),
-        (false, true) => Target::Influx(influx(name, values, names_any(&["tls."]))?),
+        (false, true) => Target::Influx(influx(name, values, names_any(&["tls."]))?.into()),
         _ => return Err("it needs either postgresql, which takes columns, or influxdb, which takes tags, fields and time".to_owned()),
     };
+    let selection = selection(values)?;
+    let (columns, others) = match &target {
+        Target::Postgres(of) => (vec![&of.columns[..]], Vec::new()),
+        Target::Influx(of) => (
+            vec![&of.tags[..], &of.fields, std::slice::from_ref(&of.time)],
+            [&of.measurement]
+                .into_iter()
+                .chain(&of.fields_from)
+                .chain(&of.field_name)
+                .collect(),
+        ),
+    };
+    let conditions = selection.conditions.iter().map(|of| &of.source);
+    let sources = columns.into_iter().flatten().map(|of| &of.source);
+    let uses_items = sources
+        .chain(others)
+        .chain(conditions)
+        .any(Source::is_of_item);
+    require(
+        !uses_items || selection.each.is_some(),
+        "the source item needs an array; name it in each, as in each: payload.values",
+    )?;
     Ok(SinkSettings {
         name: name.to_owned(),
         topics,
         tenant,
+        selection,
         target,
         time_zone: values.text(&key("time-zone")).unwrap_or_default(),
         timeout: seconds(values, &key("timeout")),
         ca_cert: values.path(&key("tls.ca-cert")),
         identity: certificate.zip(private_key),
+    })
+}
+
+fn source(values: &Values, name: &str) -> Result<Option<Source>, String> {
+    let read = values.text(&key(name)).map(|text| Source::read(&text));
+    read.transpose().map_err(|why| format!("{name}: {why}"))
+}
+
+fn selection(values: &Values) -> Result<Selection, String> {
+    let each = match values.text(&key("each")).as_deref() {
+        None => None,
+        Some("senml") => Some(Items::Senml),
+        Some(_) => match source(values, "each") {
+            Ok(Some(Source::Payload)) => Some(Items::Array(Vec::new())),
+            Ok(Some(Source::Path(path))) => Some(Items::Array(path)),
+            _ => {
+                return Err(
+                    "each: expected payload, an array like payload.values, or senml".to_owned(),
+                );
+            }
+        },
+    };
+    let present = values
+        .texts(&key("only.has"))
+        .into_iter()
+        .map(|source| (source, Vec::new()));
+    let equal = values.map(&key("only.equals")).into_iter();
+    let equal = equal.map(|(source, list)| (source, list.split('\n').map(str::to_owned).collect()));
+    let read = |(source, values): (String, _)| {
+        let source = Source::read(&source).map_err(|why| format!("only: {why}"))?;
+        Ok(Condition { source, values })
+    };
+    Ok(Selection {
+        each,
+        conditions: present
+            .chain(equal)
+            .map(read)
+            .collect::<Result<_, String>>()?,
     })
 }
 
@@ -128,12 +192,33 @@ fn postgres(name: &str, values: &Values) -> Result<PostgresTarget, String> {
         !columns.iter().any(is_typed),
         "a column's type comes from the table, so \"as\" takes only the unit of an epoch",
     )?;
+    let unique = values.texts(&key("postgresql.unique"));
+    let keep_last_by = values.text(&key("postgresql.keep-last-by"));
+    require(
+        keep_last_by.is_none() || !unique.is_empty(),
+        "postgresql.keep-last-by needs postgresql.unique, the columns that name a row",
+    )?;
+    let is_filled = |name: &&String| match columns.is_empty() {
+        true => DEFAULT_COLUMNS.iter().any(|(own, ..)| own == name),
+        false => columns.iter().any(|of| of.name == **name),
+    };
+    if let Some(name) = unique
+        .iter()
+        .chain(&keep_last_by)
+        .find(|name| !is_filled(name))
+    {
+        return Err(format!(
+            "postgresql.unique or keep-last-by names {name:?}; add it to columns"
+        ));
+    }
     let table = values.text(&key("postgresql.table"));
     Ok(PostgresTarget {
         url: Secret::new(url),
         password_file: values.path(&key("postgresql.password-file")),
         table: table.unwrap_or_else(|| name.replace('.', "_")),
         columns,
+        unique,
+        keep_last_by,
     })
 }
 
@@ -177,14 +262,63 @@ fn influx(name: &str, values: &Values, has_tls: bool) -> Result<InfluxTarget, St
             && !measurement.contains(|c: char| c.is_control() || c == '\\'),
         "influxdb.measurement cannot begin with #, or have a backslash",
     )?;
+    let measurement = match measurement
+        .split_once('.')
+        .filter(|_| text("measurement").is_some())
+    {
+        Some(("topic" | "payload" | "item" | "property" | "constant", _)) => {
+            Source::read(&measurement).map_err(|why| {
+                format!("influxdb.measurement: {why}; write constant.NAME for a name like a source")
+            })?
+        }
+        _ => Source::Constant(measurement),
+    };
     let (mut tags, fields) = (columns(values, "tags")?, columns(values, "fields")?);
     require(
         tags.iter().chain(&fields).all(|of| of.name != "time"),
         "InfluxDB has no tag or field named time; the key time sets the timestamp",
     )?;
-    if tags.is_empty() {
+    let has_items = values.text(&key("each")).is_some();
+    require(
+        !has_items || tags.iter().all(|tag| tag.name != ITEM_TAG),
+        &format!("with each, the sink sets the tag {ITEM_TAG}; rename yours"),
+    )?;
+    let (mut fields_from, field_name) = (
+        source(values, "fields-from")?,
+        source(values, "field-name")?,
+    );
+    require(
+        matches!(
+            fields_from,
+            None | Some(Source::Payload | Source::Path(_) | Source::Item(_))
+        ),
+        "fields-from: expected payload, item, or a path in one of them",
+    )?;
+    let takes_lines = values.bool(&key("influxdb.line-protocol"));
+    let others = [
+        "each",
+        "fields-from",
+        "field-name",
+        "time",
+        "influxdb.measurement",
+    ];
+    require(
+        !takes_lines
+            || fields.is_empty() && others.iter().all(|name| values.text(&key(name)).is_none()),
+        "with line-protocol, each line has its measurement, fields and time; remove the keys for those, and each",
+    )?;
+    if takes_lines && tags.iter().all(|tag| tag.name != "tenant") {
+        tags.push(Column::new("tenant", Source::Tenant));
+    } else if tags.is_empty() {
         tags.push(Column::new("tenant", Source::Tenant));
         tags.push(Column::new("topic", Source::Topic));
+    }
+    if fields.is_empty() {
+        fields_from.get_or_insert(if has_items {
+            Source::Item(Vec::new())
+        } else {
+            Source::Payload
+        });
     }
     let time = values.text(&key("time"));
     let time = Column::read("time", time.as_deref().unwrap_or("arrived"));
@@ -195,6 +329,9 @@ fn influx(name: &str, values: &Values, has_tls: bool) -> Result<InfluxTarget, St
         measurement,
         tags,
         fields,
+        fields_from,
+        field_name,
+        takes_lines,
         time: time.map_err(|why| format!("time: {why}"))?,
     })
 }

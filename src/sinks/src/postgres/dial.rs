@@ -10,10 +10,15 @@ use corqtt_settings::sinks::{PostgresTarget, SinkSettings};
 use corqtt_tls::database::{self, SslMode, Tls, TlsFiles};
 use percent_encoding::percent_decode_str;
 use tokio::task::JoinSet;
+use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error};
 
+use super::hosts::{addresses, hosts};
 use crate::{Failure, shown};
+
+/// For an address, if another can be tried and the URL has no `connect_timeout`.
+const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Dialer {
     config: Config,
@@ -41,6 +46,15 @@ impl Dialer {
             Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
         };
         let mode = take("sslmode");
+        let role = take("target_session_attrs").map(|role| match &*role {
+            // only a primary can take rows
+            "primary" | "read-write" => Ok(TargetSessionAttrs::ReadWrite),
+            "any" | "prefer-standby" => Ok(TargetSessionAttrs::Any),
+            "read-only" | "standby" => Ok(TargetSessionAttrs::ReadOnly),
+            _ => Err(anyhow!(
+                "postgresql.url: a sink's target_session_attrs is primary, read-write or any"
+            )),
+        });
         let [root, chain, key] =
             ["sslrootcert", "sslcert", "sslkey"].map(|name| take(name).map(PathBuf::from));
         ensure!(
@@ -68,6 +82,13 @@ impl Dialer {
             config.get_user().is_some() && !config.get_hosts().is_empty(),
             "postgresql.url needs a user and a host, as in postgresql://USER@HOST/DATABASE"
         );
+        let count = config.get_hosts().len();
+        ensure!(
+            [0, 1, count].contains(&config.get_ports().len())
+                && [0, count].contains(&config.get_hostaddrs().len()),
+            "postgresql.url: give each host one port, and one hostaddr or none"
+        );
+        config.target_session_attrs(role.unwrap_or(Ok(TargetSessionAttrs::Any))?);
         if let Some(path) = &target.password_file {
             config.password(read_secret("password-file", path).map_err(anyhow::Error::msg)?);
         }
@@ -82,8 +103,33 @@ impl Dialer {
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection, Failure> {
-        let connecting = database::connect_postgres(&self.config, &self.tls);
-        let (client, socket) = within(self.timeout, connecting).await?.map_err(advise)?;
+        let mut failure =
+            Failure::NotNow("no host has an address; check postgresql.url".to_owned());
+        let mut hosts = hosts(&self.config).into_iter();
+        while let Some(host) = hosts.next() {
+            let resolving = within(self.timeout, addresses(host)).await;
+            let mut addresses = resolving
+                .map_err(|late| failure = late)
+                .unwrap_or_default()
+                .into_iter();
+            while let Some(address) = addresses.next() {
+                let limit = match self.config.get_connect_timeout() {
+                    Some(limit) => *limit,
+                    None if hosts.len() + addresses.len() > 0 => CONNECT_MAX,
+                    None => self.timeout,
+                };
+                match self.connect_to(&address, limit.min(self.timeout)).await {
+                    Ok(connection) => return Ok(connection),
+                    Err(last) => failure = last,
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect_to(&self, address: &Config, limit: Duration) -> Result<Connection, Failure> {
+        let connecting = database::connect_postgres(address, &self.tls);
+        let (client, socket) = within(limit, connecting).await?.map_err(advise)?;
         let mut driver = JoinSet::new();
         // the client's next request reports a broken connection
         driver.spawn(async move { drop(socket.await) });
@@ -135,7 +181,7 @@ impl Connection {
 
 async fn within<T>(limit: Duration, request: impl Future<Output = T>) -> Result<T, Failure> {
     tokio::time::timeout(limit, request).await.map_err(|_| {
-        Failure::NotNow("no answer in time; check the database, or raise timeout".to_owned())
+        Failure::TimedOut("no answer in time; check the database, or raise timeout".to_owned())
     })
 }
 
@@ -152,9 +198,17 @@ pub(crate) fn advise(error: Error) -> Failure {
             "create it, or correct postgresql.table"
         }
         SqlState::INSUFFICIENT_PRIVILEGE => {
-            "grant the sink's user INSERT on its table, and SELECT, INSERT and UPDATE on corqtt_sink_progress"
+            "grant the sink's user INSERT on its table, and SELECT, INSERT and UPDATE on corqtt_sink_progress; with postgresql.unique, grant these three on both"
         }
-        SqlState::QUERY_CANCELED => "check the database's load and locks, or raise timeout",
+        SqlState::INVALID_COLUMN_REFERENCE => {
+            "create a unique index on the columns of postgresql.unique"
+        }
+        SqlState::QUERY_CANCELED => {
+            let why = shown(reply.message(), 300);
+            return Failure::TimedOut(format!(
+                "{why}; check the database's load and locks, or raise timeout"
+            ));
+        }
         _ => "check postgresql.url and the database's log",
     };
     Failure::NotNow(format!("{}; {advice}", shown(reply.message(), 300)))

@@ -8,11 +8,14 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio_postgres::types::Type;
 
+use crate::json;
 use crate::value::Value;
 
 /// The binary format counts from the year 2000.
 const EPOCH_US: i64 = 946_684_800_000_000;
 const JSONB_VERSION: u8 = 1;
+/// The server's limit.
+const DIMENSIONS_MAX: usize = 6;
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,7 @@ pub(super) enum Kind {
     Jsonb,
     Bytes,
     Text,
+    Array,
     /// Only the server can read it.
     Other,
 }
@@ -46,7 +50,7 @@ pub(crate) enum Field<'a> {
 }
 
 impl Kind {
-    pub(super) fn of(oid: &str) -> Self {
+    pub(super) fn of(oid: &str, category: &str) -> Self {
         match oid.parse().ok().and_then(Type::from_oid) {
             Some(Type::BOOL) => Self::Boolean,
             Some(Type::INT2) => Self::Integer(2),
@@ -61,12 +65,13 @@ impl Kind {
             Some(Type::JSONB) => Self::Jsonb,
             Some(Type::BYTEA) => Self::Bytes,
             Some(Type::TEXT | Type::VARCHAR | Type::BPCHAR) => Self::Text,
+            _ if category == "A" => Self::Array,
             _ => Self::Other,
         }
     }
 
     pub(super) const fn is_binary(self) -> bool {
-        !matches!(self, Self::Numeric | Self::Date | Self::Other)
+        !matches!(self, Self::Numeric | Self::Date | Self::Array | Self::Other)
     }
 
     pub(super) const fn is_number_or_switch(self) -> bool {
@@ -78,7 +83,9 @@ impl Kind {
 
     pub(super) fn field<'a>(self, value: Value<'a>, zone: &TimeZone) -> Result<Field<'a>, String> {
         let value = match self {
-            Self::Json | Self::Jsonb | Self::Bytes | Self::Text | Self::Other => value,
+            Self::Json | Self::Jsonb | Self::Bytes | Self::Text | Self::Array | Self::Other => {
+                value
+            }
             _ => value.plain()?,
         };
         let too_large = |value: &Value<'_>| value.is_no("number in the column's range");
@@ -97,7 +104,12 @@ impl Kind {
             },
             (Self::Double, value) => Field::Double(value.float()?),
             (Self::Numeric, value) => Field::Text(value.number()?.to_owned().into()),
-            (Self::Timestamp | Self::Date, value) => Field::Time(value.time(zone)?),
+            (Self::Timestamp, value) => Field::Time(value.time(zone)?),
+            (Self::Date, value) => Field::Text(value.date()?.to_string().into()),
+            (Self::Array, value) => Field::Text(match value.clone().plain()? {
+                Value::Nested(json) if json.starts_with('[') => array(json, 1)?.into(),
+                _ => value.text()?,
+            }),
             (Self::Json, value) => Field::Text(value.json()?),
             (Self::Jsonb, value) => Field::Jsonb(value.json()?),
             (Self::Bytes, Value::Payload(bytes)) => Field::Bytes(bytes.into()),
@@ -105,6 +117,27 @@ impl Kind {
             (Self::Text | Self::Other, value) => Field::Text(value.text()?),
         })
     }
+}
+
+/// A JSON array as the server reads an array. An object in it stays JSON.
+fn array(json: &str, dimension: usize) -> Result<String, String> {
+    if dimension > DIMENSIONS_MAX {
+        return Err(format!("an array has at most {DIMENSIONS_MAX} dimensions"));
+    }
+    let items = json::items(json)?
+        .into_iter()
+        .map(|item| match Value::of_json(item.get())? {
+            Value::Null => Ok("NULL".to_owned()),
+            Value::Nested(json) if json.starts_with('[') => array(json, dimension + 1),
+            value => Ok(format!(
+                "\"{}\"",
+                value.text()?.replace('\\', "\\\\").replace('"', "\\\"")
+            )),
+        });
+    Ok(format!(
+        "{{{}}}",
+        items.collect::<Result<Vec<_>, _>>()?.join(",")
+    ))
 }
 
 impl<'a> Field<'a> {

@@ -1,37 +1,52 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A sink's columns with the types of its table, and its rows for COPY.
+//! A sink's columns with the types of its table, and its rows in the format of their statement.
 
-use corqtt_settings::sinks::{Cast, Column, PostgresTarget, Source};
+use std::io::Write;
+
+use corqtt_settings::sinks::{Cast, Column, DEFAULT_COLUMNS, PostgresTarget, Source};
 use jiff::tz::TimeZone;
 
 use super::field::{Field, Kind};
 use super::names::{identifier, literal, table_name};
 use crate::reading::Reading;
 
-/// The name, source and type of each column of a sink without `columns`. It takes every message.
-pub(super) const DEFAULT: [(&str, Source, &str); 6] = [
-    ("time", Source::Arrived, "timestamptz NOT NULL"),
-    ("topic", Source::Topic, "text NOT NULL"),
-    ("publisher", Source::Publisher, "text"),
-    ("tenant", Source::Tenant, "text"),
-    ("payload", Source::PayloadIfText, "text"),
-    ("binary_payload", Source::PayloadIfBinary, "bytea"),
-];
-
-/// The table's columns, each as its name, its base type, and whether a row needs it. A trigger may fill any column.
+/// The table's columns, each as its name, its base type, whether a row needs it, its type's category, and its type in SQL.
+/// A trigger may fill any column.
 pub(super) fn describe(target: &PostgresTarget) -> String {
     format!(
         "SELECT attname, CASE typbasetype WHEN 0 THEN atttypid ELSE typbasetype END, \
          attnotnull AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL \
-         AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = attrelid AND NOT tgisinternal) \
+         AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = attrelid AND NOT tgisinternal), \
+         typcategory, pg_catalog.format_type(atttypid, atttypmod) \
          FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_type ON pg_type.oid = atttypid \
          WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped",
         literal(&table_name(&target.table))
     )
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    /// Of COPY. The server reads it in half the time of text.
+    Binary,
+    Text,
+    /// For an INSERT: each row is a comma and an object, whose members are texts under the columns' positions.
+    Json,
+}
+
+impl Format {
+    pub(super) fn json_array(rows: &[u8]) -> String {
+        format!(
+            "[{}]",
+            String::from_utf8_lossy(rows.get(1..).unwrap_or_default())
+        )
+    }
+}
+
 pub(crate) struct Layout {
     columns: Vec<(Column, Kind)>,
+    /// Each column's type in SQL.
+    types: Vec<String>,
+    pub(super) format: Format,
     zone: TimeZone,
 }
 
@@ -39,7 +54,7 @@ impl Layout {
     /// Every column is text, for want of the table.
     pub(crate) fn untyped(target: &PostgresTarget, zone: TimeZone) -> Self {
         let columns = match target.columns.is_empty() {
-            true => DEFAULT
+            true => DEFAULT_COLUMNS
                 .map(|(name, source, _)| Column::new(name, source))
                 .into(),
             false => target.columns.clone(),
@@ -50,6 +65,8 @@ impl Layout {
         };
         Self {
             columns: columns.into_iter().map(kind).collect(),
+            types: Vec::new(),
+            format: Format::Json,
             zone,
         }
     }
@@ -64,17 +81,18 @@ impl Layout {
         described: &[Vec<String>],
     ) -> Result<Self, String> {
         let (mut layout, table) = (Self::untyped(target, zone), &target.table);
-        let all = described.iter().filter_map(|row| row.as_array());
+        let all = described.iter().filter_map(|row| row.as_array::<5>());
         for (column, kind) in &mut layout.columns {
-            let named = |name: &str| all.clone().find(|[own, _, _]| own == name);
+            let named = |name: &str| all.clone().find(|[own, ..]| own == name);
             let found = named(&column.name).or_else(|| named(&column.name.to_lowercase()));
-            let [name, oid, _] = found.ok_or_else(|| {
+            let [name, oid, _, category, in_sql] = found.ok_or_else(|| {
                 format!(
                     "the table {table} has no column {}; add it, or change columns",
                     column.name
                 )
             })?;
-            (column.name, *kind) = (name.clone(), Kind::of(oid));
+            (column.name, *kind) = (name.clone(), Kind::of(oid, category));
+            layout.types.push(in_sql.clone());
             let is_time =
                 column.source == Source::Arrived || matches!(column.cast, Some(Cast::Epoch(_)));
             if is_time && kind.is_number_or_switch() {
@@ -83,10 +101,18 @@ impl Layout {
                 ));
             }
         }
+        if target.unique.is_empty() {
+            let is_binary = layout.columns.iter().all(|(_, kind)| kind.is_binary());
+            layout.format = if is_binary {
+                Format::Binary
+            } else {
+                Format::Text
+            };
+        }
         let is_filled = |name: &String| layout.columns.iter().any(|(of, _)| of.name == *name);
         match all
             .clone()
-            .find(|[name, _, is_needed]| is_needed == "t" && !is_filled(name))
+            .find(|[name, _, is_needed, ..]| is_needed == "t" && !is_filled(name))
         {
             Some([name, ..]) => Err(format!(
                 "the column {name} of {table} is NOT NULL and gets no value; add it to columns, or give it a default"
@@ -95,53 +121,131 @@ impl Layout {
         }
     }
 
-    /// The server reads the binary format in half the time.
-    pub(super) fn is_binary(&self) -> bool {
-        self.columns.iter().all(|(_, kind)| kind.is_binary())
-    }
-
-    pub(super) fn copy_statement(&self, target: &PostgresTarget) -> String {
+    /// The statement that takes the rows.
+    pub(super) fn statement(&self, target: &PostgresTarget) -> String {
         let names: Vec<_> = self
             .columns
             .iter()
             .map(|(of, _)| identifier(&of.name))
             .collect();
-        let format = if self.is_binary() { "binary" } else { "text" };
+        let (table, all) = (table_name(&target.table), names.join(", "));
+        match self.format {
+            Format::Binary => return format!("COPY {table} ({all}) FROM STDIN (FORMAT binary)"),
+            Format::Text => return format!("COPY {table} ({all}) FROM STDIN (FORMAT text)"),
+            Format::Json => {}
+        }
+        let position = |name: &String| {
+            let of = |name: &str| self.columns.iter().position(|(own, _)| own.name == name);
+            of(name)
+                .or_else(|| of(&name.to_lowercase()))
+                .unwrap_or_default()
+        };
+        let list = |positions: &[usize], form: &dyn Fn(usize) -> String| {
+            Vec::from_iter(positions.iter().map(|at| form(*at))).join(", ")
+        };
+        let keys: Vec<_> = target.unique.iter().map(position).collect();
+        let (every, value) = (Vec::from_iter(0..names.len()), |at| self.value_in_sql(at));
+        let (values, records) = (list(&every, &value), self.records());
+        let conflict = format!("ON CONFLICT ({})", list(&keys, &|at| names[at].clone()));
+        let Some(time) = target.keep_last_by.as_ref().map(position) else {
+            return format!(
+                "INSERT INTO {table} ({all}) SELECT {values} FROM {records} {conflict} DO NOTHING"
+            );
+        };
+        let changes = list(&every, &|at| format!("{0} = excluded.{0}", names[at]));
+        let (keys, order, time) = (list(&keys, &value), value(time), &names[time]);
+        // one statement cannot change a row twice
         format!(
-            "COPY {} ({}) FROM STDIN (FORMAT {format})",
-            table_name(&target.table),
-            names.join(", ")
+            "INSERT INTO {table} AS known ({all}) SELECT DISTINCT ON ({keys}) {values} FROM {records} \
+             ORDER BY {keys}, {order} DESC NULLS LAST, ordinality DESC \
+             {conflict} DO UPDATE SET {changes} WHERE known.{time} IS NULL OR known.{time} <= excluded.{time}"
         )
     }
 
-    /// Each column's name and value.
-    pub(crate) fn fields<'a>(
-        &'a self,
-        mut reading: Reading<'a>,
-    ) -> impl Iterator<Item = Result<(&'a str, Field<'a>), String>> {
-        self.columns.iter().map(move |(column, kind)| {
+    /// A query that only reads rows in [`Format::Json`] as their types.
+    pub(super) fn trial(&self) -> String {
+        let values = (0..self.columns.len()).map(|at| self.value_in_sql(at));
+        format!(
+            "SELECT {} FROM {}",
+            Vec::from_iter(values).join(", "),
+            self.records()
+        )
+    }
+
+    /// Reads each text as COPY would. A cast would cut one that is too long.
+    fn records(&self) -> String {
+        let typed = self
+            .types
+            .iter()
+            .enumerate()
+            .map(|(at, in_sql)| match self.is_json(at) {
+                true => format!("\"{at}\" text"),
+                false => format!("\"{at}\" {in_sql}"),
+            });
+        format!(
+            "ROWS FROM (pg_catalog.jsonb_to_recordset($1::text::jsonb) AS ({})) WITH ORDINALITY",
+            Vec::from_iter(typed).join(", ")
+        )
+    }
+
+    /// `jsonb_to_recordset` would take the text of JSON for a JSON string.
+    fn value_in_sql(&self, at: usize) -> String {
+        match self.is_json(at) {
+            true => format!("\"{at}\"::{}", self.types[at]),
+            false => format!("\"{at}\""),
+        }
+    }
+
+    fn is_json(&self, at: usize) -> bool {
+        matches!(self.columns[at].1, Kind::Json | Kind::Jsonb)
+    }
+
+    /// Gives `take` each column's position, name and value.
+    pub(crate) fn read_fields(
+        &self,
+        reading: &mut Reading<'_>,
+        mut take: impl FnMut(usize, &str, Field<'_>),
+    ) -> Result<(), String> {
+        for (at, (column, kind)) in self.columns.iter().enumerate() {
             let field = reading
                 .value(column)
                 .and_then(|value| kind.field(value, &self.zone));
-            field
-                .map(|field| (&*column.name, field))
-                .map_err(|why| format!("column {}: {why}", column.name))
-        })
+            take(
+                at,
+                &column.name,
+                field.map_err(|why| format!("column {}: {why}", column.name))?,
+            );
+        }
+        Ok(())
     }
 
-    /// After an error, `out` ends with a part of the row.
-    pub(super) fn push_row(&self, reading: Reading<'_>, out: &mut Vec<u8>) -> Result<(), String> {
-        let mut fields = self.fields(reading);
-        if self.is_binary() {
-            out.extend_from_slice(&(self.columns.len() as u16).to_be_bytes());
-            return fields.try_for_each(|named| named.map(|(_, field)| field.push_binary(out)));
+    /// Returns the row's size. After an error, `out` ends with a part of the row.
+    pub(crate) fn push_row(
+        &self,
+        reading: &mut Reading<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<usize, String> {
+        let start = out.len();
+        match self.format {
+            Format::Binary => {
+                out.extend_from_slice(&(self.columns.len() as u16).to_be_bytes());
+                self.read_fields(reading, |_, _, field| field.push_binary(out))?;
+            }
+            Format::Text => {
+                self.read_fields(reading, |at, _, field| {
+                    out.extend((at > 0).then_some(b'\t'));
+                    field.push_text(out);
+                })?;
+                out.push(b'\n');
+            }
+            Format::Json => {
+                self.read_fields(reading, |at, _, field| {
+                    let _ = write!(out, ",{}\"{at}\":", if at == 0 { "{" } else { "" });
+                    let _ = serde_json::to_writer(&mut *out, &field.text());
+                })?;
+                out.push(b'}');
+            }
         }
-        for named in fields {
-            named?.1.push_text(out);
-            out.push(b'\t');
-        }
-        out.pop();
-        out.push(b'\n');
-        Ok(())
+        Ok(out.len() - start)
     }
 }

@@ -7,10 +7,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use ring::digest;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_postgres::{Client, Config, Connection, Error, Socket, config};
+use x509_parser::oid_registry::{
+    OID_PKCS1_SHA384WITHRSA, OID_PKCS1_SHA512WITHRSA, OID_SIG_ECDSA_WITH_SHA384,
+    OID_SIG_ECDSA_WITH_SHA512,
+};
+use x509_parser::parse_x509_certificate;
 
 use super::{SslMode, Tls};
 
@@ -20,11 +26,13 @@ pub async fn connect_postgres(
     tls: &Tls,
 ) -> Result<(Client, Connection<Socket, Stream>), Error> {
     use config::SslMode::{Disable, Prefer, Require};
+    // only on demand, since a proxy that ends TLS breaks it
+    let binds = config.get_channel_binding() == config::ChannelBinding::Require;
     let open = async |mode| {
         config
             .clone()
             .ssl_mode(mode)
-            .connect(Connector(tls.clone()))
+            .connect(Connector(tls.clone(), binds))
             .await
     };
     // as in libpq, `allow` and `prefer` try the other way if pg_hba.conf has no line for the first
@@ -44,7 +52,8 @@ pub async fn connect_postgres(
     }
 }
 
-struct Connector(Tls);
+/// With whether logins are bound to the channel.
+struct Connector(Tls, bool);
 
 impl MakeTlsConnect<Socket> for Connector {
     type Stream = Stream;
@@ -55,6 +64,7 @@ impl MakeTlsConnect<Socket> for Connector {
         Ok(Handshake {
             tls: self.0.clone(),
             host: host.to_owned(),
+            binds: self.1,
         })
     }
 }
@@ -62,6 +72,7 @@ impl MakeTlsConnect<Socket> for Connector {
 struct Handshake {
     tls: Tls,
     host: String,
+    binds: bool,
 }
 
 impl TlsConnect<Socket> for Handshake {
@@ -70,16 +81,37 @@ impl TlsConnect<Socket> for Handshake {
     type Future = BoxFuture<'static, io::Result<Stream>>;
 
     fn connect(self, socket: Socket) -> Self::Future {
-        Box::pin(async move { self.tls.connect(&self.host, socket).await.map(Stream) })
+        Box::pin(async move {
+            self.tls
+                .connect(&self.host, socket)
+                .await
+                .map(|stream| Stream(stream, self.binds))
+        })
     }
 }
 
-pub struct Stream(tokio_rustls::client::TlsStream<Socket>);
+pub struct Stream(tokio_rustls::client::TlsStream<Socket>, bool);
 
 impl TlsStream for Stream {
     fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+        let chain = self.0.get_ref().1.peer_certificates().filter(|_| self.1);
+        let hash = chain.and_then(|chain| end_point_hash(chain.first()?));
+        hash.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
+}
+
+/// RFC 5929, section 4.1: the hash function of the certificate's signature, and at least SHA-256.
+fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
+    let (_, fields) = parse_x509_certificate(certificate).ok()?;
+    let signature = &fields.signature_algorithm.algorithm;
+    let function = if [OID_PKCS1_SHA384WITHRSA, OID_SIG_ECDSA_WITH_SHA384].contains(signature) {
+        &digest::SHA384
+    } else if [OID_PKCS1_SHA512WITHRSA, OID_SIG_ECDSA_WITH_SHA512].contains(signature) {
+        &digest::SHA512
+    } else {
+        &digest::SHA256
+    };
+    Some(digest::digest(function, certificate).as_ref().to_vec())
 }
 
 impl AsyncRead for Stream {

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use corqtt_platform::delivery::{self, SizeLimit, Verdict, judge};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
@@ -12,7 +13,7 @@ use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
 
 use super::connection::{Connection, Unanswered};
 use super::failure::{Failure, describe};
-use super::limit::{SizeLimit, Timeout};
+use super::limit::Timeout;
 use super::request::Request;
 use super::{sasl, topic_name};
 use crate::kafka::config::KafkaOptions;
@@ -80,8 +81,8 @@ impl<'a> Leader<'a> {
             options,
             address,
             connection: None,
-            request_limit: SizeLimit::new(REQUEST_BYTES_MAX),
-            batch_limit: SizeLimit::new(BATCH_BYTES_MAX),
+            request_limit: SizeLimit::new(REQUEST_BYTES_MAX, REQUEST_BYTES_MAX),
+            batch_limit: SizeLimit::new(BATCH_BYTES_MAX, BATCH_BYTES_MAX),
             timeout: Timeout::new(options.timeout),
             is_unanswered: false,
             closes: 0,
@@ -214,7 +215,7 @@ impl<'a> Leader<'a> {
     }
 
     fn handle_refused_size(&mut self, request: &Request, frame_bytes: u32) -> Answer {
-        let outcomes = if request.is_single_record() {
+        let outcomes = if is_at_fault(request.is_single_record()) {
             self.is_unanswered = false;
             vec![Outcome::Rejected(format!(
                 "{} closes the connection at a request of {frame_bytes} bytes (socket.request.max.bytes)",
@@ -265,6 +266,12 @@ impl<'a> Leader<'a> {
     }
 }
 
+/// Kafka objects only to a record or to a size, so no other record has to be accepted as evidence.
+fn is_at_fault(is_single_record: bool) -> bool {
+    let records = if is_single_record { 1 } else { usize::MAX };
+    judge(delivery::Answer::Invalid, records, false) == Verdict::SetAside
+}
+
 /// Only three codes blame a record. Every other one, known or not, is a [`Failure`].
 fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome {
     use ResponseError as Code;
@@ -277,7 +284,7 @@ fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome
     let message = message.or(answer.error_message.as_deref());
     match code {
         Code::MessageTooLarge | Code::RecordListTooLarge | Code::InvalidRecord => {
-            match is_single_record {
+            match is_at_fault(is_single_record) {
                 true => Outcome::Rejected(describe(code, message)),
                 false => Outcome::Split,
             }

@@ -1,43 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The sizes and the timeout that a broker has turned out to need. Kafka does not tell a producer its limits.
+//! The timeout that a broker has turned out to need.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A timeout grows to at most this many times `write-timeout`.
 const TIMEOUT_FACTOR_MAX: u32 = 32;
-
-/// Halves after a failure, and doubles with each success once its hold is over.
-#[derive(Debug)]
-pub(super) struct SizeLimit {
-    bytes: usize,
-    bytes_max: usize,
-    held_until: Option<Instant>,
-}
-
-impl SizeLimit {
-    pub(super) const fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes: bytes_max,
-            bytes_max,
-            held_until: None,
-        }
-    }
-
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(super) fn failed(&mut self, bytes: usize, held_until: Instant) {
-        self.bytes = self.bytes.min(bytes / 2).max(1);
-        self.held_until = Some(held_until);
-    }
-
-    pub(super) fn succeeded(&mut self, now: Instant) {
-        if self.held_until.is_none_or(|until| until <= now) {
-            self.bytes = (self.bytes * 2).min(self.bytes_max);
-        }
-    }
-}
 
 /// The timeout of Produce. Kafka may store a request that timed out, so each further timeout is a further copy.
 #[derive(Debug)]
@@ -80,19 +47,6 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-
-    #[test]
-    fn a_size_is_halved_held_and_raised_again() {
-        let (mut limit, start) = (SizeLimit::new(1000), Instant::now());
-        limit.failed(600, start + SECOND);
-        limit.succeeded(start);
-        assert_eq!(limit.bytes(), 300);
-        let raised = [(); 2].map(|()| {
-            limit.succeeded(start + SECOND);
-            limit.bytes()
-        });
-        assert_eq!(raised, [600, 1000]);
-    }
 
     #[test]
     fn a_timeout_grows_within_its_bound_until_an_answer_is_quick_for_its_size() {

@@ -42,7 +42,7 @@ function buttons(selection, what) {
   const body = (/** @type {string} */ effect) => [literal(selection.source), h('p', {}, effect)];
   return [
     button('Send again', () =>
-      openDialog({ title: `Send ${what} again?`, body: body('Newer messages have arrived before.'), verb: 'Send', isHarmless: true, action: resend }),
+      openDialog({ title: `Send ${what} again?`, body: body('Newer messages have arrived before. A retained message replaces a newer value.'), verb: 'Send', isHarmless: true, action: resend }),
     ),
     button('Delete', () => openDialog({ title: `Delete ${what}?`, body: body('There is no other copy.'), verb: 'Delete', action: remove }), {
       class: 'danger',

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Payloads that are line protocol. Each line is read and written anew, so the server sees only what was checked here.
+
+use std::fmt::Write;
+
+use corqtt_settings::sinks::InfluxTarget;
+use influxdb_line_protocol::{FieldValue, ParsedLine, parse_lines};
+
+use super::line::{push_field_key, push_measurement, push_string, push_tag, push_tags};
+use crate::reading::{ITEMS_BYTES_MAX, Reading};
+use crate::shown;
+use crate::value::trimmed;
+
+/// The sink's tags replace those of a line. One of them is always `tenant`.
+pub(super) fn push_lines(
+    target: &InfluxTarget,
+    reading: &mut Reading<'_>,
+    payload: &[u8],
+    out: &mut String,
+) -> Result<(), String> {
+    let (mut tags, start) = (String::new(), out.len());
+    push_tags(target, reading, &mut tags)?;
+    let text = trimmed(payload)?.replace("\r\n", "\n");
+    for (index, line) in parse_lines(&text).enumerate() {
+        let line = line.map_err(|error| shown(&error.to_string(), 200));
+        let pushed =
+            line.and_then(|line| push_line(target, &line, &tags, reading.stamp.at_ns, out));
+        pushed.map_err(|why| format!("line {}: {why}", index + 1))?;
+        if out.len() - start > ITEMS_BYTES_MAX {
+            return Err(format!(
+                "its lines come to more than {} MiB",
+                ITEMS_BYTES_MAX >> 20
+            ));
+        }
+    }
+    match out.len() > start {
+        true => Ok(()),
+        false => Err("the payload has no line".to_owned()),
+    }
+}
+
+fn push_line(
+    target: &InfluxTarget,
+    line: &ParsedLine<'_>,
+    tags: &str,
+    arrived_ns: u64,
+    out: &mut String,
+) -> Result<(), String> {
+    let is_own = |name: &str| target.tags.iter().any(|tag| tag.name == name);
+    push_measurement(&line.series.measurement, out)?;
+    for (name, value) in line.series.tag_set.iter().flatten() {
+        if !is_own(name) {
+            push_tag(name, value, out)?;
+        }
+    }
+    out.push_str(tags);
+    for (index, (name, value)) in line.field_set.iter().enumerate() {
+        // a query would get the field instead of the tag
+        if is_own(name) {
+            return Err(format!(
+                "the field {name} has the name of one of the sink's tags"
+            ));
+        }
+        push_field_key(name, index == 0, out)?;
+        let _ = match value {
+            FieldValue::F64(float) if !float.is_finite() => {
+                return Err(format!(
+                    "the field {:?} is no finite number",
+                    shown(name, 40)
+                ));
+            }
+            FieldValue::F64(float) => write!(out, "{float:?}"),
+            FieldValue::I64(integer) => write!(out, "{integer}i"),
+            FieldValue::U64(unsigned) => write!(out, "{unsigned}u"),
+            FieldValue::Boolean(is_on) => write!(out, "{is_on}"),
+            FieldValue::String(text) => {
+                push_string(text, out);
+                Ok(())
+            }
+        };
+    }
+    let _ = writeln!(
+        out,
+        " {}",
+        line.timestamp.unwrap_or_else(|| arrived_ns.cast_signed())
+    );
+    Ok(())
+}

@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Sends rows inside a transaction, and tells the search for bad messages what the server answers.
+
+use std::iter;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::SinkExt;
+use futures_util::future::try_join;
+use tokio_postgres::error::DbError;
+use tokio_postgres::{Error, Statement};
+
+use super::dial::{Connection, advise};
+use super::layout::Format;
+use super::rows::Rows;
+use crate::{Entry, Failure, shown};
+
+/// The SQLSTATEs that say nothing about rows: of the connection, the transaction, the login, a deadlock, resources, a lock,
+/// a timeout or a shutdown, the system, and damage.
+const PASSING: [&str; 11] = [
+    "08", "25", "28", "40", "53", "55006", "55P03", "57", "58", "XX001", "XX002",
+];
+/// What stands before and behind the rows of the binary format.
+const BINARY_FRAME: [&[u8]; 2] = [b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff"];
+const UNDO: &str = "ROLLBACK TO rows";
+
+pub(super) struct Insert<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) format: Format,
+    /// Whether the lines of a COPY are its messages.
+    pub(super) has_one_row_each: bool,
+}
+
+impl Insert<'_> {
+    /// Afterwards, the rows of all messages that are neither refused nor waiting are in the transaction.
+    pub(super) async fn run(
+        &self,
+        statement: &str,
+        rows: &mut Rows<'_>,
+        batch: &[Entry],
+        round: usize,
+    ) -> Result<(), Failure> {
+        let connection = self.connection;
+        // a named statement stays on one server connection, since it ends within the transaction
+        let prepared = connection
+            .wait(connection.client.prepare(statement))
+            .await?;
+        let statement = prepared.map_err(advise)?;
+        let all = iter::from_fn(|| rows.next_chunk());
+        let mut outcome = connection
+            .wait(self.send("SAVEPOINT rows", &statement, all))
+            .await?;
+        while rows.next_chunk().is_some() {}
+        if outcome.is_ok() || rows.encoded.len() == 0 {
+            return outcome.map_err(advise);
+        }
+        let mut search = rows.encoded.search(batch, round);
+        // its first request is the whole batch, which was sent already
+        search.next_request();
+        loop {
+            let before = match outcome {
+                Ok(()) => {
+                    search.accepted();
+                    "RELEASE rows; SAVEPOINT rows"
+                }
+                Err(error) => {
+                    let Some(reply) = error.as_db_error().filter(|reply| !is_passing(reply)) else {
+                        return Err(advise(error));
+                    };
+                    let line = line_of(reply).filter(|_| self.has_one_row_each);
+                    let culprit = line.and_then(|line| line.checked_sub(1));
+                    rows.encoded
+                        .refused(&mut search, culprit, shown(reply.message(), 300));
+                    UNDO
+                }
+            };
+            let Some(messages) = search.next_request() else {
+                rows.encoded.end(search);
+                return connection.query(before).await.map(drop);
+            };
+            let part = iter::once(rows.of(messages));
+            outcome = connection.wait(self.send(before, &statement, part)).await?;
+        }
+    }
+
+    /// Runs the statements `before`, and then the one for the rows.
+    async fn send(
+        &self,
+        before: &str,
+        statement: &Statement,
+        chunks: impl Iterator<Item = Bytes>,
+    ) -> Result<(), Error> {
+        let client = &self.connection.client;
+        let [header, trailer] = match self.format {
+            Format::Binary => BINARY_FRAME.map(Bytes::from_static),
+            Format::Text => Default::default(),
+            Format::Json => {
+                let mut objects = Vec::new();
+                for chunk in chunks {
+                    objects.extend_from_slice(&chunk);
+                    tokio::task::yield_now().await;
+                }
+                let array = Format::json_array(&objects);
+                client.batch_execute(before).await?;
+                return client.execute(statement, &[&array]).await.map(drop);
+            }
+        };
+        let ((), sink) = try_join(client.batch_execute(before), client.copy_in(statement)).await?;
+        let mut sink = pin!(sink);
+        sink.feed(header).await?;
+        for chunk in chunks {
+            sink.feed(chunk).await?;
+            // lets the connection's task write it, and the other sinks and bridges work
+            tokio::task::yield_now().await;
+        }
+        sink.feed(trailer).await?;
+        sink.finish().await.map(drop)
+    }
+}
+
+pub(super) fn is_passing(reply: &DbError) -> bool {
+    let code = reply.code().code();
+    PASSING.iter().any(|start| code.starts_with(start))
+}
+
+/// The line in a context like `COPY readings, line 7, column …`, in any language. It is only a hint, since the context quotes
+/// messages.
+fn line_of(reply: &DbError) -> Option<usize> {
+    let context = reply
+        .where_()?
+        .lines()
+        .find(|line| line.starts_with("COPY "))?;
+    let (_, rest) = context.split_once(", ")?;
+    let mut numbers = rest.split(|c: char| !c.is_ascii_digit());
+    numbers.find(|digits| !digits.is_empty())?.parse().ok()
+}
