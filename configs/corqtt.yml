@@ -167,9 +167,6 @@ mqtt:
       # tenant of every client of this listener
       # takes a text; default: none
       #tenant:
-      # refuse a client whose login or certificate names no tenant
-      # takes true or false
-      #require-tenant: false
       # Origins of browsers that may use WebSocket here
       # takes a list of texts; default: none
       #allowed-origins:

@@ -133,13 +133,13 @@ class Version2(http.server.ThreadingHTTPServer):
 
 class Version2Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        lines = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        lines = self.rfile.read(int(self.headers["Content-Length"]))
         status, message, headers = (
             self.server.answer(lines) if self.server.answer else (*self.judge(urlsplit(self.path), lines), {})
         )
         if status is None:
             return
-        body = json.dumps({"code": "invalid", "message": message}).encode() if message else b""
+        body = json.dumps({"code": "invalid", "message": message}).encode() if isinstance(message, str) else message or b""
         self.send_response(status)
         for header in headers.items():
             self.send_header(*header)

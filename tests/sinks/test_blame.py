@@ -131,6 +131,13 @@ def test_a_lone_bad_point_is_a_dead_letter_whatever_the_words(start, cloud, stat
     until(site.report, lambda report: report["out"]["messages"] == 2, "only the others are counted")
 
 
+def test_a_web_page_is_no_success(start, cloud):
+    cloud.answer = lambda _: (200, b"<html>Please log in</html>", {})
+    site = start(cloud.sink())
+    flood(site.broker, numbers(5))
+    assert site.await_problem("web page")["queued"] == 5
+
+
 def test_retry_after_is_obeyed(start, cloud):
     site, times = start(cloud.sink()), []
 
@@ -165,6 +172,15 @@ def test_a_backlog_drains_through_a_link_that_has_become_slow(start, new_table):
         with table.server.locked(table.name):
             flood(site.broker, [b"y" * 2000] * 500)
         until(table.count, (5500).__eq__, "all rows", 60)
+
+
+def test_a_batch_shrinks_past_a_large_message(start, cloud):
+    cloud.answer = lambda _: (503, "starting", {})
+    site = start(cloud.sink(timeout="1s", fields={"text": "payload"}))
+    flood(site.broker, [b"x" * 1000] * 33 + [b"y" * 40_000])
+    cloud.answer = lambda lines: (time.sleep(2 * (len(lines) > 50_000)), (204, None, {}))[1]
+    site.drain()
+    assert site.letters() == []
 
 
 def test_the_second_host_is_used_if_the_first_is_frozen(start, new_table):

@@ -77,10 +77,32 @@ def test_an_upsert_keeps_the_last_by_time_or_the_first(start, new_table, keys, k
     )
     table.server.sql(f"CREATE UNIQUE INDEX ON {table.name} (id); GRANT SELECT, UPDATE ON {table.name} TO {LOGIN}")
     site.drain()
-    send(site, {"id": 1, "t": 8, "note": "out of order"})
-    assert [row["note"] for row in table.rows("*", "ORDER BY id")] == [*kept, HOSTILE]
+    send(site, {"id": 1, "t": 8, "note": "out of order"}, *[{"note": "no key"}] * 20)
+    assert [row["note"] for row in table.rows("*", "ORDER BY id")] == [*kept, HOSTILE, *["no key"] * 20]
     assert tuples(table.rows("doc, list", "WHERE id = 4")) == [({"a": 1}, [1])]
     assert ["too long" in letter["reason"] for letter in site.letters()] == [True]
+
+
+def test_an_ignored_repeat_proves_nothing_about_a_broken_table(start, new_table):
+    table = new_table("n int PRIMARY KEY")
+    table.server.sql(
+        f"INSERT INTO {table.name} VALUES (0); GRANT SELECT ON {table.name} TO {LOGIN};"
+        f"CREATE FUNCTION {table.schema}.audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit VALUES (1); END';"
+        f"CREATE TRIGGER audit AFTER INSERT ON {table.name} FOR EACH ROW EXECUTE FUNCTION {table.schema}.audit()"
+    )
+    site = start(table.sink({"n": "payload"}, postgresql={"unique": ["n"]}))
+    flood(site.broker, [b"%d" % number for number in (*range(1, 31), 0)])
+    site.await_problem("audit")
+    table.server.sql(f"DROP TRIGGER audit ON {table.name}")
+    site.drain()
+    assert (table.count(), site.letters()) == (31, [])
+
+
+def test_fields_of_one_name_do_not_overwrite_each_other(start, measurement):
+    site = start(measurement.sink(fields={"rssi": "payload.radio"}, **{"fields-from": "payload.data"}))
+    send(site, {"radio": -80, "data": {"rssi": -1, "a": {"b": 1}, "a_b": 2}})
+    expected = {"time": 0, "topic": "plant/a", "rssi": -80, "payload_rssi": -1, "a_b": 1, "payload_a_b": 2}
+    assert [point | {"time": 0} for point in measurement.rows()] == [expected]
 
 
 def test_only_some_messages_and_items_are_written(start, new_table):
@@ -110,32 +132,35 @@ def test_line_protocol_is_checked_and_cannot_set_the_tenant(start, measurement):
     del sink["influxdb"]["measurement"]
     site, name = start(sink, listeners=listeners()), measurement.name
     site.api.put("/api/v1/tenants/acme", {})
-    good = f'# note\r\n{name},tenant=bolt,room=a\\ b n=1i,s="x\\"y" 5\r\n\r\n{name} f=1.5,on=t'
+    good = f'# note\r\n{name},tenant=bolt,room=a\\ b n=1i,s="x\\"y" 5\r\n\r\n{name} f=1.5,on=t\n{name} f=2'
     site.publish("plant/a", good, to=door(site.broker, "acme"))
     for payload in (f'{name} tenant="acme"', f"{name} n=1i 6\n{name}", f"{name} f=1e999", f"{name},tenant=acme n=2i 7"):
         site.publish("plant/a", payload)
     site.drain()
-    first, second, last = measurement.rows()
+    first, second, *untimed = measurement.rows()
+    last, again = sorted(untimed, key=lambda point: point["f"])
+    assert (again["f"], again["item_index"]) == (2, "2")
     assert (first, second) == ({"time": 5, "tenant": "acme", "room": "a b", "n": 1, "s": 'x"y'}, {"time": 7, "n": 2})
     assert (last.pop("time") > 10**18, last) == (True, {"tenant": "acme", "f": 1.5, "on": True})
     assert [letter["reason"][:6] for letter in site.letters()] == ["line 1", "line 2", "line 1"]
 
 
 def test_dates_arrays_and_switches_are_stored_as_they_are_meant(start, new_table, tmp_path):
-    table = new_table("day date, reals real[], texts text[], id uuid, short char(2)")
+    table = new_table("day date, reals real[], texts text[], id uuid, short char(2), times timestamptz[]")
     states = new_table()
     states.create(f"CREATE TYPE {states.name}_t AS ENUM ('ON'); CREATE TABLE {states.name} (a text, b {states.name}_t, c bool)")
-    columns = {name: f"payload.{name}" for name in ("day", "reals", "texts", "id", "short")}
+    columns = {name: f"payload.{name}" for name in ("day", "reals", "texts", "id", "short", "times")}
     others = states.sink(dict.fromkeys("abc", "payload.value"), name="states", topics=["state"])
     site = start(table.sink(columns, **{"time-zone": "Europe/Berlin"}), others)
     document = {"day": "2026-03-15", "reals": [[1.5, None], [2, 3]], "texts": [HOSTILE, "NULL", ""], "id": None, "short": None}
+    document["times"], local = ["2026-06-30T22:30:00+00:00"], {"times": ["2026-07-01T00:30:00"]}
     site.publish("state", "ON")
-    send(site, document, {"day": "2026-03-15T00:30:00", "reals": "{1}"})
+    send(site, document | local, {"day": "2026-03-15T00:30:00", "reals": "{1}"})
     assert table.rows() == [document, dict.fromkeys(document) | {"day": "2026-03-15", "reals": [1]}]
     until(lambda: tuples(states.rows()), [("ON", "ON", True)].__eq__, "the switch")
     ctl = Ctl(tmp_path, url(site.broker), "--token-file", operator().token_file)
     ctl.run("sinks", "try", "readings", "plant/a", json.dumps(document))
-    for wrong, words in (({"id": "7"}, "uuid"), ({"reals": ["warm"]}, "real"), ({"short": "abc"}, "too long")):
+    for wrong, words in (({"id": "7"}, "uuid"), ({"reals": ["warm"]}, "reals"), ({"short": "abc"}, "too long")):
         assert words in ctl.run("sinks", "try", "readings", "plant/a", json.dumps(wrong), status=1).stderr
 
 

@@ -12,15 +12,23 @@ const TOPICS_MAX: usize = 1 << 18;
 
 #[derive(Debug, Default)]
 pub(super) struct Replays {
-    /// By client id and the hash of a topic: the hash of its last payload, and whether a replay is due.
-    bridges: HashMap<Box<str>, HashMap<u64, (u64, bool)>>,
+    /// By client id and the hash of a topic.
+    bridges: HashMap<Box<str>, HashMap<u64, Last>>,
     hasher: RandomState,
+}
+
+/// Hashes of payloads. Before 5.0, a remote sets RETAIN only on a replay, so any message may be the retained one.
+#[derive(Debug, Default)]
+struct Last {
+    any: u64,
+    retained: u64,
+    is_replay_due: bool,
 }
 
 impl Replays {
     pub(super) fn expect(&mut self, bridge: &str) {
         let topics = self.bridges.get_mut(bridge).into_iter().flatten();
-        topics.for_each(|(_, (_, is_due))| *is_due = true);
+        topics.for_each(|(_, last)| last.is_replay_due = true);
     }
 
     /// Notes a bridge's message. Only a topic's first after [`Self::expect`] can be a replay, so a reading may well repeat.
@@ -31,8 +39,17 @@ impl Replays {
             Some(topics) => topics,
             None => self.bridges.entry(bridge.into()).or_default(),
         };
-        (topics.len() < TOPICS_MAX || topics.contains_key(&topic))
-            && topics.insert(topic, (payload, false)) == Some((payload, true))
+        if topics.len() >= TOPICS_MAX && !topics.contains_key(&topic) {
+            return false;
+        }
+        let last = topics.entry(topic).or_default();
+        let is_replay = std::mem::take(&mut last.is_replay_due)
             && message.retain
+            && [last.any, last.retained].contains(&payload);
+        last.any = payload;
+        if message.retain {
+            last.retained = payload;
+        }
+        is_replay
     }
 }

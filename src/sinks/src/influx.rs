@@ -3,6 +3,7 @@
 
 pub(crate) mod line;
 mod passed_on;
+mod syntax;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use corqtt_settings::side_file::read_secret;
 use corqtt_settings::sinks::{InfluxTarget, Selection, SinkSettings};
 use corqtt_tls as tls;
 use jiff::tz::TimeZone;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::{Client, StatusCode, redirect};
 
 use self::line::Points;
@@ -161,6 +162,8 @@ impl Influx {
             (None, None) => request,
         };
         let request = request.header(CONTENT_TYPE, "text/plain; charset=utf-8");
+        // an empty body would go without one, which some proxies refuse
+        let request = request.header(CONTENT_LENGTH, lines.len());
         let mut response = request.body(lines).send().await.map_err(unreachable)?;
         let mut body = Vec::new();
         while body.len() < ANSWER_BYTES_MAX
@@ -175,7 +178,12 @@ impl Influx {
         let error = error.filter(|error| !error.is_empty());
         let text = error.map_or_else(|| String::from_utf8_lossy(&body), Into::into);
         let (status, text) = (response.status(), text.trim().to_owned());
-        if status.is_success() || matches!(status.as_u16(), 400 | 413 | 422) {
+        if status.is_success() && text.starts_with('<') {
+            let why = format!(
+                "status {status} with a web page, which InfluxDB does not send; check influxdb.url and any proxy"
+            );
+            return Err(Failure::NotNow(why));
+        } else if status.is_success() || matches!(status.as_u16(), 400 | 413 | 422) {
             return Ok(Reply {
                 status,
                 text,

@@ -28,6 +28,8 @@ pub use self::postgres::create_statements;
 pub use self::preview::{Cell, Preview, preview};
 
 const ARENA_BYTES: usize = 32 << 10;
+/// What the items of one message may come to. Each can repeat the whole payload.
+const ITEMS_BYTES_MAX: usize = 16 << 20;
 
 /// A sink's copy of a message.
 #[derive(Debug)]

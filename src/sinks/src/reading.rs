@@ -4,15 +4,14 @@
 use corqtt_settings::sinks::{Cast, Column, Condition, Items, Selection, Source};
 use corqtt_shards::sinks::Stamped;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use crate::json::{self, Members};
-use crate::senml;
-use crate::value::{Value, switch, trimmed, utf8};
+use crate::value::{Local, Value, switch, trimmed, utf8};
+use crate::{ITEMS_BYTES_MAX, senml};
 
 /// The member that a plain payload stands for.
 pub(crate) const PLAIN_MEMBER: &str = "value";
-/// What the items of one message may come to. Each can repeat the whole payload.
-pub(crate) const ITEMS_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Reading<'a> {
     pub(crate) stamp: Stamped<'a>,
@@ -74,6 +73,13 @@ pub(crate) fn select(
 }
 
 impl<'a> Reading<'a> {
+    pub(crate) const fn local<'z>(&self, zone: &'z TimeZone) -> Local<'z> {
+        Local {
+            zone,
+            arrived_ns: self.stamp.at_ns,
+        }
+    }
+
     pub(crate) fn item_index(&self) -> Option<usize> {
         self.item.map(|(index, _)| index)
     }

@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
+use crate::ITEMS_BYTES_MAX;
 use crate::json::{self, Members};
-use crate::reading::ITEMS_BYTES_MAX;
 use crate::value::Value;
 
 const SECOND_NS: u32 = 1_000_000_000;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use crate::json::{self, Text};
 use crate::shown;
@@ -27,6 +27,25 @@ pub(crate) enum Value<'a> {
     Time(Timestamp),
     /// A whole payload, which is read as its column's type says.
     Payload(&'a [u8]),
+}
+
+/// How a time without an offset is read.
+#[derive(Clone, Copy)]
+pub(crate) struct Local<'a> {
+    pub(crate) zone: &'a TimeZone,
+    pub(crate) arrived_ns: u64,
+}
+
+impl Local<'_> {
+    /// In the hour that repeats when clocks go back, the time nearer to the arrival is meant.
+    fn resolve(self, time: DateTime) -> Option<Timestamp> {
+        let found = self.zone.to_ambiguous_timestamp(time);
+        if !matches!(found.offset(), AmbiguousOffset::Fold { .. }) {
+            return found.compatible().ok();
+        }
+        let both = [found.earlier().ok()?, found.later().ok()?].into_iter();
+        both.min_by_key(|time| time.as_nanosecond().abs_diff(self.arrived_ns.into()))
+    }
 }
 
 pub(crate) fn utf8(payload: &[u8]) -> Result<&str, String> {
@@ -155,8 +174,8 @@ impl<'a> Value<'a> {
         integer.ok_or_else(|| self.is_no("integer of 64 bits"))
     }
 
-    /// Reads ISO 8601. A time without an offset is in `zone`.
-    pub(crate) fn time(&self, zone: &TimeZone) -> Result<Timestamp, String> {
+    /// Reads ISO 8601.
+    pub(crate) fn time(&self, local: Local<'_>) -> Result<Timestamp, String> {
         match (self, self.as_str()) {
             (Self::Time(time), _) => Ok(*time),
             (_, Some(text)) if is_number(text) => Err(format!(
@@ -164,7 +183,7 @@ impl<'a> Value<'a> {
                 self.is_no("ISO 8601 time")
             )),
             (_, text) => {
-                let local = |text: &str| zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+                let local = |text: &str| local.resolve(text.parse().ok()?);
                 let time = text.and_then(|text| text.parse().ok().or_else(|| local(text)));
                 time.ok_or_else(|| self.is_no("ISO 8601 time"))
             }
@@ -173,7 +192,11 @@ impl<'a> Value<'a> {
 
     /// A text without an offset keeps its own day. Any other time has that of UTC.
     pub(crate) fn date(&self) -> Result<Date, String> {
-        Ok(TimeZone::UTC.to_datetime(self.time(&TimeZone::UTC)?).date())
+        let utc = Local {
+            zone: &TimeZone::UTC,
+            arrived_ns: 0,
+        };
+        Ok(TimeZone::UTC.to_datetime(self.time(utc)?).date())
     }
 
     /// Whether it is written so, or is the same number.
@@ -255,13 +278,30 @@ mod tests {
     }
 
     #[test]
+    fn the_hour_that_repeats_is_told_apart_by_the_arrival() {
+        let zone = &TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("valid");
+        for utc in ["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"] {
+            let expected = utc.parse::<Timestamp>().expect("valid");
+            let arrived_ns = expected.as_nanosecond() as u64 + 5_000_000_000;
+            assert_eq!(
+                plain("2026-10-25T02:30:00").time(Local { zone, arrived_ns }),
+                Ok(expected)
+            );
+        }
+    }
+
+    #[test]
     fn times_are_read_exactly() {
         let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let zone = Local {
+            zone: &zone,
+            arrived_ns: 0,
+        };
         let expected = "2026-01-02T03:04:05.25Z"
             .parse::<Timestamp>()
             .expect("valid");
         for text in ["2026-01-02T05:04:05.250+02:00", "2026-01-02 04:04:05.25"] {
-            assert_eq!(plain(text).time(&zone), Ok(expected));
+            assert_eq!(plain(text).time(zone), Ok(expected));
         }
         for (text, unit_ns) in [
             ("1767323045.25", 1_000_000_000),
@@ -270,7 +310,7 @@ mod tests {
         ] {
             assert_eq!(plain(text).epoch(unit_ns), Ok(expected));
         }
-        assert!(plain("20260102").time(&zone).is_err());
+        assert!(plain("20260102").time(zone).is_err());
         for wrong in [
             "1e300",
             "1767323045250000",

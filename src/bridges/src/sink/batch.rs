@@ -29,6 +29,8 @@ pub(super) struct Batch {
     reason: String,
     /// Since the database last accepted a message.
     rounds: u32,
+    /// The refused entries fill a request, so the last round has reached none behind them.
+    is_blocked: bool,
     limit: SizeLimit,
     done: Vec<(QoS, PacketId)>,
 }
@@ -43,6 +45,7 @@ impl Batch {
             untried_bytes: 0,
             reason: String::new(),
             rounds: 0,
+            is_blocked: false,
             limit: SizeLimit::new(FIRST_BYTES, BYTES_MAX),
             done: Vec::new(),
         }
@@ -64,13 +67,12 @@ impl Batch {
         self.entries.len() > self.refused
     }
 
-    /// The entries for the next round: the refused ones, and those behind them up to the limit.
+    /// The entries for the next round: the refused ones, and those behind them up to the limit, but at least one.
     pub(super) fn due(&self) -> &[Entry] {
         let mut bytes = 0;
         let untried = self.entries[self.refused..].iter().take_while(|entry| {
-            let fits = bytes < self.limit.bytes();
             bytes += entry.size();
-            fits
+            bytes <= self.limit.bytes() || bytes == entry.size()
         });
         &self.entries[..self.refused + untried.count()]
     }
@@ -85,7 +87,7 @@ impl Batch {
 
     /// The number for the backoff, unless the next round should follow at once. A few refused messages hold up no new one.
     pub(super) fn fruitless_rounds(&self, has_new: bool) -> Option<u32> {
-        let can_go_on = self.has_untried() || has_new && self.has_room();
+        let can_go_on = !self.is_blocked && (self.has_untried() || has_new && self.has_room());
         let is_cheap = self.refused < Search::REFUSALS_MAX || !self.is_stuck();
         (self.refused > 0 && !(can_go_on && is_cheap)).then(|| self.rounds.saturating_sub(1))
     }
@@ -100,7 +102,7 @@ impl Batch {
             .stamp()
             .map_or("", |of| of.topic);
         Some(format!(
-            "the database refuses the oldest message, to {:?}, and has accepted none since: {}; they wait until it does, so check the table and the sink's keys",
+            "the database refuses a message to {:?}, and has accepted no later one: {}; if only that message is bad, the next good one makes it a dead letter; otherwise all wait until the table is mended",
             crate::status::shown(topic),
             self.reason
         ))
@@ -115,9 +117,10 @@ impl Batch {
         let (bytes, now) = (size(self.due()), Instant::now());
         if staged.is_too_large {
             self.limit.failed(bytes, now + TOO_LARGE_HOLD);
-        } else if is_quick && bytes >= self.limit.bytes() {
+        } else if is_quick && self.untried_bytes >= self.limit.bytes() {
             self.limit.succeeded(now);
         }
+        self.is_blocked = staged.taken == staged.waiting.len() && staged.taken < self.due().len();
         let mut waiting = staged.waiting.iter().peekable();
         let all = take(&mut self.entries).into_iter().zip(take(&mut self.ids));
         for (index, (entry, id)) in all.enumerate() {

@@ -64,7 +64,7 @@ impl Search {
         }
     }
 
-    /// The messages to send next. [`Self::accepted`] or [`Self::refused`] has to follow.
+    /// The messages to send next. [`Self::accepted`], [`Self::ignored`] or [`Self::refused`] has to follow.
     pub fn next_request(&mut self) -> Option<&[usize]> {
         self.sent.clear();
         let is_proven = |at: &usize| Some(*at) < self.latest_accepted;
@@ -99,6 +99,11 @@ impl Search {
         } else if self.planned.is_empty() {
             self.step = self.kinds.len().min(2 * self.step);
         }
+    }
+
+    /// The receiver has taken the request, but stored none of it, which says nothing about the others.
+    pub fn ignored(&mut self) {
+        self.forget_sent();
     }
 
     /// `culprit` is the index in the request that the answer names, as a hint. Returns the message that is to be set aside.

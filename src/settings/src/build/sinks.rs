@@ -87,7 +87,7 @@ fn sink(name: &str, tenant: Option<String>, values: &Values) -> Result<SinkSetti
     let target = match (names_any(&["postgresql.", "columns"]), is_influx) {
         (true, false) => Target::Postgres(postgres(name, values)?),
         (false, true) => Target::Influx(influx(name, values, names_any(&["tls."]))?.into()),
-        _ => return Err("it needs either postgresql, which takes columns, or influxdb, which takes tags, fields and time".to_owned()),
+        _ => return Err("it needs either postgresql, which takes columns, or influxdb, which takes tags, fields, fields-from, field-name and time".to_owned()),
     };
     let selection = selection(values)?;
     let (columns, others) = match &target {
@@ -293,6 +293,13 @@ fn influx(name: &str, values: &Values, has_tls: bool) -> Result<InfluxTarget, St
             None | Some(Source::Payload | Source::Path(_) | Source::Item(_))
         ),
         "fields-from: expected payload, item, or a path in one of them",
+    )?;
+    require(
+        field_name.is_none()
+            || fields.is_empty()
+            || fields_from.is_some()
+            || fields.iter().any(|of| of.name == "value"),
+        "field-name renames the field value; give fields one of that name",
     )?;
     let takes_lines = values.bool(&key("influxdb.line-protocol"));
     let others = [

@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A message as points in the line protocol.
 
-use std::collections::HashSet;
+use std::borrow::Cow;
 use std::fmt::Write;
 
-use corqtt_settings::sinks::{Cast, ITEM_TAG, InfluxTarget, Selection, Source};
+use corqtt_settings::sinks::{Cast, InfluxTarget, Selection, Source};
 use corqtt_shards::sinks::Stamped;
 use jiff::tz::TimeZone;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::passed_on::push_lines;
+use super::syntax::{Places, push_field_key, push_measurement, push_string, push_tags};
 use crate::json::Members;
 use crate::reading::{PLAIN_MEMBER, Reading, select};
-use crate::shown;
 use crate::value::Value;
 
 /// Bounds on what one payload can make of itself. Each field repeats the names of the objects around it.
@@ -26,8 +26,7 @@ pub(crate) struct Points<'a> {
     zone: &'a TimeZone,
     /// A hash of the names and types of their fields.
     pub(super) shape: u64,
-    /// A hash of the series and time of each item so far.
-    places: HashSet<u64>,
+    places: Places,
 }
 
 impl<'a> Points<'a> {
@@ -36,7 +35,7 @@ impl<'a> Points<'a> {
             target,
             zone,
             shape: 0,
-            places: HashSet::new(),
+            places: Places::default(),
         }
     }
 
@@ -64,22 +63,20 @@ impl<'a> Points<'a> {
         measurement.map_err(|why| format!("measurement: {why}"))?;
         push_tags(target, reading, out)?;
         let series_end = out.len();
-        self.shape = self.shape.wrapping_add(push_fields(target, reading, out)?);
+        let Fields { names, shape, .. } = push_fields(target, reading, out)?;
+        self.shape = self.shape.wrapping_add(shape);
+        let local = reading.local(self.zone);
         let time_ns = reading
             .value(&target.time)
             .and_then(|value| match value.plain()? {
                 Value::Null => Err("the message has none".to_owned()),
-                value => i64::try_from(value.time(self.zone)?.as_nanosecond())
+                value => i64::try_from(value.time(local)?.as_nanosecond())
                     .map_err(|_| value.is_no("time between the years 1678 and 2261")),
             });
         let time_ns = time_ns.map_err(|why| format!("time: {why}"))?;
-        if let Some(index) = reading.item_index()
-            && !self.places.insert(xxh3_64_with_seed(
-                &out.as_bytes()[start..series_end],
-                time_ns as u64,
-            ))
-        {
-            out.insert_str(series_end, &format!(",{ITEM_TAG}={index}"));
+        if let Some(index) = reading.item_index() {
+            self.places
+                .keep_apart(index, (start..series_end, time_ns), &names, out);
         }
         let _ = writeln!(out, " {time_ns}");
         Ok(())
@@ -94,31 +91,11 @@ fn name(reading: &mut Reading<'_>, source: &Source) -> Result<String, String> {
     }
 }
 
-pub(super) fn push_measurement(name: &str, out: &mut String) -> Result<(), String> {
-    match name.starts_with('#') {
-        true => Err("a name that begins with # would make the line a comment".to_owned()),
-        false => push_key(name, &[',', ' '], out),
-    }
-}
-
-pub(super) fn push_tags(
+fn push_fields<'o>(
     target: &InfluxTarget,
     reading: &mut Reading<'_>,
-    out: &mut String,
-) -> Result<(), String> {
-    target.tags.iter().try_for_each(|tag| {
-        let text = reading.value(tag).and_then(Value::text);
-        let pushed = text.and_then(|text| push_tag(&tag.name, &text, out));
-        pushed.map_err(|why| format!("tag {}: {why}", tag.name))
-    })
-}
-
-/// Returns a hash of the fields' names and types.
-fn push_fields(
-    target: &InfluxTarget,
-    reading: &mut Reading<'_>,
-    out: &mut String,
-) -> Result<u64, String> {
+    out: &'o mut String,
+) -> Result<Fields<'o>, String> {
     let value_name = target
         .field_name
         .as_ref()
@@ -128,7 +105,7 @@ fn push_fields(
         value_name: value_name
             .transpose()
             .map_err(|why| format!("field-name: {why}"))?,
-        count: 0,
+        names: Vec::new(),
         shape: 0,
     };
     for field in &target.fields {
@@ -156,9 +133,9 @@ fn push_fields(
             value => fields.push(PLAIN_MEMBER, value, None)?,
         }
     }
-    match fields.count {
+    match fields.names.len() {
         0 => Err("the message gives no field".to_owned()),
-        _ => Ok(fields.shape),
+        _ => Ok(fields),
     }
 }
 
@@ -174,65 +151,12 @@ fn member_name(object: &Source, source: &Source) -> Option<String> {
     Some(below.join("_"))
 }
 
-pub(super) fn push_field_key(name: &str, is_first: bool, out: &mut String) -> Result<(), String> {
-    out.push(if is_first { ' ' } else { ',' });
-    // InfluxDB would drop this field
-    let name = if name == "time" { "payload_time" } else { name };
-    // the server would take a quote in a field's key for the start of a string
-    push_key(name, &[',', '=', ' ', '"'], out)?;
-    out.push('=');
-    Ok(())
-}
-
-pub(super) fn push_string(text: &str, out: &mut String) {
-    out.push('"');
-    push_escaped(text, &['"', '\\'], out);
-    out.push('"');
-}
-
-/// The protocol has no empty tag.
-pub(super) fn push_tag(name: &str, text: &str, out: &mut String) -> Result<(), String> {
-    if !text.is_empty() {
-        out.push(',');
-        push_key(name, &[',', '=', ' '], out)?;
-        out.push('=');
-        push_key(text, &[',', '=', ' '], out)?;
-    }
-    Ok(())
-}
-
-/// The protocol cannot escape a backslash in a key, so one before a delimiter would change the line's meaning.
-fn push_key(key: &str, delimiters: &[char], out: &mut String) -> Result<(), String> {
-    let is_open = |(at, _): (usize, &str)| {
-        let next = key[at + 1..].chars().next();
-        next.is_none_or(|next| delimiters.contains(&next))
-    };
-    if key.is_empty() || key.contains('\0') || key.match_indices('\\').any(is_open) {
-        return Err(format!(
-            "the line protocol cannot write {:?}",
-            shown(key, 40)
-        ));
-    }
-    push_escaped(key, delimiters, out);
-    Ok(())
-}
-
-fn push_escaped(text: &str, special: &[char], out: &mut String) {
-    for character in text.chars() {
-        match character {
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' if special.contains(&' ') => out.push_str("\\t"),
-            _ if special.contains(&character) => out.extend(['\\', character]),
-            _ => out.push(character),
-        }
-    }
-}
-
 struct Fields<'a> {
     out: &'a mut String,
     value_name: Option<String>,
-    count: usize,
+    /// The hash of each field's name.
+    names: Vec<u64>,
+    /// A hash of their names and types.
     shape: u64,
 }
 
@@ -249,8 +173,7 @@ impl Fields<'_> {
             (Value::Bool(_), None) => Cast::Boolean,
             (_, cast) => cast.unwrap_or(Cast::String),
         };
-        self.count += 1;
-        if self.count > FIELDS_MAX {
+        if self.names.len() == FIELDS_MAX {
             return Err(format!("the payload has more than {FIELDS_MAX} fields"));
         }
         let name = self
@@ -258,7 +181,16 @@ impl Fields<'_> {
             .as_deref()
             .filter(|_| name == PLAIN_MEMBER)
             .unwrap_or(name);
-        push_field_key(name, self.count == 1, self.out)?;
+        let mut name = Cow::Borrowed(name);
+        // InfluxDB would drop this field, or the earlier one of its name
+        while name == "time" || self.names.contains(&xxh3_64(name.as_bytes())) {
+            if name.len() > KEY_BYTES_MAX {
+                return Err("the payload repeats a name too often".to_owned());
+            }
+            name = format!("payload_{name}").into();
+        }
+        push_field_key(&name, self.names.is_empty(), self.out)?;
+        self.names.push(xxh3_64(name.as_bytes()));
         let (kind, _) = match cast {
             Cast::Float => (
                 0,

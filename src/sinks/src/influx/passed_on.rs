@@ -2,14 +2,16 @@
 //! Payloads that are line protocol. Each line is read and written anew, so the server sees only what was checked here.
 
 use std::fmt::Write;
+use std::ops::Range;
 
 use corqtt_settings::sinks::InfluxTarget;
 use influxdb_line_protocol::{FieldValue, ParsedLine, parse_lines};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::line::{push_field_key, push_measurement, push_string, push_tag, push_tags};
-use crate::reading::{ITEMS_BYTES_MAX, Reading};
-use crate::shown;
+use super::syntax::{Places, push_field_key, push_measurement, push_string, push_tag, push_tags};
+use crate::reading::Reading;
 use crate::value::trimmed;
+use crate::{ITEMS_BYTES_MAX, shown};
 
 /// The sink's tags replace those of a line. One of them is always `tenant`.
 pub(super) fn push_lines(
@@ -18,14 +20,22 @@ pub(super) fn push_lines(
     payload: &[u8],
     out: &mut String,
 ) -> Result<(), String> {
-    let (mut tags, start) = (String::new(), out.len());
+    let (mut tags, mut places, start) = (String::new(), Places::default(), out.len());
     push_tags(target, reading, &mut tags)?;
     let text = trimmed(payload)?.replace("\r\n", "\n");
     for (index, line) in parse_lines(&text).enumerate() {
-        let line = line.map_err(|error| shown(&error.to_string(), 200));
-        let pushed =
-            line.and_then(|line| push_line(target, &line, &tags, reading.stamp.at_ns, out));
-        pushed.map_err(|why| format!("line {}: {why}", index + 1))?;
+        let about = |why| format!("line {}: {why}", index + 1);
+        let line = line.map_err(|error| about(shown(&error.to_string(), 200)))?;
+        let series = push_line(target, &line, &tags, out).map_err(about)?;
+        let time_ns = line.timestamp.unwrap_or_else(|| {
+            let names = line
+                .field_set
+                .iter()
+                .map(|(name, _)| xxh3_64(name.as_bytes()));
+            places.keep_apart(index, (series, 0), &Vec::from_iter(names), out);
+            reading.stamp.at_ns.cast_signed()
+        });
+        let _ = writeln!(out, " {time_ns}");
         if out.len() - start > ITEMS_BYTES_MAX {
             return Err(format!(
                 "its lines come to more than {} MiB",
@@ -39,13 +49,14 @@ pub(super) fn push_lines(
     }
 }
 
+/// Writes all but the time, and returns where the measurement and the tags are.
 fn push_line(
     target: &InfluxTarget,
     line: &ParsedLine<'_>,
     tags: &str,
-    arrived_ns: u64,
     out: &mut String,
-) -> Result<(), String> {
+) -> Result<Range<usize>, String> {
+    let start = out.len();
     let is_own = |name: &str| target.tags.iter().any(|tag| tag.name == name);
     push_measurement(&line.series.measurement, out)?;
     for (name, value) in line.series.tag_set.iter().flatten() {
@@ -54,6 +65,7 @@ fn push_line(
         }
     }
     out.push_str(tags);
+    let series = start..out.len();
     for (index, (name, value)) in line.field_set.iter().enumerate() {
         // a query would get the field instead of the tag
         if is_own(name) {
@@ -61,6 +73,12 @@ fn push_line(
                 "the field {name} has the name of one of the sink's tags"
             ));
         }
+        // InfluxDB would drop a field `time`
+        let name = if *name == "time" {
+            "payload_time"
+        } else {
+            name.as_str()
+        };
         push_field_key(name, index == 0, out)?;
         let _ = match value {
             FieldValue::F64(float) if !float.is_finite() => {
@@ -79,10 +97,5 @@ fn push_line(
             }
         };
     }
-    let _ = writeln!(
-        out,
-        " {}",
-        line.timestamp.unwrap_or_else(|| arrived_ns.cast_signed())
-    );
-    Ok(())
+    Ok(series)
 }

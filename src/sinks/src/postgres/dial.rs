@@ -200,6 +200,7 @@ pub(crate) fn advise(error: Error) -> Failure {
         SqlState::INSUFFICIENT_PRIVILEGE => {
             "grant the sink's user INSERT on its table, and SELECT, INSERT and UPDATE on corqtt_sink_progress; with postgresql.unique, grant these three on both"
         }
+        SqlState::WRONG_OBJECT_TYPE => "name a table in postgresql.table",
         SqlState::INVALID_COLUMN_REFERENCE => {
             "create a unique index on the columns of postgresql.unique"
         }

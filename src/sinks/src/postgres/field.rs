@@ -5,11 +5,10 @@ use std::borrow::Cow;
 use std::io::Write;
 
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{self, Type};
 
 use crate::json;
-use crate::value::Value;
+use crate::value::{Local, Value};
 
 /// The binary format counts from the year 2000.
 const EPOCH_US: i64 = 946_684_800_000_000;
@@ -32,7 +31,8 @@ pub(super) enum Kind {
     Jsonb,
     Bytes,
     Text,
-    Array,
+    /// With the OID of its items' type, or 0.
+    Array(u32),
     /// Only the server can read it.
     Other,
 }
@@ -50,8 +50,8 @@ pub(crate) enum Field<'a> {
 }
 
 impl Kind {
-    pub(super) fn of(oid: &str, category: &str) -> Self {
-        match oid.parse().ok().and_then(Type::from_oid) {
+    pub(super) fn of(oid: u32, category: &str) -> Self {
+        match Type::from_oid(oid) {
             Some(Type::BOOL) => Self::Boolean,
             Some(Type::INT2) => Self::Integer(2),
             Some(Type::INT4) => Self::Integer(4),
@@ -65,13 +65,19 @@ impl Kind {
             Some(Type::JSONB) => Self::Jsonb,
             Some(Type::BYTEA) => Self::Bytes,
             Some(Type::TEXT | Type::VARCHAR | Type::BPCHAR) => Self::Text,
-            _ if category == "A" => Self::Array,
+            known if category == "A" => match known.as_ref().map(Type::kind) {
+                Some(types::Kind::Array(item)) => Self::Array(item.oid()),
+                _ => Self::Array(0),
+            },
             _ => Self::Other,
         }
     }
 
     pub(super) const fn is_binary(self) -> bool {
-        !matches!(self, Self::Numeric | Self::Date | Self::Array | Self::Other)
+        !matches!(
+            self,
+            Self::Numeric | Self::Date | Self::Array(_) | Self::Other
+        )
     }
 
     pub(super) const fn is_number_or_switch(self) -> bool {
@@ -81,9 +87,9 @@ impl Kind {
         )
     }
 
-    pub(super) fn field<'a>(self, value: Value<'a>, zone: &TimeZone) -> Result<Field<'a>, String> {
+    pub(super) fn field<'a>(self, value: Value<'a>, local: Local<'_>) -> Result<Field<'a>, String> {
         let value = match self {
-            Self::Json | Self::Jsonb | Self::Bytes | Self::Text | Self::Array | Self::Other => {
+            Self::Json | Self::Jsonb | Self::Bytes | Self::Text | Self::Array(_) | Self::Other => {
                 value
             }
             _ => value.plain()?,
@@ -104,10 +110,12 @@ impl Kind {
             },
             (Self::Double, value) => Field::Double(value.float()?),
             (Self::Numeric, value) => Field::Text(value.number()?.to_owned().into()),
-            (Self::Timestamp, value) => Field::Time(value.time(zone)?),
+            (Self::Timestamp, value) => Field::Time(value.time(local)?),
             (Self::Date, value) => Field::Text(value.date()?.to_string().into()),
-            (Self::Array, value) => Field::Text(match value.clone().plain()? {
-                Value::Nested(json) if json.starts_with('[') => array(json, 1)?.into(),
+            (Self::Array(oid), value) => Field::Text(match value.clone().plain()? {
+                Value::Nested(json) if json.starts_with('[') => {
+                    array(json, Self::of(oid, ""), local, 1)?.into()
+                }
                 _ => value.text()?,
             }),
             (Self::Json, value) => Field::Text(value.json()?),
@@ -119,20 +127,23 @@ impl Kind {
     }
 }
 
-/// A JSON array as the server reads an array. An object in it stays JSON.
-fn array(json: &str, dimension: usize) -> Result<String, String> {
+/// A JSON array as the server reads an array.
+fn array(json: &str, of: Kind, local: Local<'_>, dimension: usize) -> Result<String, String> {
     if dimension > DIMENSIONS_MAX {
         return Err(format!("an array has at most {DIMENSIONS_MAX} dimensions"));
     }
     let items = json::items(json)?
         .into_iter()
         .map(|item| match Value::of_json(item.get())? {
-            Value::Null => Ok("NULL".to_owned()),
-            Value::Nested(json) if json.starts_with('[') => array(json, dimension + 1),
-            value => Ok(format!(
-                "\"{}\"",
-                value.text()?.replace('\\', "\\\\").replace('"', "\\\"")
-            )),
+            Value::Nested(json)
+                if json.starts_with('[') && !matches!(of, Kind::Json | Kind::Jsonb) =>
+            {
+                array(json, of, local, dimension + 1)
+            }
+            value => Ok(match of.field(value, local)?.text() {
+                Some(text) => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+                None => "NULL".to_owned(),
+            }),
         });
     Ok(format!(
         "{{{}}}",

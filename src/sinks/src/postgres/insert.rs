@@ -52,15 +52,19 @@ impl Insert<'_> {
             .await?;
         while rows.next_chunk().is_some() {}
         if outcome.is_ok() || rows.encoded.len() == 0 {
-            return outcome.map_err(advise);
+            return outcome.map(drop).map_err(advise);
         }
         let mut search = rows.encoded.search(batch, round);
         // its first request is the whole batch, which was sent already
         search.next_request();
         loop {
             let before = match outcome {
-                Ok(()) => {
-                    search.accepted();
+                Ok(count) => {
+                    // a COPY counts no row that a trigger has moved to another table
+                    match count == 0 && self.format == Format::Json {
+                        true => search.ignored(),
+                        false => search.accepted(),
+                    }
                     "RELEASE rows; SAVEPOINT rows"
                 }
                 Err(error) => {
@@ -83,13 +87,13 @@ impl Insert<'_> {
         }
     }
 
-    /// Runs the statements `before`, and then the one for the rows.
+    /// Runs the statements `before`, and then the one for the rows. Returns how many it has written.
     async fn send(
         &self,
         before: &str,
         statement: &Statement,
         chunks: impl Iterator<Item = Bytes>,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
         let client = &self.connection.client;
         let [header, trailer] = match self.format {
             Format::Binary => BINARY_FRAME.map(Bytes::from_static),
@@ -102,7 +106,7 @@ impl Insert<'_> {
                 }
                 let array = Format::json_array(&objects);
                 client.batch_execute(before).await?;
-                return client.execute(statement, &[&array]).await.map(drop);
+                return client.execute(statement, &[&array]).await;
             }
         };
         let ((), sink) = try_join(client.batch_execute(before), client.copy_in(statement)).await?;
@@ -114,7 +118,7 @@ impl Insert<'_> {
             tokio::task::yield_now().await;
         }
         sink.feed(trailer).await?;
-        sink.finish().await.map(drop)
+        sink.finish().await
     }
 }
 

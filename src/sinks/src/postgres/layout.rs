@@ -91,7 +91,10 @@ impl Layout {
                     column.name
                 )
             })?;
-            (column.name, *kind) = (name.clone(), Kind::of(oid, category));
+            (column.name, *kind) = (
+                name.clone(),
+                Kind::of(oid.parse().unwrap_or_default(), category),
+            );
             layout.types.push(in_sql.clone());
             let is_time =
                 column.source == Source::Arrived || matches!(column.cast, Some(Cast::Epoch(_)));
@@ -154,6 +157,8 @@ impl Layout {
         };
         let changes = list(&every, &|at| format!("{0} = excluded.{0}", names[at]));
         let (keys, order, time) = (list(&keys, &value), value(time), &names[time]);
+        // the index decides whether NULLs are equal
+        let keys = format!("{keys}, CASE WHEN num_nulls({keys}) > 0 THEN ordinality END");
         // one statement cannot change a row twice
         format!(
             "INSERT INTO {table} AS known ({all}) SELECT DISTINCT ON ({keys}) {values} FROM {records} \
@@ -166,7 +171,7 @@ impl Layout {
     pub(super) fn trial(&self) -> String {
         let values = (0..self.columns.len()).map(|at| self.value_in_sql(at));
         format!(
-            "SELECT {} FROM {}",
+            "SELECT ROW({})::text FROM {}",
             Vec::from_iter(values).join(", "),
             self.records()
         )
@@ -206,10 +211,11 @@ impl Layout {
         reading: &mut Reading<'_>,
         mut take: impl FnMut(usize, &str, Field<'_>),
     ) -> Result<(), String> {
+        let local = reading.local(&self.zone);
         for (at, (column, kind)) in self.columns.iter().enumerate() {
             let field = reading
                 .value(column)
-                .and_then(|value| kind.field(value, &self.zone));
+                .and_then(|value| kind.field(value, local));
             take(
                 at,
                 &column.name,
