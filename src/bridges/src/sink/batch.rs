@@ -31,6 +31,8 @@ pub(super) struct Batch {
     rounds: u32,
     /// The refused entries fill a request, so the last round has reached none behind them.
     is_blocked: bool,
+    /// The limit has ended the last round, so a backlog may wait behind it.
+    is_cut: bool,
     limit: SizeLimit,
     done: Vec<(QoS, PacketId)>,
 }
@@ -46,6 +48,7 @@ impl Batch {
             reason: String::new(),
             rounds: 0,
             is_blocked: false,
+            is_cut: false,
             limit: SizeLimit::new(FIRST_BYTES, BYTES_MAX),
             done: Vec::new(),
         }
@@ -88,7 +91,7 @@ impl Batch {
     /// The number for the backoff, unless the next round should follow at once. A few refused messages hold up no new one.
     pub(super) fn fruitless_rounds(&self, has_new: bool) -> Option<u32> {
         let can_go_on = !self.is_blocked && (self.has_untried() || has_new && self.has_room());
-        let is_cheap = self.refused < Search::REFUSALS_MAX || !self.is_stuck();
+        let is_cheap = self.refused < Search::REFUSALS_MAX || !self.is_stuck() || self.is_cut;
         (self.refused > 0 && !(can_go_on && is_cheap)).then(|| self.rounds.saturating_sub(1))
     }
 
@@ -115,9 +118,11 @@ impl Batch {
 
     pub(super) fn committed(&mut self, staged: Staged, is_quick: bool) {
         let (bytes, now) = (size(self.due()), Instant::now());
-        if staged.is_too_large {
+        self.is_cut = self.untried_bytes >= self.limit.bytes();
+        // a server that takes nothing has not told its size
+        if staged.is_too_large && staged.written > 0 {
             self.limit.failed(bytes, now + TOO_LARGE_HOLD);
-        } else if is_quick && self.untried_bytes >= self.limit.bytes() {
+        } else if is_quick && self.is_cut {
             self.limit.succeeded(now);
         }
         self.is_blocked = staged.taken == staged.waiting.len() && staged.taken < self.due().len();
