@@ -167,6 +167,9 @@ mqtt:
       # tenant of every client of this listener
       # takes a text; default: none
       #tenant:
+      # refuse a client whose login or certificate names no tenant
+      # takes true or false
+      #require-tenant: false
       # Origins of browsers that may use WebSocket here
       # takes a list of texts; default: none
       #allowed-origins:
@@ -678,6 +681,16 @@ events:
     # tenant whose messages are written; * writes those of all clients
     # takes a text; default: the clients without a tenant
     #tenant:
+    #only:
+      # sources that a message must have to be written, such as payload.temperature
+      # takes a list of texts; default: none
+      #has:
+      # for each source, the value or the list of values with which a message is written
+      # takes a block of keys with texts; default: none
+      #equals:
+    # array that gives a row or point for each item, such as payload.values; or senml
+    # takes a text; default: one row or point for each message
+    #each:
     # for PostgreSQL: the source of each column, such as arrived, topic.2 or payload.value
     # takes a block of keys with texts; default: the default layout, which --check prints
     #columns:
@@ -687,6 +700,12 @@ events:
     # for InfluxDB: the source of each field
     # takes a block of keys with texts; default: every member of the payload
     #fields:
+    # for InfluxDB: the object whose members all become fields, such as payload.data
+    # takes a text; default: without fields, the payload or the item
+    #fields-from:
+    # for InfluxDB: the source of the name that the field value gets, such as topic.-1
+    # takes a text; default: value
+    #field-name:
     # for InfluxDB: the source of the timestamp
     # takes a text; default: arrived
     #time:
@@ -706,13 +725,22 @@ events:
       # the table, as TABLE or SCHEMA.TABLE
       # takes a text; default: <name>
       #table:
+      # columns of a unique index; a row that repeats them is ignored, unless keep-last-by is set
+      # takes a list of texts; default: none
+      #unique:
+      # column with a time; a row replaces the one with the same unique columns, unless that is later
+      # takes a text; default: none
+      #keep-last-by:
     #influxdb:
       # the server, as https://HOST:8086
       # takes a URL that begins with http:// or https://; default: none
       #url:
-      # measurement of all points
+      # measurement of the points: a name, or a source with a dot, such as topic.2
       # takes a text; default: <name>
       #measurement:
+      # payloads are line protocol, which is checked and passed on
+      # takes true or false
+      #line-protocol: false
       # database; selects the write API of version 1
       # takes a text; default: none
       #database:

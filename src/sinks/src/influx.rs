@@ -127,12 +127,14 @@ impl Influx {
         }
         let mut search = encoded.search(batch, round);
         search.suspect(|at| self.suspects.contains(&shapes[at]));
+        let (mut witness, converted) = (None, encoded.staged.written);
         while let Some(messages) = search.next_request() {
             let lines = messages.iter().map(|at| &text[encoded.range(*at)]);
             let reply = self.post(lines.collect()).await?;
             if reply.is_accepted() {
                 self.suspects
                     .retain(|shape| messages.iter().all(|at| shapes[*at] != *shape));
+                witness = messages.last().copied();
                 search.accepted();
                 continue;
             }
@@ -147,6 +149,13 @@ impl Influx {
                 && self.suspects.len() < SUSPECTS_MAX
             {
                 self.suspects.insert(shapes[at]);
+            }
+        }
+        // the server may have broken between the acceptance and the refusals
+        if let Some(at) = witness.filter(|_| encoded.staged.written < converted) {
+            let reply = self.post(text[encoded.range(at)].to_owned()).await?;
+            if !reply.is_accepted() {
+                return Err(Failure::NotNow(advise(reply.status, &reply.text)));
             }
         }
         encoded.end(search);
