@@ -612,7 +612,8 @@ fn the_documented_defaults_are_the_defaults() {
                 Some(rest) if rest.starts_with(' ') || rest.is_empty() => String::new(),
                 // the listener needs a port that differs from that of `mqtt.tcp`
                 Some("address:") => format!("{indent}address: \":1884\"\n"),
-                Some("tenant:") => String::new(),
+                // the second would make the sink one for both databases
+                Some("tenant:" | "line-protocol: false") => String::new(),
                 Some(rest) => format!("{indent}{rest}\n"),
             }
         })
