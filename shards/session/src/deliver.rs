@@ -294,6 +294,10 @@ impl Session {
                 );
             };
             topic = TopicName::trusted(own);
+            // counted in this branch, so that it costs other clients nothing
+            if !dup {
+                out.meter(outgoing.message.payload.bytes.len());
+            }
         }
         let is_plain = !dup
             && self.topic_alias_maximum == 0
@@ -405,6 +409,9 @@ impl Session {
         // topic in place of an alias.
         let packet_bytes_max = self.packet_bytes_max.min(PACKET_BYTES_MAX) as usize;
         if !is_any_size && header.packet_bytes() > packet_bytes_max {
+            if !dup && self.view.of_tenant(message.topic.as_str()).is_some() {
+                out.unmeter(header.payload_bytes);
+            }
             drops.count(DropReason::TooLarge);
             return Delivered::Dropped(DropReason::TooLarge);
         }
@@ -582,7 +589,6 @@ impl Session {
             self.note_unreceived(seq, receipt);
             return Some(false);
         }
-        out.count_dequeued(message.as_ref().payload.bytes.len());
         if let Some(journal) = self.journal() {
             journal.begun(seq, packet_id);
         }

@@ -36,8 +36,8 @@ pub struct Output {
     packets: u64,
     /// The unwritten part of `bytes` at the last [`Self::mark_offered`].
     offered_bytes: usize,
-    /// See [`Self::take_dequeued`].
-    dequeued: (u64, u64),
+    /// See [`Self::take_metered`].
+    metered: [u64; 2],
 }
 
 impl Output {
@@ -65,16 +65,23 @@ impl Output {
         self.messages += 1;
     }
 
-    #[inline]
-    pub(crate) const fn count_dequeued(&mut self, payload_bytes: usize) {
-        self.dequeued = (self.dequeued.0 + 1, self.dequeued.1 + payload_bytes as u64);
+    #[inline(always)]
+    pub(crate) const fn meter(&mut self, payload_bytes: usize) {
+        self.metered[0] += 1;
+        self.metered[1] += payload_bytes as u64;
     }
 
-    /// The messages that a queue has sent for the first time since the last call, and the size of their payloads.
+    /// Takes back [`Self::meter`].
+    pub(crate) const fn unmeter(&mut self, payload_bytes: usize) {
+        self.metered[0] -= 1;
+        self.metered[1] -= payload_bytes as u64;
+    }
+
+    /// The first deliveries to a tenant's client since the last call, and the size of their payloads.
     #[doc(hidden)]
     #[inline]
-    pub fn take_dequeued(&mut self) -> (u64, u64) {
-        std::mem::take(&mut self.dequeued)
+    pub fn take_metered(&mut self) -> Option<[u64; 2]> {
+        (self.metered[0] > 0).then(|| std::mem::take(&mut self.metered))
     }
 
     /// The number of PUBLISH packets that are not written yet. Packet boundaries are not recorded, so after a partial write
@@ -226,6 +233,7 @@ impl Output {
         self.large_bytes = 0;
         self.messages = 0;
         self.packets = 0;
+        self.metered = [0; 2];
         self.offered_bytes = 0;
         self.bytes.shrink_to(bytes_max);
         self.large.shrink_to(LARGE_CAPACITY_MIN);

@@ -147,7 +147,6 @@ impl Shard {
             if delivered == Delivered::Sent {
                 self.metrics.count_sent(1);
                 entry.activity.sent.add(1);
-                self.meter_sent(session, 1, next.message.payload.len() as u64);
             }
             self.count_session_drops(session, topic);
         }

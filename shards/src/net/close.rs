@@ -173,6 +173,7 @@ impl Shard {
         if !goodbye {
             return self.forget(slot);
         }
+        self.meter_sent(slot);
         let flushed = self.connections.flush(slot);
         let connection = &mut self.connections[slot];
         if matches!(flushed, Flushed::Broken(_)) {

@@ -51,6 +51,7 @@ impl Shard {
             return;
         }
         self.trace_output(slot);
+        self.meter_sent(slot);
         let before = self.connections.bytes_sent();
         let flushed = self.connections.flush(slot);
         let is_moving = self.connections.bytes_sent() > before;
@@ -168,8 +169,6 @@ impl Shard {
         );
         let after = slot.session.inflight_len();
         slot.activity.sent.add(sent as u64);
-        let (messages, payload_bytes) = out.take_dequeued();
-        self.meter_sent(session, messages, payload_bytes);
         self.count_session_drops(session, &last_denied.into_inner());
         self.metrics.inflight_changed(before, after);
         self.metrics.count_sent(sent);

@@ -162,7 +162,6 @@ impl Shard {
             Delivered::Sent => {
                 self.metrics.count_sent(1);
                 slot.activity.sent.add(1);
-                self.meter_sent(session, 1, outgoing.message().payload.bytes.len() as u64);
                 if self
                     .connections
                     .is_early(connection, self.config.session.writes_pending_max)

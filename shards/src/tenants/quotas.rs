@@ -151,14 +151,15 @@ impl Shard {
         room
     }
 
-    /// Counts messages that a session's client was sent.
+    /// Counts the new messages in a connection's output for its tenant.
     #[inline]
-    pub(crate) fn meter_sent(&mut self, session: SessionSlot, messages: u64, payload_bytes: u64) {
-        if let Some(member) = &self.sessions[session].member {
-            self.access
-                .tenancy()
-                .sent()
-                .add(member.tenant(), messages, payload_bytes);
+    pub(crate) fn meter_sent(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
+        if let Some(counts) = connection.out.as_mut().and_then(|out| out.take_metered())
+            && let Some(entry) = self.sessions.get(connection.session)
+            && let Some(member) = &entry.member
+        {
+            self.access.tenancy().sent().add(member.tenant(), counts);
         }
     }
 

@@ -32,8 +32,7 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
-    #[inline]
-    pub(super) fn add(&mut self, tenant: &Arc<Tenant>, messages: u64, payload_bytes: u64) {
+    pub(super) fn add(&mut self, tenant: &Arc<Tenant>, [messages, payload_bytes]: [u64; 2]) {
         if !self
             .tenant
             .as_ref()

@@ -382,9 +382,6 @@ impl Session {
         };
         if sent == Delivered::Sent {
             self.unacked += 1;
-            if first {
-                out.count_dequeued(message.as_ref().payload.bytes.len());
-            }
             return Some(true);
         }
         // [MQTT5-3.1.2-25] the message is too large for this connection, or access rules forbid it: treat it as delivered
