@@ -222,3 +222,30 @@ def test_a_will_from_a_dead_node_does_not_outlive_its_tenant(start_cluster, clie
     assert back_end.receive(60).topic == "$tenants/bolt/will"
     eventually(lambda: api.get("/api/v1/tenants/bolt")["usage"]["sessions"], (1).__eq__, "the node is adopted")
     assert received(back_end) == []
+
+
+def test_further_clients_of_a_tenant_whose_requests_hang_hold_nobody_up(start_node, clients):
+    receiver, ended, hanging = clients.enter_context(contextlib.closing(Receiver().open())), threading.Event(), []
+    clients.callback(ended.set)
+
+    def answer(request):
+        if request.events[0]["tenant"] == "acme" and not ended.is_set():
+            hanging.append(request.events[0]["payload"])
+            ended.wait()
+            return 500
+        return 200
+
+    receiver.answer = answer
+    webhook = receiver.webhook(events=["message.publish"], tenant="*", timeout="2s")
+    node = start_node(conf=yaml.safe_dump({"events": {"webhooks": [webhook]}}))
+    device = clients.connect(node, "bolt", "c")
+    clients.connect(node, "acme", "first").publish("t", b"first", qos=1)
+    eventually(lambda: hanging, bool, "a request hangs")
+    device.publish("t", qos=1)
+    eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), bool, "that client waits aside")
+    eventually(lambda: len(hanging), lambda count, now=len(hanging): count > now, "its next request has just begun")
+    clients.connect(node, "acme", "second").publish("t", b"second", qos=1)
+    eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), (2).__eq__, "the second client waits aside")
+    assert len(hanging) - hanging.count(hanging[0]) <= 1, "it was tried among the others"
+    ended.set()
+    receiver.await_events(3)

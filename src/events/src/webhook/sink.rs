@@ -115,7 +115,7 @@ impl<'a> HttpSink<'a> {
         for item in self.render(loan) {
             match group_of.get(&item.client_id) {
                 Some(at) => left[*at].items.push_back(item),
-                None if has_waiting && self.waiting.has(&item.client_id) => behind.push(item),
+                None if has_waiting && self.is_aside(&item.client_id) => behind.push(item),
                 None => new.push(item),
             }
         }
@@ -162,7 +162,7 @@ impl<'a> HttpSink<'a> {
             .for_each_concurrent(concurrency, |group| async move {
                 let is_down = failed.get() >= concurrency.max(FEW_CLIENTS)
                     && self.courier.accepted() == accepted;
-                if !is_down && !self.waiting.has(&group.items[0].client_id) {
+                if !is_down && !self.is_aside(&group.items[0].client_id) {
                     self.courier.advance(group, || loan.dropped_below()).await;
                     failed.update(|count| count + usize::from(!group.items.is_empty()));
                 }
@@ -175,6 +175,11 @@ impl<'a> HttpSink<'a> {
                 None => left.push(group),
             }
         }
+    }
+
+    /// Whether a client's events go to [`Waiting`] untried. A round waits for each request, so one that hangs holds up all.
+    fn is_aside(&self, client_id: &str) -> bool {
+        self.waiting.has(client_id) || self.waiting.is_tenant_hanging(client_id) && self.is_shared()
     }
 
     fn is_shared(&self) -> bool {
@@ -195,7 +200,7 @@ impl<'a> HttpSink<'a> {
             self.courier.accepted() > failing.accepted && !failing.last.is_rejection()
         };
         let moves = |group: &mut Group| {
-            self.waiting.has(&group.items[0].client_id)
+            self.is_aside(&group.items[0].client_id)
                 || persists(group).is_some_and(|of| {
                     of.since.elapsed() >= FAILING_MAX && (are_few || is_singled_out(of))
                         || are_many && of.since.elapsed() >= MANY_FAILING_MAX

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use corqtt_codec::namespace;
 use corqtt_platform::backoff::Backoff;
 use corqtt_platform::blocking::blocking;
 use corqtt_settings::WebhookSettings;
@@ -19,6 +20,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 
 use super::courier::Courier;
+use super::endpoint::Failure;
 use super::group::{Failing, Group, Item};
 use crate::buffer::Throttle;
 use crate::lists::{ALL, Lists, Size};
@@ -54,6 +56,8 @@ pub(super) struct Waiting {
 struct Progress {
     /// The clients whose events arrive again.
     recovered: HashSet<String>,
+    /// The namespaces of the tenants for which a request times out.
+    hanging: HashSet<String>,
     failing_since: Option<Instant>,
 }
 
@@ -91,6 +95,12 @@ impl Waiting {
         self.lists.has(client_id)
     }
 
+    /// Whether requests time out for a client of this one's tenant.
+    pub(super) fn is_tenant_hanging(&self, client_id: &str) -> bool {
+        let own = namespace::split_id(client_id).0;
+        own.is_some_and(|own| self.progress().hanging.contains(own))
+    }
+
     /// Takes over groups of one client each. False if there is no room for them.
     pub(super) async fn add(&self, groups: &[Group], settings: &WebhookSettings) -> bool {
         let items = || groups.iter().flat_map(|group| &group.items);
@@ -111,6 +121,12 @@ impl Waiting {
             .on_disk(move |lists| lists.append(&values))
             .await
             .is_some();
+        let failures = groups
+            .iter()
+            .filter_map(|of| Some((&*of.items[0].client_id, of.failing.as_ref()?)));
+        self.progress()
+            .hanging
+            .extend(failures.filter_map(hanging).filter(|_| is_added));
         self.added.notify_one();
         is_added
     }
@@ -138,6 +154,9 @@ impl Waiting {
                         .extend(still.map(|still| (client_id, still)));
                 })
                 .await;
+            self.progress().hanging = (failing.borrow().iter())
+                .filter_map(|(client_id, of)| hanging((client_id, of)))
+                .collect();
             if self.failing_clients() == 0 {
                 self.progress().failing_since = None;
             } else if self.progress().recovered.is_empty() {
@@ -231,4 +250,10 @@ impl Waiting {
         }
         outcome.ok()
     }
+}
+
+/// The namespace of a tenant's client whose request has timed out.
+fn hanging((client_id, failing): (&str, &Failing)) -> Option<String> {
+    let own = namespace::split_id(client_id).0?;
+    matches!(failing.last, Failure::Timeout).then(|| own.to_owned())
 }
