@@ -229,3 +229,11 @@ def test_the_table_of_progress_lies_beside_the_table_unless_it_is_on_the_search_
         site.publish("plant/a", "1")
         site.drain()
         assert server.sql(where) == f"{LOGIN}\n"
+
+
+def test_a_low_maximum_inflight_hides_no_good_message(start, new_table):
+    table = new_table("n int CHECK (n >= 0)")
+    site = start(table.sink(VALUE), more={"mqtt": {"options": {"capabilities": {"maximum-inflight": 20}}}})
+    flood(site.broker, numbers(-25, 5))
+    site.drain()
+    assert (values(table), len(site.letters())) == (list(range(5)), 25)

@@ -189,3 +189,17 @@ def test_a_bridge_that_reconnects_repeats_no_retained_reading(start, spawn, new_
         for payload in (b"1", b"2"):
             sensor.publish("plant/a", payload, qos=1, retain=True)
         until(lambda: tuples(table.rows()), [(1,), (1,), (2,)].__eq__, "one row for each reading")
+
+
+def test_no_member_of_a_payload_passes_for_a_tag(start, measurement):
+    site = start(measurement.sink(tenant="*"), listeners=listeners())
+    site.api.put("/api/v1/tenants/acme", {})
+    site.publish("plant/a", '{"v": 1, "tenant": "bolt"}', to=door(site.broker, "acme"))
+    site.drain()
+    [point] = measurement.rows()
+    assert (point["tenant"], point["payload_tenant"]) == ("acme", "bolt")
+
+
+def test_a_sink_that_mixes_tenants_is_warned_of(start, measurement):
+    site = start(measurement.sink(tenant="*", tags={"device": "topic.2"}))
+    site.broker.await_line("WARN", "one tenant's values can replace another's")

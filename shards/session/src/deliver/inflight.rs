@@ -14,6 +14,9 @@ use crate::packet_ids::next_id;
 use crate::transfer::TransferredMessage;
 use crate::{Limits, Now, Output, Session};
 
+const SINK_ID_PREFIX: &str = "$bridge:$sink-";
+const SINK_INFLIGHT_MIN: usize = 8192;
+
 const PUBREL: u8 = 6;
 
 /// A message in flight: it has a packet id, and its acknowledgement flow is not complete.
@@ -163,14 +166,21 @@ impl Session {
     /// [MQTT5-4.9.0-2]`.
     #[inline]
     fn may_resend(&self, limits: &Limits) -> bool {
-        self.unacked < self.receive_maximum.min(limits.inflight_max)
+        self.unacked < self.receive_maximum && self.may_add(self.unacked.into(), limits)
+    }
+
+    /// Whether `inflight_max` allows more than `count` messages. A sink looks behind those that its database refuses, so a low
+    /// limit that is meant for devices would stop it.
+    #[inline]
+    fn may_add(&self, count: usize, limits: &Limits) -> bool {
+        count < usize::from(limits.inflight_max)
+            || count < SINK_INFLIGHT_MIN && self.client_id().starts_with(SINK_ID_PREFIX)
     }
 
     /// Whether a new message may go in flight. If so, a packet id is free, because `inflight_max` is at most 65,535.
     #[inline]
     pub(super) fn may_begin(&self, limits: &Limits) -> bool {
-        self.unacked < self.receive_maximum
-            && self.outbound.len() < usize::from(limits.inflight_max)
+        self.unacked < self.receive_maximum && self.may_add(self.outbound.len(), limits)
     }
 
     /// Whether the queue's next message may get a packet id that is committed before its PUBLISH is written, as QoS 2
@@ -183,7 +193,7 @@ impl Session {
             && self.connected
             && self.resend == u32::from(self.fresh)
             && self.fresh < self.receive_maximum.saturating_sub(self.unacked)
-            && self.outbound.len() < usize::from(limits.inflight_max)
+            && self.may_add(self.outbound.len(), limits)
             && self.queue.head.front().is_some_and(|queued| {
                 queued.qos == QoS::ExactlyOnce || self.fresh > 0 && !queued.is_shared()
             })

@@ -8,7 +8,7 @@ use corqtt_codec::{PacketId, QoS};
 use corqtt_platform::delivery::{Search, SizeLimit};
 use corqtt_sinks::{Entry, Failure, Staged};
 
-/// Half of the usual `maximum-inflight`, so that the next batch arrives while one is written.
+/// Half of what a sink may have in flight at least, so that the next batch arrives while one is written.
 pub(super) const BATCH_MAX: usize = 4096;
 /// A batch begins small and grows while it is quick, so that a slow link costs no timeout.
 const FIRST_BYTES: usize = 64 << 10;
@@ -104,8 +104,17 @@ impl Batch {
             .first()?
             .stamp()
             .map_or("", |of| of.topic);
+        let is_full = self.refused >= 2 * BATCH_MAX || self.refused_bytes >= REFUSED_BYTES_MAX;
+        let next = match is_full {
+            true => {
+                "too many are refused to look behind them, so all wait until the table takes them, or the key only keeps them out"
+            }
+            false => {
+                "if only that message is bad, the next good one makes it a dead letter; otherwise all wait until the table or the sink's keys are mended"
+            }
+        };
         Some(format!(
-            "the database refuses a message to {:?}, and has accepted no later one: {}; if only that message is bad, the next good one makes it a dead letter; otherwise all wait until the table is mended",
+            "the database refuses a message to {:?}, and has accepted no later one: {}; {next}",
             crate::status::shown(topic),
             self.reason
         ))

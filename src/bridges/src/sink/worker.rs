@@ -168,6 +168,9 @@ async fn resend(
     }
     let mut staged = writer.stage(&[entry], 0).await?;
     let obstacle = (!staged.waiting.is_empty()).then_some(staged.obstacle);
+    let obstacle = obstacle.or_else(|| {
+        (staged.unselected > 0).then(|| "the sink's only or each gives it no row".to_owned())
+    });
     match staged.refused.pop().map(|(_, why)| why).or(obstacle) {
         Some(why) => writer.roll_back().await.map(|()| Err(why)),
         None => writer.commit().await.map(Ok),

@@ -5,6 +5,7 @@ use corqtt_codec::namespace::{ALL_TENANTS, SHARE_PREFIX};
 use url::Url;
 
 use super::{Builder, is_node_name, seconds};
+use crate::Notice;
 use crate::bridges::MqttBridgeSettings;
 use crate::layers::Values;
 use crate::sinks::{
@@ -43,7 +44,15 @@ impl Builder<'_> {
                 sink(&name, tenant, values)
             };
             match read {
-                Ok(sink) => found.push(sink),
+                Ok(sink) => {
+                    if mixes_tenants(&sink) {
+                        self.notices.push(Notice {
+                            level: log::Level::Warn,
+                            text: format!("sink {name} serves all tenants, but no tag or unique column has the source tenant, so one tenant's values can replace another's"),
+                        });
+                    }
+                    found.push(sink);
+                }
                 Err(why) => self
                     .problems
                     .push(origin.problem(format_args!("sink {name}: {why}"))),
@@ -51,6 +60,19 @@ impl Builder<'_> {
         }
         found
     }
+}
+
+fn mixes_tenants(sink: &SinkSettings) -> bool {
+    let is_tenant = |column: &Column| column.source == Source::Tenant;
+    let is_mixed = match &sink.target {
+        Target::Influx(influx) => !influx.tags.iter().any(is_tenant),
+        Target::Postgres(table) if table.unique.is_empty() => false,
+        Target::Postgres(table) => !table.unique.iter().any(|name| {
+            let column = table.columns.iter().find(|column| column.name == *name);
+            column.map_or(name == "tenant", is_tenant)
+        }),
+    };
+    is_mixed && sink.tenant.as_deref() == Some(EVERY_TENANT)
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), String> {

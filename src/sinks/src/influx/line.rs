@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-use corqtt_settings::sinks::{Cast, InfluxTarget, Selection, Source};
+use corqtt_settings::sinks::{Cast, Column, InfluxTarget, Selection, Source};
 use corqtt_shards::sinks::Stamped;
 use jiff::tz::TimeZone;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -92,7 +92,7 @@ fn name(reading: &mut Reading<'_>, source: &Source) -> Result<String, String> {
 }
 
 fn push_fields<'o>(
-    target: &InfluxTarget,
+    target: &'o InfluxTarget,
     reading: &mut Reading<'_>,
     out: &'o mut String,
 ) -> Result<Fields<'o>, String> {
@@ -102,6 +102,7 @@ fn push_fields<'o>(
         .map(|source| name(reading, source));
     let mut fields = Fields {
         out,
+        tags: &target.tags,
         value_name: value_name
             .transpose()
             .map_err(|why| format!("field-name: {why}"))?,
@@ -153,6 +154,7 @@ fn member_name(object: &Source, source: &Source) -> Option<String> {
 
 struct Fields<'a> {
     out: &'a mut String,
+    tags: &'a [Column],
     value_name: Option<String>,
     /// The hash of each field's name.
     names: Vec<u64>,
@@ -182,8 +184,11 @@ impl Fields<'_> {
             .filter(|_| name == PLAIN_MEMBER)
             .unwrap_or(name);
         let mut name = Cow::Borrowed(name);
-        // InfluxDB would drop this field, or the earlier one of its name
-        while name == "time" || self.names.contains(&xxh3_64(name.as_bytes())) {
+        // InfluxDB would drop this field or the earlier one of its name, or a query would take it for the tag
+        while name == "time"
+            || self.tags.iter().any(|tag| tag.name == name)
+            || self.names.contains(&xxh3_64(name.as_bytes()))
+        {
             if name.len() > KEY_BYTES_MAX {
                 return Err("the payload repeats a name too often".to_owned());
             }

@@ -59,10 +59,11 @@ fn push_line(
     let start = out.len();
     let is_own = |name: &str| target.tags.iter().any(|tag| tag.name == name);
     push_measurement(&line.series.measurement, out)?;
-    for (name, value) in line.series.tag_set.iter().flatten() {
-        if !is_own(name) {
-            push_tag(name, value, out)?;
-        }
+    // sorted, since their order makes no other series
+    let mut others = Vec::from_iter(line.series.tag_set.iter().flatten());
+    others.sort_by_key(|(name, _)| name.as_str());
+    for (name, value) in others.into_iter().filter(|(name, _)| !is_own(name)) {
+        push_tag(name, value, out)?;
     }
     out.push_str(tags);
     let series = start..out.len();

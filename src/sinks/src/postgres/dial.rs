@@ -88,7 +88,13 @@ impl Dialer {
                 && [0, count].contains(&config.get_hostaddrs().len()),
             "postgresql.url: give each host one port, and one hostaddr or none"
         );
-        config.target_session_attrs(role.unwrap_or(Ok(TargetSessionAttrs::Any))?);
+        // of several hosts, a standby is of no use to a sink
+        let usual = if count > 1 {
+            TargetSessionAttrs::ReadWrite
+        } else {
+            TargetSessionAttrs::Any
+        };
+        config.target_session_attrs(role.unwrap_or(Ok(usual))?);
         if let Some(path) = &target.password_file {
             config.password(read_secret("password-file", path).map_err(anyhow::Error::msg)?);
         }
