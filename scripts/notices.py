@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Prints the licence notices of the crates in the broker's binary, for the packages and the image."""
+"""Prints the licence notices of the crates in the broker's binary, for the packages and the image: notices.py [TARGET]."""
 
 import json
 import re
@@ -30,9 +30,10 @@ def cargo(*arguments: str) -> str:
 
 def linked_crates() -> list[Crate]:
     """Without our own, and without those that only run in the build."""
-    tree = cargo("tree", "--package=corqtt", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}")
+    target = sys.argv[1] if sys.argv[1:] else "host-tuple"
+    tree = cargo("tree", "--package=corqtt", *(f"--target={name}" for name in sys.argv[1:2]), "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    crates = json.loads(cargo("metadata", "--format-version=1", "--filter-platform=host-tuple"))["packages"]
+    crates = json.loads(cargo("metadata", "--format-version=1", f"--filter-platform={target}"))["packages"]
     return [crate for crate in crates if crate["source"] and (crate["name"], f"v{crate['version']}") in linked]
 
 

@@ -4,10 +4,12 @@
 
 FROM rust:1.95-bookworm AS build
 ARG COMMIT=""
+ARG TARGETARCH
 WORKDIR /src
 COPY . .
 # The links in /out/root are the paths of comqtt's image, for commands that name them.
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+RUN --mount=type=cache,id=corqtt-registry-$TARGETARCH,target=/usr/local/cargo/registry \
+    --mount=type=cache,id=corqtt-target-$TARGETARCH,target=/src/target \
     CORQTT_BUILD_COMMIT="$COMMIT" cargo build --locked --profile dist --package corqtt --bin corqtt \
     && mkdir -p /out/empty /out/root/usr/share/doc/corqtt /out/root/etc/comqtt \
     && strip -o /out/corqtt target/dist/corqtt \

@@ -146,6 +146,17 @@ install_previous() {
   rm -rf "$work"
 }
 
+# Without rustup's library for arm64, this takes conda-forge's Rust, which is one version behind.
+install_arm64() {
+  local triple=aarch64-unknown-linux-gnu rust=$TARGET/tools/rust-arm64
+  if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then
+    [ -x "$rust/bin/cargo" ] || micromamba create --yes --quiet --prefix "$rust" --channel conda-forge rust=1.94 rust-std-$triple
+    PATH=$rust/bin:$PATH
+  fi
+  CARGO_TARGET_DIR=$TARGET/test-arm64 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+    cargo build --locked --profile ci --ignore-rust-version --target $triple --package corqtt --bin corqtt
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

@@ -16,6 +16,7 @@ APPLICATIONS = TARGET / "test-applications"
 MYSQL = TARGET / "test-mysql"
 DEPLOY_TOOLS = TARGET / "test-deploy"
 JS_LINTERS = TARGET / "test-linters"
+ARM64_BINARY = TARGET / "test-arm64/aarch64-unknown-linux-gnu/ci/corqtt"
 # The commit of the latest release, and the broker that is built from it.
 LATEST_RELEASE = (ROOT / "scripts/latest-release").read_text().strip()
 PREVIOUS_BINARY = TARGET / "test-previous" / LATEST_RELEASE / "corqtt"

@@ -15,14 +15,14 @@ from collections.abc import Callable, Iterator
 import machine
 import tools
 from job import Job, Load, Package
-from paths import DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
+from paths import ARM64_BINARY, DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("applications", "release", "package", "rust-api", "upgrade", "fuzz", "mutants")
+FULL_ONLY = ("applications", "release", "package", "rust-api", "upgrade", "arm64", "fuzz", "mutants")
 # The scripts, and into how many jobs each is split.
 MUTANTS = {"mutants": 1, "crash-mutants": 1, "simulation-mutants": 2, "replication-mutants": 1}
 MUTANT_JOBS = {
@@ -227,6 +227,12 @@ def damage(full: bool) -> Iterator[Job]:
 
 
 @stage
+def small(full: bool) -> Iterator[Job]:
+    """small machines: little room, few writes, a disk that fails, a clock that is set late"""
+    yield pytest("small", Variant(2, "epoll"), needs=[tools.FAKETIME, tools.E2FSPROGS], without=full_only(full), workers=4)
+
+
+@stage
 def cluster(full: bool) -> Iterator[Job]:
     """clusters of real brokers, with kills and network faults"""
     common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE}
@@ -379,6 +385,21 @@ def release(_full: bool) -> Iterator[Job]:
     needs = [tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
     for folder in ("cluster", "compatibility"):
         yield pytest(folder, variant, needs=needs, load=Load.EXCLUSIVE, without=["full", "doubles"])
+
+
+@stage
+def arm64(_full: bool) -> Iterator[Job]:
+    """the broker for arm64 under emulation: the protocol, restarts, and stores from this machine"""
+    needs, native = [tools.ARM64, tools.QEMU, tools.IPROUTE], {"CORQTT_ARM64_BIN": ARM64_BINARY}
+    emulated = {**native, "CORQTT_BIN": ROOT / "tests/small/arm64.sh"}
+    for folder, store, selected, env in (
+        ("wire", "fjall", "", emulated),
+        ("behaviour", "redb", "", emulated),
+        ("stores", "memory", "test_restart.py and not redis", emulated),
+        ("small", "memory", "test_arm64.py", native),
+    ):
+        job = pytest(folder, Variant(2, "epoll", store), needs=needs, without=["doubles", "full"], arguments=["-k", selected])
+        yield dataclasses.replace(job, name=f"arm64-{folder}", env={**job.env, **env})
 
 
 @stage

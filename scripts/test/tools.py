@@ -49,6 +49,7 @@ CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
 CURL = debian("curl", "curl")
 DEBOOTSTRAP = debian("debootstrap", "debootstrap")
 DPKG_DEV = debian("dpkg-dev", "dpkg-shlibdeps")
+E2FSPROGS = debian("e2fsprogs", "mkfs.ext4")
 FAKETIME = Package("libfaketime", lambda: any(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")))
 HAPROXY = debian("haproxy", "haproxy", service="haproxy")
 INFLUXDB = debian("influxdb", "influxd", service="influxdb")
@@ -65,6 +66,7 @@ PGBOUNCER = debian("pgbouncer", "pgbouncer", service="pgbouncer")
 POSTGRESQL = Package("postgresql", lambda: any(Path("/usr/lib/postgresql").glob("*/bin/initdb")), "postgresql")
 PROMETHEUS = debian("prometheus", "prometheus", service="prometheus")
 PYTHON_VENV = Package("python3-venv", lambda: importlib.util.find_spec("ensurepip") is not None)
+QEMU = debian("qemu-user", "qemu-aarch64")
 REDIS = debian("redis-server", "redis-server", service="redis-server")
 SHELLCHECK = debian("shellcheck", "shellcheck")
 TINYPROXY = debian("tinyproxy-bin", "tinyproxy")
@@ -86,6 +88,11 @@ QUICK_BUILD = Job(
 )
 RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
 PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
+CROSS_COMPILER = [
+    debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
+    Package("libc6-dev-arm64-cross", Path("/usr/aarch64-linux-gnu/include/stdio.h").exists),
+]
+ARM64 = Job("build-arm64", [INSTALL, "arm64"], Load.COMPILER, CROSS_COMPILER)
 FUZZERS = Job(
     "build-fuzzers",
     [INSTALL, "fuzzers"],

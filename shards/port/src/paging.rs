@@ -6,7 +6,7 @@
 //! reads them a page at a time. The answers come through a mailbox of their own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use corqtt_codec::{Message, MessageId};
 use corqtt_session::{Delivery, TransferredMessage};
@@ -180,6 +180,9 @@ pub enum ToPager {
     },
     /// From the store: the queues have come near `queued-bytes`. Wakes an idle shard, which may have the longest.
     NearLimit,
+    /// From the store, which from now on ages the queued messages that it reads.
+    #[doc(hidden)]
+    Downtime(crate::calendar::Downtime),
     /// From the cluster thread. `began` is the Raft log index of the hand-over's first entry.
     Move {
         client_id: Arc<str>,
@@ -245,6 +248,7 @@ pub struct QueueUsage {
     queued_bytes: AtomicU64,
     unwritten_bytes: AtomicU64,
     longest_bytes: Box<[AtomicU64]>,
+    is_unwritable: AtomicBool,
 }
 
 impl QueueUsage {
@@ -254,7 +258,20 @@ impl QueueUsage {
             queued_bytes: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
+            is_unwritable: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the store's disk has failed, so that not even a deletion is committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unwritable(&self) -> bool {
+        self.is_unwritable.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn set_unwritable(&self, is_unwritable: bool) {
+        self.is_unwritable.store(is_unwritable, Ordering::Relaxed);
     }
 
     /// What counts against `queued-bytes`, as of the last commit.

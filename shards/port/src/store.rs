@@ -215,6 +215,7 @@ pub struct Ops {
     emptied: Vec<Option<Op>>,
     /// Each with the number of slots before it. Only a store with [`Store::paging`] gets any.
     queue_ops: Vec<(usize, QueueOp)>,
+    is_urgent: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -315,6 +316,18 @@ impl Ops {
     #[must_use]
     pub fn queue_ops(&self) -> &[(usize, QueueOp)] {
         &self.queue_ops
+    }
+
+    /// Has the operations synced at once, even if they only retain QoS 0 messages.
+    #[doc(hidden)]
+    pub const fn set_urgent(&mut self) {
+        self.is_urgent = true;
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_urgent(&self) -> bool {
+        self.is_urgent
     }
 
     /// The remaining operations with their slots, in order.

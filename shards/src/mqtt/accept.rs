@@ -224,6 +224,15 @@ impl Shard {
         if self.access.bans().contains(client_id) {
             return refused(ReasonCode::BANNED, "its client id is banned");
         }
+        // a session that came back after the failure would have messages that its client has given up
+        let is_stored = |session: SessionSlot| self.sessions[session].session.is_durable();
+        if self.persistence.is_unwritable()
+            && (self.expiry_secs(connect).0 > 0
+                || self.sessions.find(client_id).is_some_and(is_stored))
+        {
+            let why = "the store cannot be written, and would have to keep or end its session";
+            return refused(ReasonCode::SERVER_UNAVAILABLE, why);
+        }
         let (username, address) = (
             admitted.owner(connect).name(),
             self.connections[slot].peer.ip(),

@@ -469,7 +469,7 @@ impl Shard {
         }
         let client = self.connections[slot].session.key();
         let state = &self.sessions[SessionSlot::of(client)].session;
-        if state.is_durable() && self.persistence.batch().is_overfull() {
+        if state.is_durable() && self.persistence.is_stalled() {
             self.subscription_refused(
                 SessionSlot::of(client),
                 filter.full(),

@@ -188,7 +188,7 @@ impl Shard {
         cost: &mut Cost,
     ) -> ClientReport {
         self.sessions[session].sample_activity(self.now.mono_ms);
-        let slot = &self.sessions[session];
+        let (slot, calendar) = (&self.sessions[session], self.config.calendar);
         let (state, activity) = (&slot.session, &slot.activity);
         let (peer, traffic) = (self.peer_of(session), self.traffic_of(session));
         let mut bytes = 0;
@@ -222,11 +222,15 @@ impl Shard {
             inflight: state.inflight_len(),
             queued: state.queue_len(),
             dropped: activity.dropped(),
-            connected_at_ms: activity.connected_at_ms,
+            connected_at_ms: calendar.shown(activity.connected_at_ms),
             bytes_received: traffic.received,
             bytes_sent: traffic.sent,
             keep_alive_secs: activity.keep_alive_secs,
-            last_disconnect: self.operators.disconnects().of(state.client_id(), 1).pop(),
+            last_disconnect: self
+                .operators
+                .disconnects()
+                .of(state.client_id(), 1, calendar)
+                .pop(),
         };
         let is_blocked = self
             .connections

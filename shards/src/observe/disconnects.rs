@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
+use corqtt_port::calendar::Calendar;
 use corqtt_port::inspect::{Disconnect, Search};
 
 use crate::net::listener::Peer;
@@ -26,13 +27,13 @@ struct Record {
 }
 
 impl Record {
-    fn describe(&self) -> Arc<Disconnect> {
+    fn describe(&self, calendar: Calendar) -> Arc<Disconnect> {
         Arc::new(Disconnect {
             id: namespace::split_id(&self.id).1.into(),
             username: self.username.clone(),
             remote: self.peer.to_string(),
             reason: self.why.to_string(),
-            at_ms: self.at_ms,
+            at_ms: calendar.shown(self.at_ms),
         })
     }
 }
@@ -71,9 +72,14 @@ impl Disconnects {
     }
 
     /// The newest disconnects of one client, newest first.
-    pub(crate) fn of(&self, client_id: &str, count_max: usize) -> Vec<Arc<Disconnect>> {
+    pub(crate) fn of(
+        &self,
+        client_id: &str,
+        count_max: usize,
+        calendar: Calendar,
+    ) -> Vec<Arc<Disconnect>> {
         let id = shortened(client_id);
-        self.newest(|record| *record.id == *id, count_max)
+        self.newest(|record| *record.id == *id, count_max, calendar)
     }
 
     /// The namespaces in which this client id has a record.
@@ -85,11 +91,17 @@ impl Disconnects {
     }
 
     /// The newest records that match `search`, newest first.
-    pub(crate) fn find(&self, search: &Search, count_max: usize) -> Vec<Arc<Disconnect>> {
+    pub(crate) fn find(
+        &self,
+        search: &Search,
+        count_max: usize,
+        calendar: Calendar,
+    ) -> Vec<Arc<Disconnect>> {
         let mut scratch = String::new();
         self.newest(
             |record| search.finds_client(&record.id, &record.username, &mut scratch),
             count_max,
+            calendar,
         )
     }
 
@@ -97,6 +109,7 @@ impl Disconnects {
         &self,
         mut is_match: impl FnMut(&Record) -> bool,
         count_max: usize,
+        calendar: Calendar,
     ) -> Vec<Arc<Disconnect>> {
         let mut found = Vec::new();
         for records in [&self.faults, &self.others] {
@@ -111,7 +124,7 @@ impl Disconnects {
         found
             .into_iter()
             .take(count_max)
-            .map(Record::describe)
+            .map(|record| record.describe(calendar))
             .collect()
     }
 }

@@ -99,7 +99,11 @@ impl Shard {
             }
             Request::Disconnects(search) => {
                 cost.add(DISCONNECTS_MAX * 4 * COPY_COST, 0);
-                Response::Disconnects(self.operators.disconnects().find(&search, DISCONNECTS_MAX))
+                Response::Disconnects(self.operators.disconnects().find(
+                    &search,
+                    DISCONNECTS_MAX,
+                    self.config.calendar,
+                ))
             }
             Request::IsBanned(id) if self.access.bans().contains(&id) => Response::Done,
             Request::IsBanned(_) => Response::NotHere,
@@ -313,10 +317,16 @@ impl Shard {
             .capabilities
             .expiry_secs(None)
             .map(|secs| now_ms + u64::from(secs) * 1000);
+        let by_calendar = |at_ms: u64| at_ms.saturating_add_signed(-self.config.calendar.lag_ms());
         // The payload is passed as borrowed, so that a large one is copied into memory that counts against `memory-max`.
         let borrowed = MessageRef {
             payload: Payload::borrowed(&message.payload),
-            expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),
+            expires_at_ms: message
+                .expires_at_ms
+                .map(by_calendar)
+                .into_iter()
+                .chain(latest_ms)
+                .min(),
             ..message.as_ref()
         };
         if source == Source::Operator {

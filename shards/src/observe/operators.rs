@@ -68,12 +68,7 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
-    pub(crate) fn push(
-        &mut self,
-        message: impl FnOnce() -> Arc<Message>,
-        publisher: u64,
-        at_ms: u64,
-    ) {
+    pub(crate) fn push(&mut self, message: impl FnOnce() -> Arc<Message>, publisher: u64) {
         if self.messages.len() == TAP_MESSAGES_MAX || self.bytes >= TAP_BYTES_MAX {
             self.dropped += 1;
             return;
@@ -82,7 +77,7 @@ impl Tap {
         self.bytes += message.size();
         self.messages.push(Tapped {
             message,
-            at_ms,
+            at_ms: corqtt_port::kernel::wall_ms(),
             publisher,
         });
     }

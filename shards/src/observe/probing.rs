@@ -56,15 +56,14 @@ impl Shard {
                     .map(|session| &self.sessions[session].activity);
                 let activity =
                     activity.or_else(|| self.operators.ended_mut().get(self.sessions.hash(&id)));
-                let problems = activity
-                    .map(|of| of.problems().to_vec())
-                    .unwrap_or_default();
+                let mut problems = activity.map_or_else(Vec::new, |of| of.problems().to_vec());
+                let (calendar, disconnects) = (self.config.calendar, self.operators.disconnects());
+                for problem in &mut problems {
+                    problem.at_ms = calendar.shown(problem.at_ms);
+                }
                 reply(
                     to,
-                    (
-                        problems,
-                        self.operators.disconnects().of(&id, DISCONNECTS_MAX),
-                    ),
+                    (problems, disconnects.of(&id, DISCONNECTS_MAX, calendar)),
                 );
             }
             Probe::Rank(ranking, to) => reply(to, self.rank_clients(&ranking, &mut cost)),

@@ -41,9 +41,18 @@ impl Shard {
             }
             _ => {
                 let next = messages.iter().map(|message| message.seq + 1).max();
-                reply(to, Some(QueuePage { messages, next }));
+                reply(to, Some(self.shown_page(messages, next)));
             }
         }
+    }
+
+    fn shown_page(&self, mut messages: Vec<TransferredMessage>, next: Option<u64>) -> QueuePage {
+        for message in messages.iter_mut().filter_map(|of| of.message.as_mut()) {
+            if let Some(at_ms) = message.expires_at_ms {
+                Arc::make_mut(message).expires_at_ms = Some(self.config.calendar.shown(at_ms));
+            }
+        }
+        QueuePage { messages, next }
     }
 
     /// Messages in flight stay, because the client may have them and their packet ids are in use.
@@ -174,13 +183,7 @@ impl Shard {
                 .messages_in(read.from..page.upto + 1);
             let mut messages: Vec<_> = in_memory.chain(stored).collect();
             messages.sort_by_key(|message| message.seq);
-            return reply(
-                to,
-                Some(QueuePage {
-                    messages,
-                    next: Some(page.upto + 1),
-                }),
-            );
+            return reply(to, Some(self.shown_page(messages, Some(page.upto + 1))));
         }
         if self.may_purge(session) {
             let messages = self.held_messages(page.messages);

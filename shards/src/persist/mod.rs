@@ -10,6 +10,7 @@ pub(crate) mod backlog;
 pub(crate) mod batch_writes;
 pub(crate) mod commit;
 pub(crate) mod commit_delay;
+mod downtime;
 pub(crate) mod ended_queues;
 pub(crate) mod ending_sessions;
 pub(crate) mod forwards;

@@ -174,6 +174,13 @@ impl OpenBatch {
         self.message_bytes += bytes;
     }
 
+    /// See [`Ops::set_urgent`].
+    pub(crate) fn set_urgent(&mut self) {
+        if !self.is_unused() {
+            self.ops.set_urgent();
+        }
+    }
+
     /// Counts a will of that size against the batch's limits.
     pub(super) const fn count_will(&mut self, bytes: usize) {
         self.message_bytes += bytes;

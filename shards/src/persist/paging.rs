@@ -9,6 +9,7 @@ use corqtt_session::{Delivery, Held, WantedPage};
 
 use crate::persist::pager::{Reader, ReplyTo};
 use crate::shard::Shard;
+use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// While memory for pages is short, a client gets its next page only with at most this many messages in flight.
@@ -125,6 +126,7 @@ impl Shard {
             } => self.move_step(client_id, began, step, ReplyTo(ticket, reply_to)),
             // each turn looks at the limit
             ToPager::NearLimit => {}
+            ToPager::Downtime(downtime) => self.jobs.push(Job::AgeSessions(downtime, 0)),
             other => debug_assert!(false, "no handler for {other:?}"),
         }
     }

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
-use corqtt_port::paging::{QueueOp, Read};
+use corqtt_port::paging::{QueueOp, QueueUsage, Read};
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::{self, IntentRecord, Op, Store, Token};
 use corqtt_session::{Effect, Receipt};
@@ -175,6 +175,15 @@ impl Persistence {
     #[inline]
     pub(crate) const fn is_full(&self) -> bool {
         self.store.is_full()
+    }
+
+    /// Whether a commit would not come soon: the store is far behind, or its disk has failed.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.batch.is_overfull() || self.is_unwritable()
+    }
+
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.is_full() && self.pager.usage().is_some_and(QueueUsage::is_unwritable)
     }
 
     /// An id for a message that a persistent session may store. `None` without a store.

@@ -65,6 +65,10 @@ impl Shard {
             if self.retain_here(message, stamp) {
                 routed.stored |= self.persistence.has_store();
                 routed.needs_commit |= self.persistence.has_store();
+                if routed.is_move {
+                    // nobody would send a will again
+                    self.persistence.batch_mut().set_urgent();
+                }
             } else {
                 routed.refused = true;
                 return None;

@@ -71,7 +71,7 @@ impl Shard {
             // a tap (an operator's subscription) skips a message that is relayed for a moved session, because that is only a
             // second copy for one client
             if routed.only().is_none() {
-                tap.push(|| outgoing.share(), routed.publisher, self.now.wall_ms);
+                tap.push(|| outgoing.share(), routed.publisher);
             }
             return;
         }

@@ -39,6 +39,8 @@ impl Shard {
                 Job::TenantQueue(session, generation, from) => {
                     self.clean_up_queue(session, generation, from)
                 }
+                Job::AgeSessions(downtime, from) => self.age_sessions(downtime, from),
+                Job::AgeRetained(downtime, from) => self.age_retained(downtime, &from),
                 Job::Overflows => self.tend_overflows(),
                 Job::Repair(repair) => self.continue_repair(repair),
             }

@@ -21,7 +21,7 @@ use crate::shard::{Ports, Shard};
 /// Registered buffers of an executor (bytes): the shard does its own I/O, and the default is 10 MiB.
 const EXECUTOR_MEMORY_BYTES: usize = 64 * 1024;
 const RING_DEPTH: usize = 128;
-/// Measured: eight executors start with 2,048 KiB of locked memory, and not with 1,536.
+/// Measured with pages of 4 KiB: eight executors start with 2,048 KiB of locked memory, and not with 1,536.
 const LOCKED_KIB_PER_SHARD: u64 = 256;
 const NO_WAIT: Duration = Duration::ZERO;
 /// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
@@ -98,7 +98,9 @@ impl Driven {
 /// least.
 #[must_use]
 pub fn locked_memory_kib(shards: u8) -> u64 {
-    LOCKED_KIB_PER_SHARD * (u64::from(shards) + 1)
+    // with large pages: each ring takes two, and its buffer may reach into one more
+    let ring_kib = (EXECUTOR_MEMORY_BYTES + 3 * rustix::param::page_size()) as u64 / 1024;
+    LOCKED_KIB_PER_SHARD.max(3 * ring_kib) * (u64::from(shards) + 1)
 }
 
 /// Whether the kernel and its limits allow `shards` glommio executors; the reason if not.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use corqtt_port::ConnectionKey;
+use corqtt_port::calendar::Downtime;
 use corqtt_port::replica::Difference;
 use corqtt_session::Leftover;
 use corqtt_topics::{ClientKey, ShardId, Survey};
@@ -53,6 +54,10 @@ pub(crate) enum Job {
     TenantRetained(Box<str>),
     /// Drops the messages of deleted tenants from the queue of a session with this generation, from this index on.
     TenantQueue(SessionSlot, u32, usize),
+    /// Ages the sessions from this slot on by the time that the machine was off.
+    AgeSessions(Downtime, usize),
+    /// The same for the retained messages, from this topic on.
+    AgeRetained(Downtime, Box<str>),
     /// Cuts or frees the next messages of the overflow queues.
     Overflows,
     /// Sends a peer the retained messages that it may lack.

@@ -112,7 +112,7 @@ impl Shard {
                 }
                 self.connections.count() == 0
                     && self.lifecycle.has_closed_all()
-                    && self.persistence.is_idle()
+                    && (self.persistence.is_idle() || self.persistence.is_unwritable())
             }
         };
         if is_done {

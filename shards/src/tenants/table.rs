@@ -118,12 +118,13 @@ impl Tenants {
             before.is_some() && before != named.current().map(TenantRecord::namespace);
         let deletes = is_replaced || is_listed && record.state == TenantState::Deleted;
         self.deletions.fetch_add(deletes.into(), SeqCst);
-        let is_over = |tenant: &Arc<Tenant>| {
+        let is_over = |tenant: &mut Arc<Tenant>| {
+            // unlike `strong_count`, `get_mut` makes the last holder's counts visible
             tenant.is(TenantState::Deleted)
-                && Arc::strong_count(tenant) == 1
+                && Arc::get_mut(tenant).is_some()
                 && tenant.used(Quota::RetainedBytes) == 0
         };
-        named.generations.retain(|tenant| !is_over(tenant));
+        named.generations.retain_mut(|tenant| !is_over(tenant));
         self.live.fetch_add(
             u64::from(named.is_live()).wrapping_sub(was_live.into()),
             SeqCst,

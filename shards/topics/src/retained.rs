@@ -485,6 +485,32 @@ impl Retained {
         expired
     }
 
+    /// Offers the messages that expire, among `count` from the topic `from` on, to `change`, which may change only their expiry.
+    /// Returns the changed ones, and the next topic.
+    #[doc(hidden)]
+    #[expect(clippy::type_complexity, reason = "a page and its cursor")]
+    pub fn change_expiry(
+        &mut self,
+        from: &str,
+        count: usize,
+        change: impl Fn(&Message, Stamp) -> Option<Message>,
+    ) -> (Vec<(Arc<Message>, Stamp)>, Option<Box<str>>) {
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        let (mut entries, mut changed) = (self.messages.range_mut::<str, _>(bounds), Vec::new());
+        for (_, entry) in entries.by_ref().take(count) {
+            if entry.message.expires_at_ms.is_some()
+                && let Some(message) = change(&entry.message, entry.stamp)
+            {
+                entry.message = Arc::new(message);
+                changed.push((entry.message.clone(), entry.stamp));
+            }
+        }
+        (
+            changed,
+            entries.next().map(|(topic, _)| topic.as_str().into()),
+        )
+    }
+
     /// The number of retained messages, including expired ones that are not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {

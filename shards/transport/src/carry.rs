@@ -58,7 +58,10 @@ impl Carry {
         match self {
             Self::Empty => 0,
             Self::Small(bytes) => bytes.capacity(),
-            Self::Large { bytes, .. } => bytes.len().next_multiple_of(PAGE_BYTES),
+            Self::Large { bytes, .. } => bytes
+                .len()
+                .next_multiple_of(PAGE_BYTES)
+                .min(bytes.capacity()),
         }
     }
 
@@ -70,8 +73,12 @@ impl Carry {
     }
 }
 
-/// The kernel's page size on most machines.
-const PAGE_BYTES: usize = 4096;
+/// The largest page size of this architecture.
+const PAGE_BYTES: usize = if cfg!(target_arch = "x86_64") {
+    4 << 10
+} else {
+    64 << 10
+};
 
 /// Grows a large packet's buffer if it is full: by its current length, at least [`LARGE_BUFFER_BYTES`], but never beyond the
 /// end of the packet.

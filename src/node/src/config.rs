@@ -29,6 +29,8 @@ use crate::cluster;
 const RESERVED_DESCRIPTORS_MIN: u64 = 512;
 /// File descriptors for the store, HTTP, the cluster and the other threads beside the shards.
 const NODE_DESCRIPTORS: u64 = 256;
+/// Neither is more than this part of a low limit.
+const RESERVED_PART: u64 = 4;
 /// File descriptors of a shard beside its listeners: epoll set, timer, inbox and probes. A glommio executor adds its own.
 const SHARD_DESCRIPTORS: u64 = 4;
 const EXECUTOR_DESCRIPTORS: u64 = 4;
@@ -36,6 +38,10 @@ const EXECUTOR_DESCRIPTORS: u64 = 4;
 const WEBHOOK_DESCRIPTORS: u64 = 4;
 /// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
 const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
+/// A stored message is in memory up to this many times at once: as a packet, a message, a row and a page.
+const MESSAGE_COPIES: u64 = 4;
+/// The start warns of less memory than this.
+const MEMORY_BYTES_MIN: u64 = 60 << 20;
 /// Warn if the limit of open files allows fewer connections than this.
 const CONNECTIONS_FEW: usize = 500;
 
@@ -47,6 +53,9 @@ pub fn config(
 ) -> anyhow::Result<Config> {
     let descriptors = raise_descriptors();
     let (shards, cpus) = placement(settings)?;
+    if let bytes @ 1..MEMORY_BYTES_MIN = memory::available() {
+        log::warn!(bytes = bytes; "this machine or container has less memory than the minimum of 64 MiB, so the kernel may end the broker; give it more");
+    }
     let mut listeners = Vec::new();
     for listener in &settings.listeners {
         let record_bytes_max = settings.record_bytes_max.get(&listener.id).copied();
@@ -58,8 +67,8 @@ pub fn config(
         .webhooks
         .iter()
         .map(|of| of.concurrency as u64 + WEBHOOK_DESCRIPTORS);
-    let reserved =
-        reserved_descriptors(shards, runtime, listeners.len()) + of_webhooks.sum::<u64>();
+    let reserved = reserved_descriptors(descriptors, shards, runtime, listeners.len())
+        + of_webhooks.sum::<u64>();
     Ok(Config {
         shards,
         nodes: match settings.cluster {
@@ -70,7 +79,7 @@ pub fn config(
         runtime,
         cpus,
         listeners,
-        capabilities: capabilities(&settings.capabilities),
+        capabilities: capabilities(settings),
         compatibilities: Compatibilities {
             obscure_not_authorized: settings.compatibilities.obscure_not_authorized,
         },
@@ -94,7 +103,7 @@ pub fn config(
 /// The limits that running shards take over at SIGHUP.
 pub fn client_limits(settings: &ExtendedSettings) -> ClientLimits {
     let (from, mut limits) = (&settings.limits, ClientLimits::default());
-    limits.capabilities = capabilities(&settings.capabilities);
+    limits.capabilities = capabilities(settings);
     limits.session = session_limits(settings);
     limits.publishes_per_sec = from.publishes_per_sec.unwrap_or(0);
     limits.subscriptions_max = from.subscriptions.map_or(0, size);
@@ -170,11 +179,17 @@ pub fn owner(config: &Config) -> impl Fn(&str) -> usize + Send + Sync + 'static 
     move |name: &str| (hasher.shard_hash(name) % shards) as usize
 }
 
-fn capabilities(from: &settings::Capabilities) -> Capabilities {
+fn capabilities(settings: &ExtendedSettings) -> Capabilities {
+    let from = &settings.capabilities;
+    let fitting = match memory::limit(settings.limits.memory_bytes) {
+        _ if settings.names("mqtt.options.capabilities.maximum-packet-size") => u32::MAX,
+        0 => u32::MAX,
+        bytes => u32::try_from(bytes / MESSAGE_COPIES).unwrap_or(u32::MAX),
+    };
     Capabilities {
         message_expiry_max_secs: from.message_expiry_max_secs.unwrap_or(0),
         session_expiry_max_secs: from.session_expiry_max_secs,
-        packet_bytes_max: from.packet_bytes_max,
+        packet_bytes_max: from.packet_bytes_max.min(fitting),
         maximum_qos: QoS::from_bits(from.maximum_qos).unwrap_or(QoS::ExactlyOnce),
         retain: from.retain_available,
         wildcards: from.wildcard_sub_available,
@@ -195,13 +210,14 @@ fn size(limit: u64) -> usize {
 }
 
 /// The file descriptors that clients may not use. Assumes that each shard has its own socket per listener, as with TCP.
-fn reserved_descriptors(shards: u8, runtime: Runtime, listeners: usize) -> u64 {
+fn reserved_descriptors(limit: u64, shards: u8, runtime: Runtime, listeners: usize) -> u64 {
     let executor = match runtime {
         Runtime::Epoll => 0,
         Runtime::Glommio => EXECUTOR_DESCRIPTORS,
     };
     let per_shard = SHARD_DESCRIPTORS + executor + listeners as u64;
-    RESERVED_DESCRIPTORS_MIN.max(NODE_DESCRIPTORS + u64::from(shards) * per_shard)
+    let share = |ceiling: u64| ceiling.min(limit / RESERVED_PART);
+    share(RESERVED_DESCRIPTORS_MIN).max(share(NODE_DESCRIPTORS) + u64::from(shards) * per_shard)
 }
 
 fn limits(settings: &Settings, descriptors: u64, reserved: u64) -> Limits {

@@ -372,7 +372,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.options.capabilities.maximum-client-writes-pending", number(0, u32::MAX as u64), Is("8192"),
         "messages waiting to be written per connection, beyond which QoS 0 is shed; unless this key is set, a reader that makes progress gets more; 0 = no limit"),
     key("mqtt.options.capabilities.maximum-packet-size", bytes(0, 268_435_460), Is("16MiB"),
-        "largest packet accepted; unless this key is set, the limit before login is 1MiB; 0 = the protocol limit"),
+        "largest packet accepted; unless this key is set, at most a quarter of memory-max, and 1MiB before login; 0 = the protocol limit"),
     key("mqtt.options.capabilities.receive-maximum", number(1, 65_535), Is("1024"),
         "QoS 1 and 2 publishes that a client may have unacknowledged").zero_is_default(),
     key("mqtt.options.capabilities.topic-alias-maximum", number(0, 65_535), Is("65535"), "highest topic alias of a client, as far as alias-bytes has 320 bytes for each; 0 = no aliases in either direction"),

@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How engines are opened, and their share of `memory-max`.
 
+use rustix::process::{Resource, getrlimit};
+
 /// An engine's caches and buffers are sized from `memory-max` divided by this, each within its own bounds.
 const MEMORY_PART: u64 = 8;
 const MIB: u64 = 1 << 20;
-/// The most table files that fjall keeps open. The process reserves at least 512 descriptors for everything but clients.
+/// The most table files that fjall keeps open, and their part of a low limit of open files. That is half of the descriptors
+/// that the process reserves for everything but clients.
 const FILES_MAX: usize = 256;
+const FILES_PART: u64 = 8;
 /// fjall's first thread passes requests for compactions on, and spins while no other is free to take them. Two others are
 /// often busy, with a flush and a compaction.
 const WORKERS: usize = 4;
@@ -64,8 +68,10 @@ impl Budget {
         }
     }
 
-    pub(crate) const fn files(self) -> usize {
-        self.files
+    pub(crate) fn files(self) -> usize {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        // fjall takes no fewer than ten
+        (limit / FILES_PART).clamp(10, self.files as u64) as usize
     }
 
     /// fjall's threads for flushes and compactions.

@@ -3,7 +3,7 @@
 //!
 //! * Without a reboot in between, the calendar follows the machine's monotonic clock, which nobody can set.
 //! * After a reboot, or if the boot id is unknown, the wall clock gives the time since the store's last heartbeat. That
-//!   time counts as 0 if the wall clock is now behind that heartbeat, or was not set then.
+//!   time counts as 0 if the wall clock is now behind that heartbeat, or was not set then. See [`downtime`](crate::downtime).
 
 use corqtt_port::calendar::Calendar;
 use corqtt_port::kernel::wall_ms;
@@ -55,10 +55,11 @@ impl StoredClock {
     }
 }
 
-/// The calendar that continues a store's. For a store without a heartbeat it begins at the wall clock's time.
-pub(super) fn of_store(engine: &dyn Engine) -> Result<Calendar> {
+/// The calendar that continues a store's. For a store without a heartbeat it begins at the wall clock's time. After a reboot,
+/// also returns how far the wall clock was ahead of the calendar before it.
+pub(super) fn of_store(engine: &dyn Engine) -> Result<(Calendar, Option<u64>)> {
     let Some(alive_ms) = stored_number(engine, ALIVE)? else {
-        return Ok(Calendar::begin());
+        return Ok((Calendar::begin(), None));
     };
     let last = StoredClock {
         alive_ms,
@@ -67,7 +68,10 @@ pub(super) fn of_store(engine: &dyn Engine) -> Result<Calendar> {
         boot: stored_number(engine, BOOT_ID)?.unwrap_or(0),
         origin_ms: stored_number(engine, ORIGIN)?.unwrap_or(0),
     };
-    Ok(last.resume(boot_id(), wall_ms()))
+    let boot = boot_id();
+    let has_rebooted = ![0, boot].contains(&last.boot) && boot != 0 && last.alive_wall_ms >= SET_MS;
+    let offset_ms = has_rebooted.then(|| last.alive_wall_ms.wrapping_sub(alive_ms));
+    Ok((last.resume(boot, wall_ms()), offset_ms))
 }
 
 #[cfg(test)]

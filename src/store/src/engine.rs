@@ -336,6 +336,9 @@ pub(crate) trait Engine: Rows + Send {
     /// Reopens or reconnects after an error, which may read the whole store. Returns true if the rows may have changed.
     fn ready(&mut self) -> Result<bool>;
 
+    /// Closes an embedded engine whose disk has failed. [`Engine::ready`] then verifies all its files.
+    fn close(&mut self) {}
+
     /// Makes this process the only writer. An engine without a lock file needs this before its first commit: it fences the
     /// previous writer, whose next commit fails.
     fn take_over(&mut self) -> Result<()> {
@@ -381,7 +384,9 @@ pub(crate) trait Engine: Rows + Send {
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()>;
 
     /// Makes all earlier commits durable. Does nothing for Redis, which syncs as its `appendfsync` says.
-    fn sync(&mut self) -> Result<()>;
+    fn sync(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     /// Whether every commit syncs, whatever its `durable` says. Fewer syncs then need fewer commits.
     fn always_syncs(&self) -> bool;
@@ -429,10 +434,14 @@ pub(crate) trait Engine: Rows + Send {
     fn revoke_snapshot(&self) {}
 
     /// The store's size on disk; for Redis, the size of all keys and values.
-    fn bytes(&self) -> u64;
+    fn bytes(&self) -> u64 {
+        0
+    }
 
     /// An estimate of the part of [`Engine::bytes`] that live rows take.
-    fn used_bytes(&self) -> u64;
+    fn used_bytes(&self) -> u64 {
+        0
+    }
 
     /// An estimate of the space that deleted rows left in the engine's files, which it reuses before the files grow.
     fn free_bytes(&self) -> u64 {
@@ -445,7 +454,9 @@ pub(crate) trait Engine: Rows + Send {
     }
 
     /// Takes one step towards freeing the space of deleted rows, for an engine that would not do so unasked. Does not wait.
-    fn reclaim_space(&mut self) -> Result<()>;
+    fn reclaim_space(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     /// A value that changes with each commit, for an engine without a lock file. An offline tool, or a node that is about to
     /// adopt the store, detects a running broker by it.
@@ -454,7 +465,9 @@ pub(crate) trait Engine: Rows + Send {
     }
 
     /// Frees the space of deleted rows and waits for the result. Only for a store that no broker uses.
-    fn compact(&mut self) -> Result<()>;
+    fn compact(&mut self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// The size of the test file that shows whether the disk has room.
@@ -462,6 +475,10 @@ const PROBE_BYTES: usize = 1 << 20;
 
 /// Writes and removes a test file. Fails with `Full` if the file does not fit.
 pub(crate) fn probe(directory: &Path) -> Result<()> {
+    Ok(write_probe(directory)?)
+}
+
+pub(crate) fn write_probe(directory: &Path) -> std::io::Result<()> {
     let path = directory.join("PROBE");
     let written = files().open(&path, Open::Truncate).and_then(|file| {
         file.write_all_at(&vec![1; PROBE_BYTES], 0)?;
@@ -469,5 +486,5 @@ pub(crate) fn probe(directory: &Path) -> Result<()> {
     });
     // a file that stays is overwritten by the next probe
     let _ = files().remove_file(&path);
-    written.map_err(|error| EngineError::of_io(&error))
+    written
 }

@@ -24,6 +24,7 @@ mod check;
 mod clear;
 mod counters;
 mod damage;
+mod downtime;
 mod dropper;
 mod engine;
 mod fjall;
@@ -41,10 +42,12 @@ pub mod offline;
 mod orphan;
 #[cfg(feature = "full")]
 mod orphan_queues;
+mod owner;
 mod paging;
 mod peers;
 mod prepare;
 mod queues;
+mod read_only;
 mod reads;
 mod redb;
 #[cfg(feature = "full")]
@@ -83,15 +86,17 @@ pub use clear::clear;
 pub use counters::{PERSISTENT_COUNTERS, PersistentCounters};
 use damage::{Embedded, Record, aside};
 pub use damage::{Finding, Pass, ScrubStatus, Scrubber};
+use downtime::Reboot;
 use engine::{EachRow, Engine, EngineError, Salvaged, Table, note_damage};
 use index::{StoreIndex, WriteBatch};
 use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
 pub use metrics::StoreMetrics;
-use reserve::{RESERVE_BYTES, Reserve};
+use reserve::Reserve;
 use restore::{IdleStore, RestoreCounts};
 use restore_queues::LeftQueue;
 pub use snapshot::{Pause, Snapshots, StoreSnapshot};
 pub use threads::{StoreThread, channels};
+use writer::EnginePath;
 
 #[cfg(feature = "full")]
 use corqtt_redis::Cause;
@@ -320,14 +325,16 @@ fn create_with(
         budget: Budget::of_follower(0),
         ..EngineOptions::default()
     };
-    let mut engine = open_engine(way, &new, options)?;
-    // `check_format` takes an embedded store without this row for a damaged one
-    let format = rows::FORMAT.to_be_bytes();
-    let row = (Table::Meta, FORMAT, Some(&format[..]));
-    engine.commit(&mut std::iter::once(row), true)?;
-    fill(&mut *engine)?;
-    engine.sync()?;
-    drop(engine);
+    let filled = open_engine(way, &new, options).and_then(|mut engine| {
+        // `check_format` takes an embedded store without this row for a damaged one
+        let format = rows::FORMAT.to_be_bytes();
+        let row = (Table::Meta, FORMAT, Some(&format[..]));
+        engine.commit(&mut std::iter::once(row), true)?;
+        fill(&mut *engine)?;
+        Ok(engine.sync()?)
+    });
+    // the unfinished store may be what has filled the disk
+    filled.inspect_err(|_| drop(files().remove_dir_all(&new)))?;
     let (made, name) = (new.join(name), path.join(name));
     // the store holds clients' messages, so only its owner may read it
     files().make_private(&made)?;
@@ -415,6 +422,9 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
             path.display()
         )
     })?;
+    for name in name(way).into_iter().chain([lock::FILE, "replicas"]) {
+        owner::check(path, &path.join(name))?;
+    }
     let lock = Lock::take(path)?;
     for other in [StorageWay::Redb, StorageWay::Fjall] {
         if other != way && exists(other, path) && !exists(way, path) {
@@ -462,6 +472,10 @@ pub struct Opened {
     local: Option<Arc<replicated::Local>>,
     /// `None` for Redis.
     embedded: Option<Embedded>,
+    engine_path: Option<EnginePath>,
+    reboot: Option<Reboot>,
+    /// Why the disk takes no writes. The engine then has only a copy of some rows.
+    failure: Option<String>,
 }
 
 impl std::fmt::Debug for Opened {
@@ -484,7 +498,16 @@ pub fn open<'a>(
 ) -> anyhow::Result<Option<Opened>> {
     let location = location.into();
     let is_of_cluster = location.node.is_some_and(|node| node.cluster.is_some());
-    open_as(location, bytes_max, is_of_cluster)
+    open_as(location, bytes_max, is_of_cluster).or_else(|error| {
+        let failure = read_only::failure_of(&location).filter(|_| !is_of_cluster);
+        let failure = failure.ok_or(error)?;
+        let context = format!(
+            "the store in {} cannot be written ({failure}), and the broker does not start without its bans; look at the disk",
+            location.place()
+        );
+        let opened = read_only::open(&location, failure);
+        opened.map(Some).context(context)
+    })
 }
 
 /// As [`open`]. Unless the store `may_replicate`, it is cut off from its copies for good.
@@ -503,10 +526,9 @@ fn open_as(
     let names = location.directory().map_or_else(Vec::new, directories);
     let lock = location.directory().map(|path| lock(settings.way, path));
     let lock = lock.transpose()?;
-    let reserve = location.directory();
-    let reserve = reserve.map(|path| Reserve::new(path, RESERVE_BYTES));
+    let directory = location.directory();
     // release the reserved disk space, because crash recovery and the restore need disk space too
-    reserve.as_ref().map(Reserve::release);
+    directory.map(|path| Reserve::new(path, 0).release());
     let place = location.place();
     let previous = lock
         .as_ref()
@@ -537,7 +559,8 @@ fn open_as(
     sync_names(&names)?;
     Ok(Some(Opened {
         lock,
-        reserve,
+        reserve: directory.map(|path| Reserve::of_store(path, opened.engine.used_bytes())),
+        engine_path: name(settings.way).and_then(|name| EnginePath::of(settings.path.join(name))),
         sync: settings.sync,
         bytes_max,
         memory_max,
@@ -646,7 +669,7 @@ fn begin(
         Some(seed) => seed,
         None => corqtt_platform::random::draw()?,
     };
-    let calendar = calendar::of_store(&*engine)?;
+    let (calendar, offset_ms) = calendar::of_store(&*engine)?;
     let alive_at_ms = stored_number(&*engine, ALIVE)?.unwrap_or_else(|| calendar.now_ms());
     // the process may have lived for up to one interval after its last heartbeat, and no session may expire early
     let heartbeat_ms = HEARTBEAT_INTERVAL.as_millis() as u64;
@@ -671,6 +694,13 @@ fn begin(
     }
     let mut index = StoreIndex::open(&*engine)?;
     index.page_bytes = limits.page_bytes_max;
+    let reboot = match offset_ms {
+        Some(offset_ms) => {
+            let fields = [start, calendar.now_ms(), index.newest_stamp, offset_ms];
+            Some(Reboot::record(fields, &mut writes))
+        }
+        None => Reboot::stored(&*engine)?,
+    };
     let mut idle = IdleStore {
         engine: &mut *engine,
         index: &mut index,
@@ -702,5 +732,8 @@ fn begin(
         #[cfg(feature = "full")]
         local: None,
         embedded: None,
+        engine_path: None,
+        reboot,
+        failure: None,
     })
 }

@@ -86,8 +86,21 @@ impl Lock {
     /// # Errors
     /// When another process holds the lock, or the file cannot be opened, locked or written.
     pub(super) fn take(directory: &Path) -> anyhow::Result<Self> {
+        let lock = Self::open(directory, Open::Create)?;
+        lock.write(lock.previous)
+            .and_then(|()| lock.file.set_len(TEXT_BYTES))
+            .with_context(|| format!("{} cannot be written", directory.join(FILE).display()))?;
+        Ok(lock)
+    }
+
+    /// As [`Self::take`], on a disk that takes no writes.
+    pub(super) fn take_unwritten(directory: &Path) -> anyhow::Result<Self> {
+        Self::open(directory, Open::Read)
+    }
+
+    fn open(directory: &Path, how: Open) -> anyhow::Result<Self> {
         let path = directory.join(FILE);
-        let file = files().open(&path, Open::Create)
+        let file = files().open(&path, how)
             .with_context(|| {
                 format!(
                     "{} cannot be opened; give its directory to the user of this process, or name another --storage-path",
@@ -116,16 +129,11 @@ impl Lock {
                 return Err(error).with_context(|| format!("{} cannot be locked", path.display()));
             }
         }
-        let previous = PreviousRun::read(&text);
-        let lock = Self {
+        Ok(Self {
             file,
-            previous,
+            previous: PreviousRun::read(&text),
             taken_at: Instant::now(),
-        };
-        lock.write(previous)
-            .and_then(|()| lock.file.set_len(TEXT_BYTES))
-            .with_context(|| format!("{} cannot be written", path.display()))?;
-        Ok(lock)
+        })
     }
 
     fn write(&self, now: PreviousRun) -> io::Result<()> {

@@ -2,6 +2,7 @@
 //! The store's metrics and health.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use corqtt_port::histogram::Histogram;
@@ -60,6 +61,10 @@ pub struct StoreMetrics {
     pub disk_free_bytes: AtomicU64,
     pub disk_bytes: AtomicU64,
     pub disk_low: AtomicU64,
+    /// 1 while a single broker's disk takes no writes.
+    #[doc(hidden)]
+    pub unwritable: AtomicU64,
+    failure: Mutex<Option<String>>,
     scrubber: Option<Scrubber>,
     /// Until when the store counts as unreadable (ns since boot).
     unreadable_until_ns: AtomicU64,
@@ -86,7 +91,9 @@ impl StoreMetrics {
 
     /// The store's state, as `/readyz` names it.
     pub fn state(&self) -> &'static str {
-        if self.unreachable.load(Ordering::Relaxed) > 0 {
+        if self.unwritable.load(Ordering::Relaxed) > 0 {
+            "unwritable"
+        } else if self.unreachable.load(Ordering::Relaxed) > 0 {
             "unreachable"
         } else if self.unreadable_until_ns.load(Ordering::Relaxed) > boottime_ns() {
             "unreadable"
@@ -95,6 +102,19 @@ impl StoreMetrics {
         } else {
             "ok"
         }
+    }
+
+    /// Why the store is [unwritable](Self::unwritable).
+    #[doc(hidden)]
+    pub fn failure(&self) -> MutexGuard<'_, Option<String>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the former reason.
+    pub(crate) fn set_failure(&self, why: Option<String>) -> Option<String> {
+        self.unwritable
+            .store(why.is_some().into(), Ordering::Relaxed);
+        std::mem::replace(&mut self.failure(), why)
     }
 
     /// Returns whether the store has counted as readable until now.

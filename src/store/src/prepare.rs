@@ -9,7 +9,6 @@ use corqtt_port::store::Op;
 use corqtt_settings::{Limit, StoredQueueLimits};
 
 use super::Opened;
-use super::reserve::{HEADROOM_BYTES, Reserve};
 use super::restore::{IdleStore, OpSink, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 
@@ -116,12 +115,10 @@ impl Opened {
         counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
         self.left = queues.left;
         let messages = self.index.queues.messages;
-        if self
-            .reserve
-            .as_ref()
-            .is_some_and(|reserve| !reserve.allocate(HEADROOM_BYTES))
+        if let Some(reserve) = &self.reserve
+            && !reserve.allocate(reserve.headroom_bytes())
         {
-            Reserve::warn_of_none(&self.place);
+            reserve.warn_of_none(&self.place);
         }
         let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");

@@ -16,9 +16,10 @@ const FILL_BYTES: usize = 1 << 20;
 
 /// The size of the reserve: normally more than the uncommitted batches of all shards.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
-
-/// The least free space that must remain on the disk after the reserve is allocated.
-pub(crate) const HEADROOM_BYTES: u64 = RESERVE_BYTES / 8;
+/// On a small disk the reserve is this part of the room, which is the free space and the store's own size.
+const ROOM_PART: u64 = 4;
+/// The start warns of less room than this.
+const ROOM_BYTES_MIN: u64 = 32_000_000;
 
 /// A preallocated file without content in the store's directory.
 #[derive(Debug)]
@@ -33,6 +34,26 @@ impl Reserve {
             path: directory.join(FILE),
             bytes,
         }
+    }
+
+    /// The reserve for a store of `store_bytes`. An earlier reserve must have been released.
+    pub(crate) fn of_store(directory: &Path, store_bytes: u64) -> Self {
+        let free = files().free_bytes(directory);
+        let room = free.map_or(u64::MAX, |free| free.saturating_add(store_bytes));
+        if room < ROOM_BYTES_MIN {
+            log::warn!(store:% = directory.display(), bytes = room, minimum = ROOM_BYTES_MIN; "the store has less disk space than the minimum, and may soon be full; free some, or use --storage-way=memory");
+        }
+        let mebibytes = (room / ROOM_PART) >> 20;
+        Self::new(directory, (mebibytes.max(1) << 20).min(RESERVE_BYTES))
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The least free space that must remain on the disk after the reserve is allocated.
+    pub(crate) const fn headroom_bytes(&self) -> u64 {
+        self.bytes / 8
     }
 
     /// Allocates the reserve unless it exists. Returns false if the disk has no space for it plus `headroom` bytes.
@@ -76,8 +97,8 @@ impl Reserve {
     }
 
     /// Logs that the store in `place` runs without a reserve.
-    pub(crate) fn warn_of_none(place: &str) {
-        log::warn!(store = place, bytes = RESERVE_BYTES; "the disk has no room for a reserve: once the disk is full, clients may wait until space is freed");
+    pub(crate) fn warn_of_none(&self, place: &str) {
+        log::warn!(store = place, bytes = self.bytes; "the disk has no room for a reserve: once the disk is full, clients may wait until space is freed");
     }
 
     /// Whether the disk lacks space for the reserve plus `headroom` bytes. `own` bytes of free space in the store's

@@ -1502,6 +1502,8 @@ impl RunningWriter {
             usage: Arc::new(QueueUsage::new(4)),
             pagers: Vec::new(),
             is_of_cluster: false,
+            engine_path: None,
+            reboot: None,
             start: 0,
         };
         let thread = std::thread::spawn(|| Writer::new(parts).run());

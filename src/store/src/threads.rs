@@ -54,6 +54,7 @@ impl Opened {
             .transpose()
             .context("cannot start the scrubber's thread")?;
         let metrics = Arc::new(StoreMetrics::with_scrubber(scrubber));
+        metrics.set_failure(self.failure.take());
         let shown = metrics.clone();
         #[cfg(feature = "full")]
         let local = self
@@ -160,6 +161,8 @@ impl Opened {
             pagers,
             start: self.start,
             is_of_cluster: self.is_of_cluster,
+            engine_path: self.engine_path,
+            reboot: self.reboot,
         })
     }
 

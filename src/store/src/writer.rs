@@ -9,13 +9,16 @@
 //!      └─────── retry ◄───────────┘
 //! ```
 //!
-//! Unless `storage-sync` is `always`, the batches for redb or for a replicated store are answered before their commit.
+//! Unless `storage-sync` is `always`, the batches for redb or for a replicated store are answered before their commit. So
+//! are a single broker's retained QoS 0 messages.
 
 mod commit;
+mod failure;
 mod free_space;
 mod full;
 mod outage;
 mod size;
+mod unawaited;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -30,18 +33,22 @@ use corqtt_settings::StorageSync;
 
 use super::counters::{PERSISTENT_COUNTERS, PersistentCounters};
 use super::damage::restart_after;
+use super::downtime::Reboot;
 use super::dropper::Dropper;
 use super::engine::{Engine, EngineError, Result};
 use super::index::{StoreIndex, WriteBatch};
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
 use super::metrics::StoreMetrics;
 use super::reads::Request;
-use super::reserve::{HEADROOM_BYTES, Reserve};
+use super::reserve::Reserve;
 use super::snapshot::{SnapshotRequest, StoreSnapshot};
+pub(crate) use failure::EnginePath;
+use failure::Failure;
 use free_space::FreeSpace;
 use full::Full;
 use outage::{OUTAGE_PATIENCE, Outage};
 use size::SIZE_CHECK_INTERVAL;
+use unawaited::Unawaited;
 
 /// How often an idle store commits a heartbeat, if it has sessions or retained messages.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -61,6 +68,8 @@ pub(crate) enum ToWriter {
     Read(Request, mpsc::Sender<Request>),
     /// A read has failed, which may have closed the engine.
     ReadFailed,
+    /// A second has passed: look at the store's files and at the clock.
+    Tick,
     /// The engine has a request from the cluster.
     Wake,
     /// Commit the answered batches now, and drop the sender after that attempt.
@@ -121,9 +130,15 @@ pub(crate) struct Writer {
     /// When the last attempt to commit began.
     begun: Instant,
     full: Option<Full>,
+    /// With a failure, `full` is set too.
+    failure: Option<Failure>,
+    engine_path: Option<EnginePath>,
+    unawaited: Option<Unawaited>,
+    reboot: Option<Reboot>,
+    is_of_cluster: bool,
     /// The disk space that is set aside, and released while the disk is full. `None` for Redis.
     reserve: Option<Reserve>,
-    /// The free space that must remain beside the reserve when it is allocated again.
+    /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
     headroom_bytes: u64,
     outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
@@ -169,6 +184,8 @@ pub(crate) struct Parts {
     pub(crate) pagers: Vec<Sender<ToPager>>,
     pub(crate) start: u32,
     pub(crate) is_of_cluster: bool,
+    pub(crate) engine_path: Option<EnginePath>,
+    pub(crate) reboot: Option<Reboot>,
 }
 
 impl Writer {
@@ -183,7 +200,7 @@ impl Writer {
             bytes_max: parts.bytes_max,
             calendar: parts.calendar,
             reserve: parts.reserve,
-            headroom_bytes: HEADROOM_BYTES,
+            headroom_bytes: 0,
             metrics: parts.metrics,
             counters: parts.counters,
             stored_counters: parts.stored_counters,
@@ -194,6 +211,11 @@ impl Writer {
             committed_at: Instant::now(),
             begun: Instant::now(),
             full: None,
+            failure: None,
+            engine_path: parts.engine_path,
+            unawaited: None,
+            reboot: parts.reboot,
+            is_of_cluster: parts.is_of_cluster,
             outage: None,
             checks_above: None,
             size_checked_at: None,
@@ -210,10 +232,13 @@ impl Writer {
         }
     }
 
-    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more. If
+    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, unless it is a single broker's on disk. If
     /// the store is damaged, or another node has adopted it, the process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
+        if let Some(why) = self.metrics.set_failure(None) {
+            self.disk_has_failed(why, true);
+        }
         self.report_queues();
         self.free_space
             .measure(self.reserve.as_ref(), &self.metrics);
@@ -222,9 +247,12 @@ impl Writer {
         }
         let mut messages = Vec::new();
         loop {
-            self.write_heartbeat(false);
             let wait_time = self.wait_time().min(HEARTBEAT_INTERVAL);
             self.from.wait(&mut messages, Some(wait_time));
+            if self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL {
+                self.write_heartbeat(false);
+                messages.push(ToWriter::Tick);
+            }
             if self.turn(&mut messages) {
                 // the failure of an embedded broker counts as a crash
                 return self.write_heartbeat(!corqtt_port::threads::is_broken());
@@ -235,14 +263,11 @@ impl Writer {
     /// Queues the received batches and does the work that is due. Returns true if the thread is to stop.
     pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
         let (mut stops, mut has_read_failed, mut flush) = (false, false, None);
-        let mut snapshot = None;
+        let (mut snapshot, mut ticks) = (None, false);
         for message in messages.drain(..) {
             match message {
-                ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
-                    shard,
-                    batch,
-                    is_answered: false,
-                }),
+                ToWriter::Batch(shard, batch) => self.push(shard, batch),
+                ToWriter::Tick => ticks = true,
                 ToWriter::Read(request, to) => self.reads.push((request, to)),
                 ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Wake => {}
@@ -257,7 +282,14 @@ impl Writer {
             false => Ok(()),
         };
         let flushes = flush.is_some() || snapshot.is_some();
-        let stepped = checked.and_then(|()| self.step(stops, flushes));
+        let ticked = checked.and_then(|()| if ticks { self.tick() } else { Ok(()) });
+        let stepped = match ticked.and_then(|()| self.step(stops, flushes)) {
+            Err(EngineError::Broken(why)) if self.is_single_on_disk() => {
+                self.disk_has_failed(why, false);
+                Ok(())
+            }
+            stepped => stepped,
+        };
         if let Some(damage) = self.engine.damage() {
             if !stops {
                 restart_after(&damage);
@@ -283,7 +315,33 @@ impl Writer {
         stops
     }
 
+    fn push(&mut self, shard: u8, batch: Batch) {
+        if self.waiting.is_empty() {
+            self.unawaited = self.is_single_on_disk().then(Unawaited::new);
+        }
+        self.unawaited = self.unawaited.and_then(|of| of.with(&batch.ops));
+        self.waiting.push(Waiting {
+            shard,
+            batch,
+            is_answered: false,
+        });
+    }
+
+    fn tick(&mut self) -> Result<()> {
+        if self.failure.is_none() {
+            self.check_engine_path()?;
+        }
+        match self.is_stuck() || self.outage.is_some() {
+            true => Ok(()),
+            false => self.count_downtime(),
+        }
+    }
+
     fn snapshot(&mut self) -> anyhow::Result<StoreSnapshot> {
+        anyhow::ensure!(
+            self.failure.is_none(),
+            "the store cannot be written, and is closed; copy its files instead"
+        );
         anyhow::ensure!(
             self.outage.is_none(),
             "the store cannot reach Redis or its copies; try again when it does"
@@ -326,12 +384,10 @@ impl Writer {
     /// Writes a heartbeat to the lock file. After a crash, the last heartbeat decides from when the sessions that were
     /// connected count their expiry.
     fn write_heartbeat(&mut self, stops: bool) {
-        if let Some(lock) = &self.lock
-            && (stops || self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL)
-        {
+        self.heartbeat_at = Instant::now();
+        if let Some(lock) = &self.lock {
             let synced = self.sync == StorageSync::Always;
             lock.write_heartbeat(synced, self.calendar.now_ms(), stops);
-            self.heartbeat_at = Instant::now();
             self.free_space
                 .measure(self.reserve.as_ref(), &self.metrics);
         }
@@ -358,7 +414,12 @@ impl Writer {
             return Duration::ZERO;
         }
         let mut until = self.committed_at + self.alive_interval();
-        if let Some(at) = self.sync_at() {
+        let unawaited = self.unawaited.filter(|_| !self.waiting.is_empty());
+        for at in self
+            .sync_at()
+            .into_iter()
+            .chain(unawaited.map(Unawaited::due_at))
+        {
             until = until.min(at);
         }
         if !self.is_size_current {
@@ -396,13 +457,22 @@ impl Writer {
         }
         match &self.full {
             _ if self.outage.is_some() => {}
-            Some(full) if is_due(full.retry_at) => self.retry(now)?,
+            Some(full) if is_due(full.retry_at) => match self.failure {
+                Some(_) => self.recover(now, stops)?,
+                None => self.retry(now)?,
+            },
             Some(full) if full.fits && !self.waiting.is_empty() => self.commit_while_full()?,
             Some(_) => {}
             None => {
                 let is_silent = self.committed_at + self.alive_interval() <= now;
                 let mut commits = !self.waiting.is_empty();
-                if defers_commits(self.sync, &*self.engine) && commits {
+                if let Some(unawaited) = self.unawaited.filter(|_| commits) {
+                    self.answer_deferred();
+                    commits = is_silent
+                        || flushes
+                        || !self.reads.is_empty()
+                        || is_due(unawaited.due_at());
+                } else if defers_commits(self.sync, &*self.engine) && commits {
                     self.unsynced_since.get_or_insert(now);
                     self.answer_deferred();
                     commits = is_silent
@@ -413,7 +483,7 @@ impl Writer {
                 }
                 if commits || self.has_discarded() && !stops {
                     self.commit_waiting()?;
-                    if stops && self.full.is_some() {
+                    if stops && self.full.is_some() && self.failure.is_none() {
                         // the reserve has just been released, so a retry may fit
                         self.retry(Instant::now())?;
                     }

@@ -321,6 +321,14 @@ impl Session {
         }
     }
 
+    /// Has the front of the stored range read again, since its messages may expire sooner than was known.
+    #[doc(hidden)]
+    pub fn doubt_expiry(&mut self) {
+        if let Some(paged) = self.paged_mut().filter(|paged| paged.range.may_expire) {
+            paged.expires_at_ms = 0;
+        }
+    }
+
     /// Restores the part of the queue that stays in the store, before any message is added to the queue. A range without
     /// messages only says that new sequence numbers must be above its `last`.
     pub fn restore_range(&mut self, range: StoredRange, is_committed: bool) {

@@ -202,9 +202,15 @@ impl Part for StoreMetrics {
             self.unreachable.load(Relaxed) > 0,
             "its store cannot be reached, so nothing is committed",
         );
+        if let Some(why) = &*self.failure() {
+            let text = format!(
+                "its store cannot be written, so whatever needs the store is refused; check the disk: {why}"
+            );
+            to.error(true, &text);
+        }
         to.error(
-            // a store that cannot be reached also counts as full
-            self.full.load(Relaxed) > 0 && self.unreachable.load(Relaxed) == 0,
+            // a store that cannot be reached or written also counts as full
+            self.full.load(Relaxed) > 0 && !matches!(self.state(), "unreachable" | "unwritable"),
             "its store is full, so publishes that need the store are refused",
         );
         to.error(

@@ -94,13 +94,15 @@ pub(crate) fn replace_if_damaged(
     }
     log::warn!(damage = damage; "the store is damaged: its readable rows are copied into a new one, which takes a while");
     let mut found = (Salvaged::default(), Losses::default());
-    let created = create_with(way, path, |new| {
-        let is_wanted = |table, key: &[u8]| !is_log_position(table, key);
-        found = (
-            copy(way, &aside, &Table::ALL, is_wanted, new)?,
-            repair(new)?,
-        );
-        Ok(())
+    let created = ensure_room(way, &aside).and_then(|()| {
+        create_with(way, path, |new| {
+            let is_wanted = |table, key: &[u8]| !is_log_position(table, key);
+            found = (
+                copy(way, &aside, &Table::ALL, is_wanted, new)?,
+                repair(new)?,
+            );
+            Ok(())
+        })
     });
     created.with_context(|| {
         let aside = aside.display();
@@ -117,6 +119,22 @@ pub(crate) fn replace_if_damaged(
     sync_names(&names)?;
     files().rename(&aside, &kept)?;
     sync_names(&names[1..])
+}
+
+/// Fails unless the disk has room for the readable rows of the store in `aside`. Its files may be far larger than those.
+fn ensure_room(way: StorageWay, aside: &Path) -> anyhow::Result<()> {
+    let (free, mut bytes) = (files().free_bytes(aside).unwrap_or(u64::MAX), 0);
+    salvage(way, aside, &Table::ALL, &mut |_, key, value| {
+        bytes += (key.len() + value.len()) as u64;
+        Ok(())
+    })?;
+    // a B-tree's pages are not full, and fjall has a journal beside its tables
+    let needed = bytes + bytes / 4;
+    anyhow::ensure!(
+        needed <= free,
+        "it needs about {needed} bytes, and {free} are free"
+    );
+    Ok(())
 }
 
 /// Moves the engine of a node that begins anew in its cluster out of the way, and creates an empty one.

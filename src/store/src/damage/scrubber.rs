@@ -101,10 +101,12 @@ impl Scrubber {
     #[must_use]
     #[cfg(feature = "full")]
     pub fn status(&self) -> ScrubStatus {
+        // read first, so that a pass that is over has its findings
+        let is_running = self.shared.is_running.load(Ordering::Acquire);
         let (shared, contents) = (&self.shared, self.shared.own.record.contents());
         let replication = shared.cluster.get().and_then(|of| of.0.upgrade());
         ScrubStatus {
-            is_running: shared.is_running.load(Ordering::Relaxed),
+            is_running,
             read_bytes: shared.read_bytes.load(Ordering::Relaxed),
             last_pass: contents.last_pass,
             findings: contents.findings,
@@ -153,7 +155,7 @@ impl Shared {
                     AFTER_START
                 }
             };
-            self.is_running.store(false, Ordering::Relaxed);
+            self.is_running.store(false, Ordering::Release);
         }
     }
 

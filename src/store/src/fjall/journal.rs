@@ -17,9 +17,10 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use corqtt_port::files::files;
 use corqtt_port::integrity::{BitMender, Scan, SyncMark, damaged, unreadable};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,6 +33,11 @@ const CLEAR: u8 = 4;
 /// How many bytes of a journal are read at a time, or more after a batch that is larger or torn. A whole journal, often
 /// 64 MiB or more, would strain a small `memory-max`.
 const READ_BYTES: usize = 1 << 20;
+/// What an item takes beside its key and value.
+pub(super) const ITEM_BYTES: usize = 21;
+/// The journals may take this part of the disk's free space, and at least so much.
+const FREE_PART: u64 = 4;
+const LONG_BYTES_MIN: u64 = 2 << 20;
 pub(super) const MAGIC: &[u8] = b"FJL\x03";
 
 /// An intact batch.
@@ -60,6 +66,30 @@ struct Intact {
 
 pub(super) fn all(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     numbered(database, ".jnl")
+}
+
+/// Whether the journals take too much of a small disk, which still has room to flush the memtables.
+pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64) -> bool {
+    let journals = all(database).unwrap_or_default();
+    // a new journal is sparse
+    let bytes = |(_, path): &(u64, PathBuf)| path.metadata().map_or(0, |of| of.blocks() * 512);
+    let bytes: u64 = journals.iter().map(bytes).sum();
+    let is_scarce = |free| (unflushed_bytes..bytes * FREE_PART).contains(&free);
+    bytes >= LONG_BYTES_MIN && files().free_bytes(database).is_some_and(is_scarce)
+}
+
+/// Replaces the journals of a closed database, whose rows are all in table files, with an empty one.
+pub(super) fn begin_anew(database: &Path) -> io::Result<()> {
+    let journals = all(database)?;
+    let number = journals.last().map_or(0, |(newest, _)| newest + 1);
+    File::create(database.join(format!("{number}.jnl")))?.sync_all()?;
+    File::open(database)?.sync_all()?;
+    // oldest first: without the newer ones, an old journal could bring back deleted rows
+    for (_, path) in journals {
+        std::fs::remove_file(path)?;
+        File::open(database)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Cuts the torn end off the newest journal, and tries to save that end in a file beside it. `synced` says that the
@@ -257,7 +287,7 @@ fn split_batch(bytes: &[u8]) -> Option<(Batch<'_>, &[u8])> {
 fn take_item<'a>(bytes: &mut &'a [u8]) -> Option<Option<Item<'a>>> {
     match *bytes.first()? {
         ITEM => {
-            let head = bytes.split_off(..21)?;
+            let head = bytes.split_off(..ITEM_BYTES)?;
             let keyspace = u64::from_le_bytes(head[3..11].try_into().ok()?);
             let key_bytes = u16::from_le_bytes(head[11..13].try_into().ok()?);
             let value_bytes = u32::from_le_bytes(head[17..21].try_into().ok()?);

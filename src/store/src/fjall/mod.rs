@@ -57,6 +57,10 @@ const BLOB_FILE_BYTES: u64 = 16 << 20;
 const BULK_FILE_BYTES: u64 = 1 << 20;
 /// fjall does not say which journal it writes.
 const JOURNALS_LISTED_EVERY: Duration = Duration::from_millis(100);
+/// The journals are measured after commits of so many bytes.
+const MEASURED_EVERY_BYTES: usize = 256 << 10;
+/// How long the flushes before a new journal may take. The old journal goes on if they take longer.
+const NEW_JOURNAL_PATIENCE: Duration = Duration::from_secs(10);
 /// Table files are verified before each open up to this size, and beyond it after crashes.
 const VERIFIED_AHEAD_BYTES: u64 = 64 << 20;
 
@@ -216,6 +220,25 @@ impl Open {
         Ok(())
     }
 
+    /// Moves all rows from the journals into table files. Returns false if that takes too long.
+    fn flush(&self) -> fjall::Result<bool> {
+        for keyspace in &self.keyspaces {
+            keyspace.rotate_memtable()?;
+        }
+        let is_flushed = || {
+            self.keyspaces
+                .iter()
+                .all(|of| of.sealed_memtable_count() == 0)
+        };
+        let deadline = Instant::now() + NEW_JOURNAL_PATIENCE;
+        while !is_flushed() && Instant::now() < deadline {
+            // this fails if a flush has
+            self.database.persist(PersistMode::Buffer)?;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(is_flushed())
+    }
+
     /// Waits while the flushes are behind, so that sealed memtables do not pile up.
     fn await_flushes(&self, bytes_max: u64) {
         let is_flushing = |keyspace: &Keyspace| keyspace.sealed_memtable_count() > 0;
@@ -258,6 +281,10 @@ pub(crate) struct Fjall {
     journals: usize,
     /// Failures of fjall's background threads on a disk with free space, since the last successful commit.
     poisonings: u32,
+    /// The disk has failed since the database was last opened.
+    checks: bool,
+    /// What was committed since the journals were last measured.
+    unmeasured_bytes: usize,
     reclaimer: Reclaimer,
     budget: Budget,
 }
@@ -300,6 +327,8 @@ impl Fjall {
             journals: 1,
             budget: options.budget,
             poisonings: 0,
+            checks: false,
+            unmeasured_bytes: MEASURED_EVERY_BYTES,
             reclaimer: Reclaimer::new(directory, flag),
         })
     }
@@ -333,10 +362,43 @@ impl Fjall {
         started.and(limited).map_err(|error| self.failed(error))
     }
 
+    /// Begins an empty journal if the disk is too small for fjall's, which grow to 64 MB. Only a closed database can do that.
+    fn limit_journal(&mut self) -> Result<()> {
+        let directory = self.directory.join(DIRECTORY);
+        let unflushed_bytes = self.opened()?.database.write_buffer_size();
+        // a compaction or a backup would keep the database open
+        if self.reclaimer.is_running()
+            || self.revoker.is_in_use()
+            || !journal::is_too_long(&directory, unflushed_bytes)
+            || !self.opened()?.flush().map_err(|error| self.failed(error))?
+        {
+            return Ok(());
+        }
+        // readers wait for the lock
+        let mut keyspaces = (self.shared.keyspaces.write()).unwrap_or_else(PoisonError::into_inner);
+        self.revoker.revoke();
+        keyspaces.clear();
+        self.open = None;
+        journal::begin_anew(&directory)?;
+        let options = EngineOptions {
+            budget: self.budget,
+            ..EngineOptions::default()
+        };
+        let open = note_damage(&self.shared.flag, open(&self.directory, options))?;
+        keyspaces.clone_from(&self.open.insert(open).keyspaces);
+        Ok(())
+    }
+
     fn verify(&self) -> Result<()> {
         let verified = verify(&self.directory.join(DIRECTORY), &mut Scan::default());
         let verified = verified.and_then(|bad_blob| bad_blob.map_or(Ok(()), Err));
         Ok(self.shared.flag.note(verified)?)
+    }
+
+    fn close_database(&mut self) {
+        self.revoker.revoke();
+        self.shared.set(&[]);
+        self.open = None;
     }
 
     /// Closes the database, whose journal may be torn now, and classifies the error.
@@ -344,9 +406,7 @@ impl Fjall {
     /// `Poisoned` does not say why a background thread failed. Unless a file is damaged, the disk may have been full for a moment,
     /// so the error counts as `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
-        self.revoker.revoke();
-        self.shared.set(&[]);
-        self.open = None;
+        self.close_database();
         if !matches!(error, fjall::Error::Poisoned) {
             return error.into();
         }
@@ -433,8 +493,7 @@ fn read(rows: fjall::Iter, each: Each<'_>) -> Result<()> {
 impl Drop for Fjall {
     /// Closes the database, although readers still share it.
     fn drop(&mut self) {
-        self.revoker.revoke();
-        self.shared.set(&[]);
+        self.close_database();
     }
 }
 
@@ -466,6 +525,7 @@ impl Engine for Fjall {
             // there, none of them acknowledged
             let options = EngineOptions {
                 budget: self.budget,
+                checks: self.checks,
                 ..EngineOptions::default()
             };
             self.open = Some(note_damage(
@@ -474,8 +534,14 @@ impl Engine for Fjall {
             )?);
             self.shared.set(&self.opened()?.keyspaces);
             self.reclaimer.forget_progress();
+            (self.checks, self.unmeasured_bytes) = (false, MEASURED_EVERY_BYTES);
         }
         Ok(was_closed)
+    }
+
+    fn close(&mut self) {
+        self.checks = true;
+        self.close_database();
     }
 
     fn damage(&self) -> Option<String> {
@@ -491,6 +557,10 @@ impl Engine for Fjall {
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
+        if self.unmeasured_bytes >= MEASURED_EVERY_BYTES {
+            self.unmeasured_bytes = 0;
+            self.limit_journal()?;
+        }
         self.opened()?.await_flushes(self.budget.memtable_bytes());
         let Open {
             keyspaces,
@@ -511,6 +581,7 @@ impl Engine for Fjall {
         let (records, others): (Vec<_>, Vec<_>) = rows.partition(|row| row.0 == Table::Queues);
         for (table, key, value) in others.into_iter().chain(records) {
             self.reclaimer.count((table, key, value));
+            self.unmeasured_bytes += journal::ITEM_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             let keyspace = &keyspaces[table as usize];
             match value {
                 Some(value) => batch.insert(keyspace, key, value),

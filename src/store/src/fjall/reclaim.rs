@@ -17,7 +17,8 @@ use crate::reserve::{RESERVE_BYTES, Reserve};
 
 /// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
 pub(super) const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
-/// A round begins unasked once the deleted rows of the bulk tables are estimated at this size, and at this part of the tables.
+/// A round begins unasked once the deleted rows of the bulk tables are estimated at this size, or less on a small disk, and at this
+/// part of the tables.
 const GARBAGE_BYTES_MIN: u64 = 32 << 20;
 const GARBAGE_PART: u64 = 8;
 /// After a major compaction, the next one waits this many times as long as it took, or as long if little is written.
@@ -56,7 +57,7 @@ pub(super) struct Reclaimer {
 impl Reclaimer {
     pub(super) fn new(directory: &Path, flag: DamageFlag) -> Self {
         Self {
-            reserve: Reserve::new(directory, RESERVE_BYTES),
+            reserve: Reserve::new(directory, 0),
             flag,
             removed_rows: [0; BULK_TABLES.len()],
             written_bytes: 0,
@@ -112,9 +113,12 @@ impl Reclaimer {
             garbage += (size / rows.max(removed).max(1)) * removed;
             garbage += u64::from(self.is_new) * tree.stale_blob_bytes();
         }
+        let least = self.reserve.free_bytes().map_or(GARBAGE_BYTES_MIN, |free| {
+            (free / 4).clamp(GARBAGE_BYTES_MIN / 32, GARBAGE_BYTES_MIN)
+        });
         self.thread.is_some()
             || !self.left.is_empty()
-            || self.is_behind && garbage >= GARBAGE_BYTES_MIN.max(bytes / GARBAGE_PART)
+            || self.is_behind && garbage >= least.max(bytes / GARBAGE_PART)
             || self.is_behind && self.idleness.is_idle() && is_worth_tidying(keyspaces, garbage)
     }
 
@@ -167,7 +171,7 @@ impl Reclaimer {
             true => stale.min(keyspace.disk_space().saturating_sub(stale) / 3),
             false => keyspace.disk_space(),
         };
-        if self.reserve.disk_lacks(copied + RESERVE_BYTES) {
+        if self.reserve.disk_lacks(copied + copied.min(RESERVE_BYTES)) {
             log::warn!(table = table.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
             self.rests_until = Instant::now() + NO_ROOM_PAUSE;
             return;

@@ -14,8 +14,8 @@ use corqtt_session::Delivery;
 
 use super::format::{Entry, Flight, MessageItem, QueueRecord, entries, span, split_chunk_key};
 use crate::engine::{Result, Rows, Table};
-use crate::peers;
 use crate::rows::{MessageRow, Read, Unreadable, decode};
+use crate::{downtime, peers};
 
 /// Which entries of a queue are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +94,14 @@ pub(crate) struct Loaded {
     pub(crate) damaged: Vec<u64>,
 }
 
+impl Loaded {
+    fn all_messages(&mut self) -> impl Iterator<Item = (MessageId, &mut Arc<Message>)> {
+        let (queued, posted) = (self.messages.iter_mut(), self.entries.iter_mut());
+        let queued = queued.filter_map(|each| Some((each.id, each.message.as_mut()?)));
+        queued.chain(posted.map(|(_, entry)| (entry.id, &mut entry.message)))
+    }
+}
+
 impl StoredMessage {
     fn awaits_body(&self) -> bool {
         self.message.is_none() && !self.flight.is_some_and(|flight| flight.released)
@@ -124,6 +132,7 @@ pub(crate) fn load(rows: &dyn Rows, selections: &[Selection<'_>]) -> Result<Vec<
         all.push(loaded);
     }
     add_bodies(rows, &mut all)?;
+    downtime::age(rows, all.iter_mut().flat_map(Loaded::all_messages))?;
     Ok(all)
 }
 

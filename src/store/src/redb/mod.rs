@@ -282,7 +282,7 @@ impl Redb {
         Ok(())
     }
 
-    fn close(&mut self) {
+    fn close_database(&mut self) {
         self.revoker.revoke();
         self.reader.take();
         self.shared.replace(None);
@@ -331,7 +331,7 @@ impl Redb {
 impl Drop for Redb {
     /// Closes the file, although readers still share it.
     fn drop(&mut self) {
-        self.close();
+        self.close_database();
     }
 }
 
@@ -351,7 +351,7 @@ impl Rows for Redb {
 impl Engine for Redb {
     fn ready(&mut self) -> Result<bool> {
         if self.shared.has_failed.swap(false, Ordering::Relaxed) {
-            self.close();
+            self.close_database();
         }
         let was_closed = self.shared.with(|_| Ok(())).is_err();
         if was_closed {
@@ -364,6 +364,11 @@ impl Engine for Redb {
             self.open_database()?;
         }
         Ok(was_closed)
+    }
+
+    fn close(&mut self) {
+        self.checks = true;
+        self.close_database();
     }
 
     fn damage(&self) -> Option<String> {
@@ -390,14 +395,10 @@ impl Engine for Redb {
                 Ok(())
             }
             Err(error) => {
-                self.close();
+                self.close_database();
                 Err(error)
             }
         }
-    }
-
-    fn sync(&mut self) -> Result<()> {
-        Ok(())
     }
 
     fn always_syncs(&self) -> bool {
@@ -462,7 +463,7 @@ impl Engine for Redb {
             self.free_bytes_compacted = self.free_bytes();
             if let Err(error) = compacted {
                 log::warn!(error:% = error; "cannot shrink the store's file");
-                self.close();
+                self.close_database();
                 self.ready()?;
             }
             corqtt_platform::memory::trim();

@@ -628,10 +628,6 @@ impl Engine for Redis {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<()> {
-        Ok(())
-    }
-
     fn version(&self) -> Result<Option<(u64, u64)>> {
         self.position().map(Some)
     }
@@ -727,14 +723,6 @@ impl Engine for Redis {
 
     fn used_bytes(&self) -> u64 {
         self.used_bytes.get()
-    }
-
-    fn reclaim_space(&mut self) -> Result<()> {
-        Ok(())
-    }
-
-    fn compact(&mut self) -> Result<()> {
-        Ok(())
     }
 }
 

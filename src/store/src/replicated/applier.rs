@@ -139,7 +139,7 @@ impl Applier {
             self.commit(&rows[from..], self.applied + entries.len() as u64)?;
         }
         if self.applied >= upto {
-            self.progress.is_behind.store(false, Ordering::Relaxed);
+            self.progress.is_behind.store(false, Ordering::Release);
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ struct CurrentReader(Box<dyn Reader>, Arc<Progress>);
 
 impl CurrentReader {
     fn current(&self) -> Result<&dyn Reader> {
-        match self.1.is_behind.load(Ordering::Relaxed) {
+        match self.1.is_behind.load(Ordering::Acquire) {
             true => Err(EngineError::Full(
                 "the store has yet to apply its log".to_owned(),
             )),

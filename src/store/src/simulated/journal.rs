@@ -200,16 +200,4 @@ impl Engine for Journal {
     fn bytes(&self) -> u64 {
         self.end
     }
-
-    fn used_bytes(&self) -> u64 {
-        0
-    }
-
-    fn reclaim_space(&mut self) -> Result<()> {
-        Ok(())
-    }
-
-    fn compact(&mut self) -> Result<()> {
-        Ok(())
-    }
 }

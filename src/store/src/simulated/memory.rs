@@ -137,10 +137,6 @@ impl Engine for Disk {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<()> {
-        Ok(())
-    }
-
     fn always_syncs(&self) -> bool {
         true
     }
@@ -156,22 +152,6 @@ impl Engine for Disk {
                 break;
             }
         }
-        Ok(())
-    }
-
-    fn bytes(&self) -> u64 {
-        0
-    }
-
-    fn used_bytes(&self) -> u64 {
-        0
-    }
-
-    fn reclaim_space(&mut self) -> Result<()> {
-        Ok(())
-    }
-
-    fn compact(&mut self) -> Result<()> {
         Ok(())
     }
 }

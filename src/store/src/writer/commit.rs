@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use corqtt_port::kernel::wall_ms;
-use corqtt_port::paging::QueueOp;
+use corqtt_port::paging::{QueueOp, ToPager};
 use corqtt_settings::StorageSync;
 
 use super::{NotCommitted, Waiting, Writer, defers_commits, operations};
 use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::counters::PERSISTENT_COUNTERS;
+use crate::downtime::Reboot;
 use crate::engine::{EngineError, Result, Table};
 use crate::index::{WriteBatch, keys_read_by, prefixes_scanned_by};
 use crate::rows;
@@ -36,14 +37,14 @@ impl Writer {
         let Err(why) = self.commit_batches(batches, None) else {
             return Ok(true);
         };
-        let fits = !matches!(why.0, EngineError::Full(_));
+        let fits = !matches!(why.0, EngineError::Full(_) | EngineError::Broken(_));
         // after a full disk the batches wait again, ahead of newer ones; after an outage `self.outage` holds them
         let left = self.postpone(why)?;
         self.waiting.splice(0..0, left);
         Ok(fits)
     }
 
-    /// Handles a failed commit. An outage keeps the batches; a full disk returns them. Any other error is fatal.
+    /// Handles a failed commit. An outage keeps the batches; a full or failed disk returns them. Any other error is fatal.
     pub(super) fn postpone(
         &mut self,
         (error, batches, writes): NotCommitted,
@@ -55,6 +56,10 @@ impl Writer {
             }
             EngineError::Full(why) => {
                 self.disk_is_full(&why);
+                Ok(batches)
+            }
+            EngineError::Broken(why) if self.is_single_on_disk() => {
+                self.disk_has_failed(why, false);
                 Ok(batches)
             }
             fatal => Err(fatal),
@@ -129,7 +134,10 @@ impl Writer {
         batches: &[Waiting],
         mut writes: WriteBatch,
     ) -> std::result::Result<(), (EngineError, Box<WriteBatch>)> {
-        for (name, now_ms) in [(ALIVE, self.calendar.now_ms()), (ALIVE_WALL, wall_ms())] {
+        let now_ms = self.calendar.now_ms();
+        // a step that is not counted yet must not be lost, and a clock that is not set yet must not be stored
+        let alive_wall_ms = (self.reboot).map_or_else(wall_ms, |of| of.least_wall_ms(now_ms));
+        for (name, now_ms) in [(ALIVE, now_ms), (ALIVE_WALL, alive_wall_ms)] {
             writes.set(Table::Meta, name, now_ms.to_be_bytes().into());
         }
         let counters = self.counters.values();
@@ -207,6 +215,36 @@ impl Writer {
             Ok(()) => Ok(()),
             Err(error) => self.postpone((error, Vec::new(), None)).map(drop),
         }
+    }
+
+    /// Counts the time that the machine was off, if the clock has now been set.
+    pub(super) fn count_downtime(&mut self) -> Result<()> {
+        let now_ms = self.calendar.now_ms();
+        let step = |reboot: Reboot| Some((reboot, reboot.downtime(now_ms, wall_ms())?));
+        let Some((reboot, downtime)) = self.reboot.and_then(step) else {
+            return Ok(());
+        };
+        let mut writes = WriteBatch::default();
+        // an earlier attempt may have been committed although it failed
+        let settled = Reboot::stored(&*self.engine).and_then(|stored| match stored {
+            Some(_) => reboot.settle(downtime.ms, &*self.engine, &mut writes),
+            None => Ok(()),
+        });
+        (self.begun, self.reboot) = (Instant::now(), None);
+        let settled = settled.map_err(|error| (error, None));
+        let committed = settled.and_then(|()| {
+            self.commit(&[], writes)
+                .map_err(|(error, writes)| (error, Some(writes)))
+        });
+        if let Err((error, writes)) = committed {
+            self.reboot = Some(reboot);
+            return self.postpone((error, Vec::new(), writes)).map(drop);
+        }
+        log::info!(seconds = downtime.ms / 1000; "the clock was set after a reboot: what was stored before it is older by the time that the machine was off");
+        for pager in &self.pagers {
+            pager.push(ToPager::Downtime(downtime));
+        }
+        Ok(())
     }
 
     /// Commits only the heartbeat and the node's counters.

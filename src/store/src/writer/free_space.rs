@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::metrics::StoreMetrics;
 use crate::reserve::{RESERVE_BYTES, Reserve};
 
-/// Space is low below a tenth of the disk, within these bounds.
+/// Space is low below a tenth of the disk, within these bounds. The lower one is at most a quarter of the disk.
 const LOW_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
 const LOW_BYTES_MAX: u64 = 4 << 30;
 
@@ -20,7 +20,7 @@ impl FreeSpace {
         let Some((reserve, (free, total))) = reserve.and_then(|of| Some((of, of.disk()?))) else {
             return;
         };
-        let low = (total / 10).clamp(LOW_BYTES_MIN, LOW_BYTES_MAX);
+        let low = (total / 10).clamp(LOW_BYTES_MIN.min(total / 4), LOW_BYTES_MAX);
         // space that hovers around the bound warns only once
         let is_low = free < low + u64::from(self.is_low) * low / 2;
         if is_low && !self.is_low {

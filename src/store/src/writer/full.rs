@@ -12,7 +12,7 @@ use corqtt_topics::ShardId;
 use super::{Waiting, Writer};
 use crate::engine::{EngineError, Result};
 use crate::index::{WriteBatch, only_free_space};
-use crate::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
+use crate::reserve::{RESERVE_BYTES, Reserve};
 
 /// The pause between attempts to commit on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
@@ -21,8 +21,6 @@ const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 /// For estimating a commit's disk space: an engine may write one page of this size for each changed row, in addition to
 /// the row.
 const PAGE_BYTES: u64 = 4096;
-/// Caps the sum of [`PAGE_BYTES`] over a whole commit, because the rows of one queue share pages.
-const PAGES_BYTES_MAX: u64 = RESERVE_BYTES / 2;
 
 /// The retry state while the disk is full.
 #[derive(Debug)]
@@ -35,6 +33,17 @@ pub(super) struct Full {
     pub(super) fits: bool,
     /// The store's files have so much free space that the shards need not refuse anything.
     pub(super) has_own_room: bool,
+}
+
+impl Full {
+    pub(super) fn stuck(retry_at: Instant) -> Self {
+        Self {
+            retry_at,
+            deletions_at: retry_at,
+            fits: false,
+            has_own_room: false,
+        }
+    }
 }
 
 impl Writer {
@@ -54,7 +63,8 @@ impl Writer {
         else {
             return Ok(());
         };
-        let pages = (writes.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
+        // capped, because the rows of one queue share pages
+        let pages = (writes.len() as u64 * PAGE_BYTES).min(reserve.bytes() / 2);
         let needed = (2 + u64::from(group.is_some())) * bytes + pages;
         // no deletion can overtake an entry that is in the log and does not fit into the engine
         let would_block = || {
@@ -67,7 +77,7 @@ impl Writer {
             && (self.full.is_none() && reserve.is_allocated() || would_block())
             && reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes()))
         {
-            self.headroom_bytes = needed.clamp(HEADROOM_BYTES, RESERVE_BYTES);
+            self.headroom_bytes = needed.min(reserve.bytes());
             return Err(EngineError::Full("the disk is nearly full".to_owned()));
         }
         Ok(())
@@ -82,12 +92,11 @@ impl Writer {
                 log::error!(store = self.place, error = why; "the store has no room: requests that need the store are refused until space is freed");
                 self.engine.revoke_snapshot();
                 let had_reserve = self.reserve.as_ref().is_some_and(Reserve::release);
-                self.full = Some(Full {
-                    retry_at: if had_reserve { now } else { now + FULL_RETRY },
-                    deletions_at: now,
-                    fits: false,
-                    has_own_room: false,
-                });
+                self.full = Some(Full::stuck(if had_reserve {
+                    now
+                } else {
+                    now + FULL_RETRY
+                }));
             }
         }
         self.report_full();
@@ -114,10 +123,13 @@ impl Writer {
             if !self.is_stuck() && self.waiting.is_empty() && self.regain_reserve() {
                 log::info!(store = self.place; "the store has room again");
                 self.full = None;
-                self.headroom_bytes = HEADROOM_BYTES;
+                self.headroom_bytes = 0;
                 self.report_full();
                 return Ok(());
             }
+        }
+        if self.failure.is_some() {
+            return Ok(());
         }
         // a commit with an unknown outcome must be repeated before any other
         if deletions_at <= now && self.outage.is_none() {
@@ -135,13 +147,14 @@ impl Writer {
         let Some(reserve) = &self.reserve else {
             return !self.engine.is_overdrawn();
         };
-        if reserve.allocate(self.headroom_bytes) {
+        let headroom_bytes = self.headroom_bytes.max(reserve.headroom_bytes());
+        if reserve.allocate(headroom_bytes) {
             return true;
         }
         let own_bytes = self.engine.free_bytes() / 2;
-        let has_room = !reserve.does_not_fit(self.headroom_bytes, own_bytes);
+        let has_room = !reserve.does_not_fit(headroom_bytes, own_bytes);
         if has_room {
-            Reserve::warn_of_none(&self.place);
+            reserve.warn_of_none(&self.place);
         }
         has_room
     }
@@ -155,17 +168,18 @@ impl Writer {
     pub(super) fn commit_while_full(&mut self) -> Result<()> {
         let fits = self.commit_waiting()?;
         let own_bytes = if fits { self.engine.free_bytes() } else { 0 };
+        let reserve_bytes = self.reserve.as_ref().map_or(RESERVE_BYTES, Reserve::bytes);
         if let Some(full) = &mut self.full {
             full.fits = fits;
             // one reserve's worth stays free for operations that are never refused; needing two at first avoids flapping
             let least = if full.has_own_room { 1 } else { 2 };
-            full.has_own_room = own_bytes >= least * RESERVE_BYTES;
+            full.has_own_room = own_bytes >= least * reserve_bytes;
         }
         Ok(())
     }
 
     pub(super) fn reopen_after_read(&mut self) -> Result<()> {
-        if !self.reopen_engine(false)? {
+        if !self.reopen_engine(false)? && self.failure.is_none() {
             self.disk_is_full("the store cannot be opened again after a failed read");
         }
         Ok(())
@@ -188,7 +202,7 @@ impl Writer {
                 Ok(true)
             }
             Err(EngineError::Full(_) | EngineError::Unreachable(_)) => Ok(false),
-            Err(broken) => Err(broken),
+            Err(other) => self.postpone((other, Vec::new(), None)).map(|_| false),
         }
     }
 
@@ -200,7 +214,11 @@ impl Writer {
         let (deletions, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {
             let shard = ShardId(waiting.shard).bit();
             if !only_free_space(&waiting.batch.ops) {
-                held_up |= if waiting.is_answered { u64::MAX } else { shard };
+                held_up |= if waiting.is_answered && self.unawaited.is_none() {
+                    u64::MAX
+                } else {
+                    shard
+                };
             }
             held_up & shard == 0
         });

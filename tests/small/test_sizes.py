@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The broker's sizes follow the machine, and it syncs only for someone who waits."""
+
+import time
+
+import pytest
+import yaml
+
+from api.routes import eventually
+from cluster.sessions import resumed, sleeper
+from harness import V5
+from harness.broker import resident_bytes
+from harness.redis import store_flags
+from harness.wire import opened, publish, will_of
+from small.disks import STORES, retained
+
+COMMITS = "corqtt_store_commit_seconds_count"
+pytestmark = pytest.mark.parametrize("store", STORES)
+
+
+def test_hundreds_of_clients_fit_into_512_open_files(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path), prefix=["prlimit", "--nofile=512"], level="info")
+    wires = [opened(broker)[0] for _ in range(350)]
+    assert wires[-1].publish("state", b"on", qos=1, retain=True).reason < 0x80
+    assert broker.metric(COMMITS) > 0
+    for wire in wires:
+        wire.close()
+
+
+def test_a_large_message_fits_into_a_small_memory_max_or_is_refused(spawn, tmp_path, store):
+    conf = yaml.safe_dump({"mqtt": {"limits": {"memory-max": "32MiB"}}})
+    broker = spawn(conf=conf, arguments=store_flags(store, tmp_path), level="info", shards=1)
+    name, (wire, connack) = sleeper(broker, "large"), opened(broker)
+    largest = b"x" * (connack.properties["maximum_packet_size"] - 100)
+    assert 8_000_000 < len(largest) < 15_000_000
+    code = resident_bytes(broker.process.pid, "VmHWM")
+    assert wire.publish("large", largest, qos=1).reason == 0
+    assert resumed(broker, V5, name).expect_message().payload == largest
+    assert resident_bytes(broker.process.pid, "VmHWM") - code < 48 << 20
+    wire.send(publish(V5, "large", b"x" * 15_000_000, qos=1, pid=9)[:100])
+    wire.expect_refused(0x95)
+
+
+def test_retained_qos_0_messages_share_a_commit_and_are_stored_within_five_seconds(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path), level="info")
+    wire, _ = opened(broker)
+    began, before, values = time.monotonic(), broker.metric(COMMITS), {}
+    for number in range(100):
+        values[topic := f"sensor/{number % 30}"] = b"%d" % number
+        wire.publish(topic, values[topic], retain=True)
+        wire.expect_alive()
+    eventually(lambda: broker.metric("corqtt_store_operations_total"), lambda count: count >= 100, "all are committed")
+    assert broker.metric(COMMITS) - before <= (time.monotonic() - began) / 4 + 1
+    broker.kill()
+    assert retained(spawn(arguments=store_flags(store, tmp_path)), "sensor/#") == values
+
+
+def test_a_stop_stores_them(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path))
+    wire, _ = opened(broker)
+    wire.publish("sensor", b"1", retain=True)
+    wire.expect_alive()
+    broker.stop()
+    assert retained(spawn(arguments=store_flags(store, tmp_path)), "sensor") == {"sensor": b"1"}
+
+
+@pytest.mark.parametrize("shards", [1, 8])
+def test_a_will_and_a_removal_are_synced_at_once(spawn, tmp_path, store, shards):
+    # a message that is held back shows as a backlog
+    broker = spawn(arguments=store_flags(store, tmp_path), shards=shards)
+    watcher, _ = opened(broker)
+    assert watcher.publish("old", b"1", qos=1, retain=True).reason < 0x80
+    device, _ = opened(broker, will=will_of(V5, "device", b"offline"), will_retain=True)
+    for end in (device.close, lambda: watcher.publish("old", retain=True)):
+        before = broker.metric(COMMITS)
+        end()
+        while (backlog := broker.metric("corqtt_store_backlog_operations")) == 0 and broker.metric(COMMITS) == before:
+            pass
+        assert backlog == 0
