@@ -8,8 +8,6 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::nodes::no_member;
@@ -19,13 +17,9 @@ use crate::http::extract::{Params, PathParts};
 use crate::http::health::cluster_readiness;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(adopt))
-}
-
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Confirmation {
+pub(super) struct Confirmation {
     /// Gives up the copies on dead nodes. Without it the answer is 409, and says what may be missing.
     #[serde(default)]
     #[param(required = false)]
@@ -33,7 +27,7 @@ struct Confirmation {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct Adoption {
+pub(super) struct Adoption {
     node: String,
     /// The node that has the last copy.
     adopter: String,
@@ -44,7 +38,7 @@ struct Adoption {
 
 /// Adopts a dead node's sessions from the last copy of its store, although that copy may not be complete.
 #[utoipa::path(post, path = "/api/v1/node/{name}/adopt", tag = "nodes", params(("name" = String, Path), Confirmation), responses((status = OK, body = Adoption)))]
-async fn adopt(
+pub(super) async fn adopt(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
     Params(confirmation): Params<Confirmation>,

@@ -17,8 +17,6 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::http::backup_source::{IDLE_MAX, failed};
 use crate::http::error::Failure;
@@ -31,14 +29,10 @@ const STALL_MAX: Duration = Duration::from_secs(IDLE_MAX.as_secs() / 2);
 /// The time for the cause of a failure to reach the caller. Aborting the connection discards what is not written yet.
 const ABORT_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(download))
-}
-
 /// A consistent backup of the broker or its whole cluster, for `corqtt restore`. A failure during the download aborts the
 /// connection.
 #[utoipa::path(get, path = "/api/v1/backup", tag = "backup", responses((status = OK, content_type = "application/octet-stream")))]
-async fn download(
+pub(super) async fn download(
     State(sources): State<Arc<Sources>>,
     Extension(caller): Extension<Identity>,
 ) -> Result<Response, Failure> {

@@ -10,8 +10,6 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_shards::{Ban, BanTarget};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::bans::{self, BanRecord};
@@ -29,13 +27,12 @@ const REASON_BYTES_MAX: usize = 1000;
 const TENANTS_SHOWN_MAX: usize = 20;
 const SECONDS_MAX: u64 = 100 * 365 * 86_400;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(list, add, lift))
-}
-
 /// The bans in force, newest first. `search` looks at the value and the reason.
 #[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Scoped, Paging), responses((status = OK, body = Page<BanRecord>)))]
-async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<BanRecord>>, Failure> {
+pub(super) async fn list(
+    Scoped(sources): Scoped,
+    paging: Paging,
+) -> Result<Json<Page<BanRecord>>, Failure> {
     let (search, mut scratch) = (Search::new(&paging.window().search), String::new());
     let mut all = bans::in_force(&sources).await?;
     all.retain(|ban| {
@@ -54,7 +51,7 @@ async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<BanRe
 /// Unknown fields are refused, because a misspelt `seconds` would ban for good.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct BanOrder {
+pub(super) struct BanOrder {
     /// In place of the parameter.
     #[expect(dead_code, reason = "the middleware reads it")]
     tenant: Option<String>,
@@ -69,7 +66,7 @@ struct BanOrder {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct AddedBan {
+pub(super) struct AddedBan {
     #[serde(flatten)]
     ban: BanRecord,
     /// The nodes that have not confirmed the ban.
@@ -78,7 +75,7 @@ struct AddedBan {
 
 /// Bans on all nodes, in place of an earlier ban of the same value. Connected clients get 0x98 within a second.
 #[utoipa::path(post, path = "/api/v1/bans", tag = "bans", params(Scoped), request_body = BanOrder, responses((status = OK, body = AddedBan)))]
-async fn add(
+pub(super) async fn add(
     Scoped(sources): Scoped,
     JsonBody(order): JsonBody<BanOrder>,
 ) -> Result<Json<AddedBan>, Failure> {
@@ -214,7 +211,7 @@ async fn check_user_of(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Banned {
+pub(super) struct Banned {
     /// `client_id`, `username` or `address`.
     kind: String,
     value: String,
@@ -222,7 +219,7 @@ struct Banned {
 
 /// Lifts a ban on all nodes.
 #[utoipa::path(delete, path = "/api/v1/bans", tag = "bans", params(Scoped, Banned), responses((status = OK, body = Unanswered)))]
-async fn lift(
+pub(super) async fn lift(
     Scoped(sources): Scoped,
     Params(Banned { kind, value }): Params<Banned>,
 ) -> Result<Json<Unanswered>, Failure> {

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use axum::Json;
 use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_shards::{Ban, BanTarget};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::bans::check_reach;
 use super::local::{NodeRequest, bans};
@@ -18,16 +16,9 @@ use crate::http::extract::PathParts;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(ban, unban))
-        .routes(routes!(cluster_ban, cluster_unban))
-}
-
 /// The banned client ids.
 #[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", params(Scoped), responses((status = OK, body = Vec<String>)))]
-async fn list(Scoped(sources): Scoped) -> Result<Json<BTreeSet<String>>, Failure> {
+pub(super) async fn list(Scoped(sources): Scoped) -> Result<Json<BTreeSet<String>>, Failure> {
     let ids = bans::in_force(&sources)
         .await?
         .into_iter()
@@ -40,7 +31,7 @@ async fn list(Scoped(sources): Scoped) -> Result<Json<BTreeSet<String>>, Failure
 
 /// Bans a client id on all nodes, and disconnects its client with 0x98.
 #[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
-async fn ban(
+pub(super) async fn ban(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
@@ -50,7 +41,7 @@ async fn ban(
 
 /// Lifts a ban on all nodes.
 #[utoipa::path(delete, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
-async fn unban(
+pub(super) async fn unban(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<String>, Failure> {
@@ -60,7 +51,7 @@ async fn unban(
 
 /// Bans a client id, and waits for each node to confirm it.
 #[utoipa::path(post, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
-async fn cluster_ban(
+pub(super) async fn cluster_ban(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
@@ -69,7 +60,7 @@ async fn cluster_ban(
 
 /// Lifts a ban, and waits for each node to confirm it.
 #[utoipa::path(delete, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
-async fn cluster_unban(
+pub(super) async fn cluster_unban(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {

@@ -12,8 +12,6 @@ use corqtt_codec::TopicName;
 use corqtt_sinks::{Preview, preview};
 use serde::Deserialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::peers::{gather, list_headers};
@@ -22,15 +20,9 @@ use crate::http::extract::{JsonBody, PathParts};
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(bridges))
-        .routes(routes!(try_sink))
-}
-
 /// Each bridge and sink, as the node that runs it sees it. The state is `standby` if no node that answers runs it.
 #[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", params(Scoped), responses((status = OK, body = Vec<BridgeReport>)))]
-async fn bridges(Scoped(sources): Scoped) -> impl IntoResponse {
+pub(super) async fn bridges(Scoped(sources): Scoped) -> impl IntoResponse {
     let mut gathered = gather::<Vec<BridgeReport>>(&sources, &NodeRequest::Bridges).await;
     for (node, reports) in &mut gathered.answers {
         for report in reports {
@@ -45,14 +37,14 @@ async fn bridges(Scoped(sources): Scoped) -> impl IntoResponse {
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
-struct SinkTrial {
+pub(super) struct SinkTrial {
     topic: String,
     payload: String,
 }
 
 /// The row or point that a message would give. Nothing is written.
 #[utoipa::path(post, path = "/api/v1/sinks/{name}/try", tag = "bridges", params(Scoped, ("name" = String, Path)), request_body = SinkTrial, responses((status = OK, body = Preview)))]
-async fn try_sink(
+pub(super) async fn try_sink(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
     JsonBody(trial): JsonBody<SinkTrial>,

@@ -10,8 +10,6 @@ use corqtt_port::kernel::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::clients::at_owner;
 use super::diagnosis::{Case, Finding, Severity};
@@ -33,23 +31,15 @@ const FILTERS_MAX: usize = 16;
 const TENANTS_MAX: usize = 20;
 const DISCONNECTS_MAX: usize = 20;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(diagnose))
-        .routes(routes!(disconnect))
-        .routes(routes!(end_session))
-        .routes(routes!(queue, purge))
-}
-
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Id {
+pub(super) struct Id {
     /// The client id.
     id: String,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct Diagnosis {
+pub(super) struct Diagnosis {
     /// The severity of the first finding, which is the worst.
     verdict: Severity,
     findings: Vec<Finding>,
@@ -66,7 +56,7 @@ struct Diagnosis {
 
 /// What all nodes know of a client id, and what is wrong with it. An unknown id is no error.
 #[utoipa::path(get, path = "/api/v1/client", tag = "clients", params(Scoped, Id), responses((status = OK, body = Diagnosis)))]
-async fn diagnose(
+pub(super) async fn diagnose(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Diagnosis>, Failure> {
@@ -207,7 +197,7 @@ async fn near_misses(sources: &Arc<Sources>, filters: Vec<String>) -> Vec<(Strin
 
 /// Disconnects a client with 0x98. Its session stays.
 #[utoipa::path(post, path = "/api/v1/client/disconnect", tag = "clients", params(Scoped, Id), responses((status = OK, body = ClientId)))]
-async fn disconnect(
+pub(super) async fn disconnect(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
@@ -218,7 +208,7 @@ async fn disconnect(
 
 /// Ends a session with its subscriptions and queue. A connected client gets 0x98.
 #[utoipa::path(delete, path = "/api/v1/client/session", tag = "clients", params(Scoped, Id), responses((status = OK, body = ClientId)))]
-async fn end_session(
+pub(super) async fn end_session(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
@@ -229,7 +219,7 @@ async fn end_session(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct QueuePart {
+pub(super) struct QueuePart {
     /// The `next` of the previous page.
     from: Option<u64>,
     /// 20 by default, 100 at most.
@@ -238,7 +228,7 @@ struct QueuePart {
 
 /// The messages that wait for a client, oldest first: those in flight, then the queue.
 #[utoipa::path(get, path = "/api/v1/client/queue", tag = "clients", params(Scoped, Id, QueuePart), responses((status = OK, body = QueuePage)))]
-async fn queue(
+pub(super) async fn queue(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
     Params(part): Params<QueuePart>,
@@ -253,7 +243,7 @@ async fn queue(
 
 /// Drops a client's queued messages, also those of shared groups. Its subscriptions and its messages in flight stay.
 #[utoipa::path(delete, path = "/api/v1/client/queue", tag = "clients", params(Scoped, Id), responses((status = OK, body = Purge)))]
-async fn purge(
+pub(super) async fn purge(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {

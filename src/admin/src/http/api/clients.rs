@@ -10,8 +10,6 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::clients::{Client, ClientId, Disconnect, no_session};
 use super::local::ranking::{self, Rank, Selection};
@@ -24,21 +22,9 @@ use crate::http::extract::{Params, PathParts};
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(one))
-        .routes(routes!(disconnect))
-        .routes(routes!(disconnects))
-        .routes(routes!(cluster_list))
-        .routes(routes!(cluster_one))
-        .routes(routes!(cluster_disconnects))
-        .routes(routes!(end_session))
-}
-
 /// The sessions of this node, connected or not. `search` looks at the client id and the user name.
 #[utoipa::path(get, path = "/api/v1/mqtt/clients", tag = "clients", params(Scoped, Paging, Selection), responses((status = OK, body = Page<Client>)))]
-async fn list(
+pub(super) async fn list(
     Scoped(sources): Scoped,
     paging: Paging,
     Params(selection): Params<Selection>,
@@ -63,14 +49,14 @@ async fn list(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Lookup {
+pub(super) struct Lookup {
     /// Answers `null` in place of 404, which a browser would log as an error.
     optional: Option<bool>,
 }
 
 /// One session of this node.
 #[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(Scoped, ("id" = String, Path), Lookup), responses((status = OK, body = Option<Client>)))]
-async fn one(
+pub(super) async fn one(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
     Params(Lookup { optional }): Params<Lookup>,
@@ -83,7 +69,7 @@ async fn one(
 
 /// Disconnects a client with 0x98, on whichever node it is. Its session stays.
 #[utoipa::path(post, path = "/api/v1/mqtt/clients/{id}/disconnect", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = ClientId)))]
-async fn disconnect(
+pub(super) async fn disconnect(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
@@ -94,7 +80,7 @@ async fn disconnect(
 
 /// Ends a session with its subscriptions and queue, on whichever node it is. A connected client gets 0x98.
 #[utoipa::path(delete, path = "/api/v1/cluster/clients/{id}/session", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = ClientId)))]
-async fn end_session(
+pub(super) async fn end_session(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
@@ -127,7 +113,7 @@ pub(super) async fn at_owner(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Searching {
+pub(super) struct Searching {
     /// A substring of the client id or the user name, in any case.
     search: Option<String>,
 }
@@ -142,7 +128,7 @@ impl From<Searching> for NodeRequest {
 
 /// The recent disconnects and refusals of this node, newest first.
 #[utoipa::path(get, path = "/api/v1/mqtt/disconnects", tag = "clients", params(Scoped, Searching), responses((status = OK, body = Vec<Disconnect>)))]
-async fn disconnects(
+pub(super) async fn disconnects(
     Scoped(sources): Scoped,
     Params(searching): Params<Searching>,
 ) -> Result<Json<Value>, Failure> {
@@ -151,7 +137,7 @@ async fn disconnects(
 
 /// The recent disconnects and refusals of all nodes, newest first.
 #[utoipa::path(get, path = "/api/v1/cluster/disconnects", tag = "clients", params(Scoped, Searching), responses((status = OK, body = Vec<Disconnect>)))]
-async fn cluster_disconnects(
+pub(super) async fn cluster_disconnects(
     Scoped(sources): Scoped,
     Params(searching): Params<Searching>,
 ) -> Result<Response, Failure> {
@@ -168,7 +154,7 @@ async fn cluster_disconnects(
 
 /// What each node knows of a client id.
 #[utoipa::path(get, path = "/api/v1/cluster/clients/{id}", tag = "clients", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
-async fn cluster_one(
+pub(super) async fn cluster_one(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
@@ -181,7 +167,7 @@ async fn cluster_one(
 
 /// The sessions of all nodes, node by node: the whole list, unless `page` or `page_size` is given.
 #[utoipa::path(get, path = "/api/v1/cluster/clients", tag = "clients", params(Scoped, Paging, Selection), responses((status = OK, body = Vec<Client>)))]
-async fn cluster_list(
+pub(super) async fn cluster_list(
     Scoped(sources): Scoped,
     paging: Paging,
     Params(selection): Params<Selection>,

@@ -1,15 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What bridges and webhooks have set aside, on all nodes.
 
-use std::sync::Arc;
-
 use axum::Json;
 
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::dead_letters::{Deleted, LetterPage, LetterSource, Selection};
@@ -22,16 +18,9 @@ use crate::http::sources::Sources;
 
 const PAGE_SIZE_MAX: u64 = 1000;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(read, delete))
-        .routes(routes!(resend))
-}
-
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct PageSize {
+pub(super) struct PageSize {
     /// 20 by default, and at most 1,000. A page of large letters has fewer.
     page_size: Option<u64>,
 }
@@ -46,7 +35,7 @@ fn check_scope(sources: &Sources, of: &Selection) -> Result<(), Failure> {
 
 /// Each bridge and webhook that has dead letters, by node.
 #[utoipa::path(get, path = "/api/v1/dead-letters", tag = "dead letters", params(Scoped), responses((status = OK, body = Vec<LetterSource>)))]
-async fn list(Scoped(sources): Scoped) -> Response {
+pub(super) async fn list(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<LetterSource>>(&sources, &NodeRequest::DeadLetters).await;
     let mut all: Vec<_> = gathered.items().collect();
     all.retain(|of| sources.has_receiver(&of.source));
@@ -56,7 +45,7 @@ async fn list(Scoped(sources): Scoped) -> Response {
 
 /// The dead letters of one source on one node, oldest first.
 #[utoipa::path(get, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Scoped, Selection, PageSize), responses((status = OK, body = LetterPage)))]
-async fn read(
+pub(super) async fn read(
     Scoped(sources): Scoped,
     Params(of): Params<Selection>,
     Params(size): Params<PageSize>,
@@ -73,7 +62,7 @@ async fn read(
 
 /// Deletes dead letters for good.
 #[utoipa::path(delete, path = "/api/v1/dead-letters/messages", tag = "dead letters", params(Scoped, Selection), responses((status = OK, body = Deleted)))]
-async fn delete(
+pub(super) async fn delete(
     Scoped(sources): Scoped,
     Params(of): Params<Selection>,
 ) -> Result<Json<Deleted>, Failure> {
@@ -89,7 +78,7 @@ async fn delete(
 
 /// Sends dead letters again, oldest first, and deletes those that the receiver accepts.
 #[utoipa::path(post, path = "/api/v1/dead-letters/resend", tag = "dead letters", params(Scoped, Selection), responses((status = OK, body = Resent)))]
-async fn resend(
+pub(super) async fn resend(
     Scoped(sources): Scoped,
     Params(of): Params<Selection>,
 ) -> Result<Json<Resent>, Failure> {

@@ -7,8 +7,6 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::nodes::no_member;
 use crate::http::error::Failure;
@@ -16,15 +14,9 @@ use crate::http::extract::PathParts;
 use crate::http::health::cluster_readiness;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(drain))
-        .routes(routes!(undrain))
-}
-
 /// Makes a node refuse new clients and send its clients away over time.
 #[utoipa::path(post, path = "/api/v1/node/{name}/drain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
-async fn drain(
+pub(super) async fn drain(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
@@ -33,7 +25,7 @@ async fn drain(
 
 /// Makes a drained node accept clients again.
 #[utoipa::path(post, path = "/api/v1/node/{name}/undrain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
-async fn undrain(
+pub(super) async fn undrain(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {

@@ -7,8 +7,6 @@ use axum::Json;
 use axum::extract::State;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::history::{HistoryQuery, NodeHistory, report};
@@ -17,16 +15,10 @@ use crate::http::error::Failure;
 use crate::http::extract::Params;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(of_node))
-        .routes(routes!(of_cluster))
-}
-
 /// This node's metrics of the last 15 minutes.
 #[utoipa::path(get, path = "/api/v1/mqtt/stat/history", tag = "statistics", params(HistoryQuery),
     responses((status = OK, body = NodeHistory)))]
-async fn of_node(
+pub(super) async fn of_node(
     State(sources): State<Arc<Sources>>,
     Params(query): Params<HistoryQuery>,
 ) -> Result<Json<NodeHistory>, Failure> {
@@ -35,7 +27,7 @@ async fn of_node(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Only {
+pub(super) struct Only {
     /// Asks only this node.
     node: Option<String>,
 }
@@ -43,7 +35,7 @@ struct Only {
 /// Each node's metrics of the last 15 minutes.
 #[utoipa::path(get, path = "/api/v1/cluster/stat/history", tag = "statistics", params(HistoryQuery, Only),
     responses((status = OK, body = Vec<Envelope>)))]
-async fn of_cluster(
+pub(super) async fn of_cluster(
     State(sources): State<Arc<Sources>>,
     Params(query): Params<HistoryQuery>,
     Params(only): Params<Only>,

@@ -10,8 +10,6 @@ use corqtt_cluster::Proposer;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
@@ -21,16 +19,10 @@ use crate::http::sources::Sources;
 const MEMBER_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(join))
-        .routes(routes!(add_peer))
-}
-
 /// A node to add.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-struct Newcomer {
+pub(super) struct Newcomer {
     name: String,
     /// Its gossip address, `HOST:PORT`.
     addr: String,
@@ -75,7 +67,7 @@ impl Newcomer {
 
 /// Joins a node by gossip. The node then becomes a member by itself.
 #[utoipa::path(post, path = "/api/v1/cluster/nodes", tag = "nodes", request_body = Newcomer, responses((status = OK, body = Newcomer)))]
-async fn join(
+pub(super) async fn join(
     State(sources): State<Arc<Sources>>,
     JsonBody(newcomer): JsonBody<Newcomer>,
 ) -> Result<Json<Newcomer>, Failure> {
@@ -87,7 +79,7 @@ async fn join(
 
 /// Joins a node unless it is a member already, and answers when it is in Raft.
 #[utoipa::path(post, path = "/api/v1/cluster/peers", tag = "nodes", request_body = Newcomer, responses((status = OK, body = Newcomer)))]
-async fn add_peer(
+pub(super) async fn add_peer(
     State(sources): State<Arc<Sources>>,
     JsonBody(newcomer): JsonBody<Newcomer>,
 ) -> Result<Json<Newcomer>, Failure> {

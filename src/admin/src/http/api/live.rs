@@ -19,8 +19,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::local::publish::check_refusal;
@@ -36,13 +34,9 @@ const READ_PERIOD: Duration = Duration::from_millis(100);
 /// After a lost connection, a browser would by default miss seconds of messages before it opens the next one.
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(subscribe))
-}
-
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Subscribing {
+pub(super) struct Subscribing {
     /// A topic filter that is not shared.
     filter: String,
 }
@@ -53,7 +47,7 @@ struct Subscribing {
 /// the number of messages that were left out at that place. An event `gap` has `{missing_nodes}`, whose messages do not arrive
 /// until the next such event.
 #[utoipa::path(get, path = "/api/v1/mqtt/subscribe", tag = "messages", params(Scoped, Subscribing), responses((status = OK, body = String, content_type = "text/event-stream")))]
-async fn subscribe(
+pub(super) async fn subscribe(
     Scoped(sources): Scoped,
     Params(Subscribing { filter }): Params<Subscribing>,
 ) -> Result<Response, Failure> {

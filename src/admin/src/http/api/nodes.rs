@@ -13,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::membership::Link;
@@ -22,28 +20,17 @@ use super::peers::{self, NodeAnswer, ask_all, envelopes};
 use crate::http::error::Failure;
 use crate::http::extract::{Params, PathParts};
 use crate::http::health::cluster_readiness;
-use crate::http::openapi::alias;
 use crate::http::sources::Sources;
 use crate::shard_queries::ANSWER_MAX;
 
 /// How long another node may take to send its statistics. It includes the time that its shards may take.
 const NODE_ANSWER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(nodes))
-        .routes(alias("/cluster/ms", routes!(nodes)))
-        .routes(routes!(held))
-        .routes(routes!(online))
-        .routes(routes!(overall))
-        .routes(routes!(links))
-        .routes(routes!(remove))
-        .routes(routes!(remove_peer))
-}
-
 /// The members of the cluster, dead ones too.
 #[utoipa::path(get, path = "/api/v1/cluster/nodes", tag = "nodes", responses((status = OK, body = Vec<Member>)))]
-async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Member>>, Failure> {
+pub(super) async fn nodes(
+    State(sources): State<Arc<Sources>>,
+) -> Result<Json<Vec<Member>>, Failure> {
     let mut draining = ask_all(&sources, &NodeRequest::Draining).await?;
     draining.retain(|answer| matches!(answer.result, Ok(Value::Bool(true))));
     let status = sources.proposer()?.status();
@@ -56,7 +43,7 @@ async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Member>>,
 
 /// The links of one node.
 #[derive(Debug, Serialize, ToSchema)]
-struct NodeLinks {
+pub(super) struct NodeLinks {
     node: String,
     #[schema(value_type = Vec<Link>)]
     links: Value,
@@ -66,7 +53,9 @@ struct NodeLinks {
 
 /// The links and outboxes of each node.
 #[utoipa::path(get, path = "/api/v1/cluster/links", tag = "nodes", responses((status = OK, body = Vec<NodeLinks>)))]
-async fn links(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<NodeLinks>>, Failure> {
+pub(super) async fn links(
+    State(sources): State<Arc<Sources>>,
+) -> Result<Json<Vec<NodeLinks>>, Failure> {
     let answers = ask_all(&sources, &NodeRequest::Links).await?.into_iter();
     let all = answers.map(|NodeAnswer { node, result }| match result {
         Ok(links) => NodeLinks {
@@ -85,7 +74,7 @@ async fn links(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<NodeLinks
 
 /// What this node stores for peers that are down or stall.
 #[utoipa::path(get, path = "/api/v1/cluster/held", tag = "nodes", responses((status = OK, body = Vec<Object>)))]
-async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+pub(super) async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
     let peers = sources.proposer()?.metrics().peers.into_iter();
     let held = peers
         .filter(|peer| peer.streams.outbox.messages > 0)
@@ -103,7 +92,7 @@ async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failur
 
 /// The number of clients that are connected to all nodes. With `comqtt-api`, an envelope with each node's number.
 #[utoipa::path(get, path = "/api/v1/cluster/stat/online", tag = "statistics", responses((status = OK, body = Value)))]
-async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+pub(super) async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
     if sources.api.is_comqtt {
         let answers = ask_all(&sources, &NodeRequest::Online).await?;
         return Ok(Json(json!(envelopes(answers, "/stat/online"))));
@@ -113,7 +102,7 @@ async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Fail
 
 /// The statistics of each node. With `comqtt-api`, an envelope.
 #[utoipa::path(get, path = "/api/v1/cluster/stat/overall", tag = "statistics", responses((status = OK, body = Vec<Object>)))]
-async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+pub(super) async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
     if sources.api.is_comqtt {
         let answers = ask_all(&sources, &NodeRequest::Overall).await?;
         return Ok(Json(json!(envelopes(answers, "/stat/overall"))));
@@ -156,7 +145,7 @@ fn of_node(name: &str, statistics: Result<Value, String>) -> Value {
 /// What may be asked of a removal.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Removal {
+pub(super) struct Removal {
     /// Gives up what only a dead node's store has.
     #[serde(default)]
     #[param(required = false)]
@@ -169,7 +158,7 @@ struct Removal {
 
 /// Removes a node. The answer is the name of a live node, and `{removed, sessions_lost}` for a dead one.
 #[utoipa::path(delete, path = "/api/v1/node/{name}", tag = "nodes", params(("name" = String, Path), Removal), responses((status = OK, body = Value)))]
-async fn remove(
+pub(super) async fn remove(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
     Params(removal): Params<Removal>,
@@ -184,7 +173,7 @@ async fn remove(
 
 /// Takes a node out of Raft, which is to take it out of the cluster. A dead node that has sessions needs `force`.
 #[utoipa::path(delete, path = "/api/v1/cluster/peers/{name}", tag = "nodes", params(("name" = String, Path), Removal), responses((status = OK, body = String, content_type = "application/json")))]
-async fn remove_peer(
+pub(super) async fn remove_peer(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
     Params(removal): Params<Removal>,
@@ -293,7 +282,7 @@ pub(super) fn no_member(status: &CoreStatus, name: &str) -> Failure {
 
 /// A member of the cluster, as this node sees it.
 #[derive(Debug, Serialize, ToSchema)]
-struct Member {
+pub(super) struct Member {
     name: String,
     /// Its gossip address, while gossip sees it.
     addr: Option<String>,

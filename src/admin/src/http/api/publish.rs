@@ -13,24 +13,17 @@ use corqtt_port::kernel::wall_ms;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::publish::{check_topic, submit};
 use crate::http::error::Failure;
 use crate::http::extract::JsonBody;
 use crate::http::scope::Scope;
 use crate::http::scoped::Scoped;
-use crate::http::sources::Sources;
-
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(publish))
-}
 
 /// A message to publish.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-struct Publication {
+pub(super) struct Publication {
     /// In place of the parameter.
     #[serde(skip_serializing_if = "Option::is_none")]
     tenant: Option<String>,
@@ -51,7 +44,7 @@ struct Publication {
 
 /// The message that was published.
 #[derive(Debug, Serialize, ToSchema)]
-struct Published {
+pub(super) struct Published {
     #[serde(flatten)]
     publication: Publication,
     /// The unknown fields of the request, which had no effect.
@@ -87,7 +80,7 @@ struct Properties {
 
 /// Publishes a message without checking access rules. Answers when the message is durable.
 #[utoipa::path(post, path = "/api/v1/mqtt/message", tag = "messages", params(Scoped), request_body = Publication, responses((status = OK, body = Published)))]
-async fn publish(
+pub(super) async fn publish(
     Scoped(sources): Scoped,
     JsonBody(publication): JsonBody<Publication>,
 ) -> Result<Json<Published>, Failure> {

@@ -12,8 +12,6 @@ use axum::response::{IntoResponse, Response};
 use corqtt_port::kernel::wall_ms;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use self::coordinator::Coordinator;
 use super::local::NodeRequest;
@@ -29,13 +27,9 @@ use crate::http::sources::Sources;
 const RATE: u64 = 100;
 const RATE_MAX: u64 = 10_000;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(status, start, stop))
-}
-
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Order {
+pub(super) struct Order {
     /// Clients per second over all nodes, from 1 to 10,000; 100 by default.
     rate: Option<u64>,
     /// Also moves clients whose sessions end with their connections. They miss the messages that are published meanwhile.
@@ -61,19 +55,19 @@ async fn latest(sources: &Arc<Sources>, stops: bool) -> Result<Response, Failure
 
 /// The running rebalancing, or else the last one that a running node knows of; null if there is none.
 #[utoipa::path(get, path = "/api/v1/cluster/rebalance", tag = "nodes", responses((status = OK, body = Option<Rebalance>)))]
-async fn status(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+pub(super) async fn status(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
     latest(&sources, false).await
 }
 
 /// Stops the running rebalancing, if there is one.
 #[utoipa::path(delete, path = "/api/v1/cluster/rebalance", tag = "nodes", responses((status = OK, body = Option<Rebalance>)))]
-async fn stop(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+pub(super) async fn stop(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
     latest(&sources, true).await
 }
 
 /// Begins to send clients away from the nodes that have more than their share. 409 while a node is down or copies are incomplete.
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "nodes", params(Order), responses((status = OK, body = Option<Rebalance>)))]
-async fn start(
+pub(super) async fn start(
     State(sources): State<Arc<Sources>>,
     Params(order): Params<Order>,
 ) -> Result<Json<Option<Rebalance>>, Failure> {

@@ -9,20 +9,14 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::peers::{NodeAnswer, ask_each};
 use crate::http::files::Reloaded;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(reload))
-}
-
 #[derive(Debug, Serialize, ToSchema)]
-struct NodeReload {
+pub(super) struct NodeReload {
     node: String,
     #[schema(value_type = Vec<Reloaded>)]
     items: Value,
@@ -32,7 +26,7 @@ struct NodeReload {
 
 /// Does on every node what SIGHUP does, and reports on each.
 #[utoipa::path(post, path = "/api/v1/reload", tag = "nodes", responses((status = OK, body = Vec<NodeReload>)))]
-async fn reload(State(sources): State<Arc<Sources>>) -> Json<Vec<NodeReload>> {
+pub(super) async fn reload(State(sources): State<Arc<Sources>>) -> Json<Vec<NodeReload>> {
     let answers = join_all(ask_each(&sources, &NodeRequest::Reload)).await;
     let of_node = |NodeAnswer { node, result }| match result {
         Ok(items) => NodeReload {

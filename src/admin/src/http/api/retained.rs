@@ -10,8 +10,6 @@ use corqtt_codec::{Message, QoS};
 use corqtt_port::inspect::Request;
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::membership::own_name;
 use super::local::publish::{check_topic, submit};
@@ -25,28 +23,24 @@ use crate::http::extract::PathParts;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(remove))
-        .routes(routes!(cluster_list))
-}
-
 /// The retained messages of this node in topic order, without `$SYS`. `search` is a part of the topic, or a topic filter.
 #[utoipa::path(get, path = "/api/v1/mqtt/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Page<Retained>)))]
-async fn list(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<Retained>>, Failure> {
+pub(super) async fn list(
+    Scoped(sources): Scoped,
+    paging: Paging,
+) -> Result<Json<Page<Retained>>, Failure> {
     let found = answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
     Ok(Json(paging.page(found)))
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct RemovedTopic {
+pub(super) struct RemovedTopic {
     topic: String,
 }
 
 /// Removes a retained message from the store and from all nodes. Subscribers are not told.
 #[utoipa::path(delete, path = "/api/v1/mqtt/retained/{*topic}", tag = "retained", params(Scoped, ("topic" = String, Path)), responses((status = OK, body = RemovedTopic)))]
-async fn remove(
+pub(super) async fn remove(
     Scoped(sources): Scoped,
     PathParts(topic): PathParts<String>,
 ) -> Result<Json<RemovedTopic>, Failure> {
@@ -86,7 +80,10 @@ async fn may_be_retained(sources: &Arc<Sources>, topic: &str) -> Result<bool, Fa
 ///
 /// Every node has a copy of all of them, so this node lists its own. A missing node may have some that are not copied yet.
 #[utoipa::path(get, path = "/api/v1/cluster/retained", tag = "retained", params(Scoped, Paging), responses((status = OK, body = Vec<Retained>)))]
-async fn cluster_list(Scoped(sources): Scoped, paging: Paging) -> Result<Response, Failure> {
+pub(super) async fn cluster_list(
+    Scoped(sources): Scoped,
+    paging: Paging,
+) -> Result<Response, Failure> {
     let missing = peers::missing(&ask_all(&sources, &NodeRequest::Online).await?);
     let found: Found<Retained> =
         answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;

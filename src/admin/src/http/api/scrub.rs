@@ -6,17 +6,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::scrub::Scrub;
 use super::peers::{gather, list_headers};
 use crate::http::sources::Sources;
-
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(scrubs, scrub))
-}
 
 async fn ask(sources: &Arc<Sources>, begins: bool) -> Response {
     let gathered = gather::<Option<Scrub>>(sources, &NodeRequest::Scrub { begins }).await;
@@ -26,12 +20,12 @@ async fn ask(sources: &Arc<Sources>, begins: bool) -> Response {
 
 /// The last scrub of each node with an embedded store, and the damage that it has found.
 #[utoipa::path(get, path = "/api/v1/scrub", tag = "nodes", responses((status = OK, body = Vec<Scrub>)))]
-async fn scrubs(State(sources): State<Arc<Sources>>) -> Response {
+pub(super) async fn scrubs(State(sources): State<Arc<Sources>>) -> Response {
     ask(&sources, false).await
 }
 
 /// Has each node read and verify all that it has stored, in the background.
 #[utoipa::path(post, path = "/api/v1/scrub", tag = "nodes", responses((status = OK, body = Vec<Scrub>)))]
-async fn scrub(State(sources): State<Arc<Sources>>) -> Response {
+pub(super) async fn scrub(State(sources): State<Arc<Sources>>) -> Response {
     ask(&sources, true).await
 }

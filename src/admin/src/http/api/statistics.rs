@@ -10,35 +10,21 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use corqtt_cluster::Proposer;
 use serde_json::Value;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::http::error::Failure;
 use crate::http::metrics;
-use crate::http::openapi::alias;
 use crate::http::sources::Sources;
 use crate::metrics::Overall;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(overall))
-        .routes(alias("/mqtt/stats", routes!(overall)))
-        .routes(routes!(online))
-        .routes(routes!(settings))
-        .routes(alias("/cluster/conf", routes!(settings)))
-        .routes(routes!(node_settings))
-        .routes(routes!(prometheus))
-}
-
 /// The statistics of this node.
 #[utoipa::path(get, path = "/api/v1/mqtt/stat/overall", tag = "statistics", responses((status = OK, body = Overall)))]
-async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Overall>, Failure> {
+pub(super) async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Overall>, Failure> {
     Ok(Json(sources.queries.snapshot().await?.overall.clone()))
 }
 
 /// The number of clients that are connected to this node.
 #[utoipa::path(get, path = "/api/v1/mqtt/stat/online", tag = "statistics", responses((status = OK, body = u64, content_type = "application/json")))]
-async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failure> {
+pub(super) async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failure> {
     Ok(Json(
         sources.queries.snapshot().await?.overall.clients_connected,
     ))
@@ -46,13 +32,13 @@ async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failur
 
 /// The settings in force, with secrets masked.
 #[utoipa::path(get, path = "/api/v1/mqtt/config", tag = "settings", responses((status = OK, body = Object)))]
-async fn settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
+pub(super) async fn settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
     Json(sources.settings.borrow().clone())
 }
 
 /// The settings in force. With `comqtt-api`, only the block `cluster`.
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "settings", responses((status = OK, body = Object)))]
-async fn node_settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
+pub(super) async fn node_settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
     let all = &*sources.settings.borrow();
     Json(
         if sources.api.is_comqtt {
@@ -66,7 +52,7 @@ async fn node_settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
 
 /// The metrics of this node, for Prometheus.
 #[utoipa::path(get, path = "/metrics", tag = "statistics", responses((status = OK, body = String)))]
-async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
+pub(super) async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
     let snapshot = sources.queries.snapshot().await?;
     let process = metrics::OfProcess {
         log_lines_dropped: (sources.log_lines_dropped)(),

@@ -8,19 +8,13 @@ use axum::extract::State;
 use corqtt_cluster::{ReplicaStatus, StoreStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(stores))
-}
-
 /// The store of one node.
 #[derive(Debug, Serialize, ToSchema)]
-struct Store {
+pub(super) struct Store {
     node: String,
     /// The node that writes to the store: its own, or its adopter.
     leader: String,
@@ -73,7 +67,9 @@ impl From<StoreStatus> for Store {
 
 /// Each node's store and its copies. Empty with Redis or the memory store.
 #[utoipa::path(get, path = "/api/v1/cluster/stores", tag = "nodes", responses((status = OK, body = Vec<Store>)))]
-async fn stores(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Store>>, Failure> {
+pub(super) async fn stores(
+    State(sources): State<Arc<Sources>>,
+) -> Result<Json<Vec<Store>>, Failure> {
     let proposer = sources.proposer()?;
     let Some(replication) = proposer.replication() else {
         return Ok(Json(Vec::new()));

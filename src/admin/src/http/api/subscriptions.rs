@@ -1,14 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Subscriptions, as a list of filters and as a tree of topics.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::filters::{self, Filter};
 use super::local::tree::{self, Cut};
@@ -19,17 +15,6 @@ use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
 use crate::http::scoped::Scoped;
-use crate::http::sources::Sources;
-
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(page))
-        .routes(routes!(topics))
-        .routes(routes!(cluster_list))
-        .routes(routes!(cluster_page))
-        .routes(routes!(cluster_topics))
-}
 
 /// A node of the topic tree. This type is the schema of what `local::tree` writes.
 #[derive(Debug, Serialize, ToSchema)]
@@ -59,7 +44,7 @@ struct NodeFilters {
 
 /// All filters of this node, streamed.
 #[utoipa::path(get, path = "/api/v1/mqtt/subscriptions", tag = "subscriptions", params(Scoped), responses((status = OK, body = Vec<Filter>)))]
-async fn list(Scoped(sources): Scoped) -> Result<Response, Failure> {
+pub(super) async fn list(Scoped(sources): Scoped) -> Result<Response, Failure> {
     let write = move |mut out: JsonWriter| async move {
         out.open_array();
         let mut next = Some(0);
@@ -78,14 +63,20 @@ async fn list(Scoped(sources): Scoped) -> Result<Response, Failure> {
 
 /// The filters of this node, by page.
 #[utoipa::path(get, path = "/api/v1/mqtt/subscriptions/page", tag = "subscriptions", params(Scoped, Paging), responses((status = OK, body = Page<Filter>)))]
-async fn page(Scoped(sources): Scoped, paging: Paging) -> Result<Json<Page<Filter>>, Failure> {
+pub(super) async fn page(
+    Scoped(sources): Scoped,
+    paging: Paging,
+) -> Result<Json<Page<Filter>>, Failure> {
     let found = answer_as(&sources, &NodeRequest::Filters(paging.window())).await?;
     Ok(Json(paging.page(found)))
 }
 
 /// The tree of this node's filters and retained topics.
 #[utoipa::path(get, path = "/api/v1/mqtt/topics", tag = "subscriptions", params(Scoped, Cut), responses((status = OK, body = Topic)))]
-async fn topics(Scoped(sources): Scoped, Params(cut): Params<Cut>) -> Result<Response, Failure> {
+pub(super) async fn topics(
+    Scoped(sources): Scoped,
+    Params(cut): Params<Cut>,
+) -> Result<Response, Failure> {
     if cut.is_small() {
         return Ok(Json(answer(&sources, &NodeRequest::Topics(cut)).await?).into_response());
     }
@@ -94,7 +85,7 @@ async fn topics(Scoped(sources): Scoped, Params(cut): Params<Cut>) -> Result<Res
 
 /// The topic tree of each node.
 #[utoipa::path(get, path = "/api/v1/cluster/topics", tag = "subscriptions", params(Scoped, Cut), responses((status = OK, body = Vec<Envelope>)))]
-async fn cluster_topics(
+pub(super) async fn cluster_topics(
     Scoped(sources): Scoped,
     Params(cut): Params<Cut>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
@@ -106,7 +97,7 @@ async fn cluster_topics(
 
 /// All filters of each node, streamed.
 #[utoipa::path(get, path = "/api/v1/cluster/subscriptions", tag = "subscriptions", params(Scoped), responses((status = OK, body = Vec<NodeFilters>)))]
-async fn cluster_list(Scoped(sources): Scoped) -> Result<Response, Failure> {
+pub(super) async fn cluster_list(Scoped(sources): Scoped) -> Result<Response, Failure> {
     let members = peers::members(sources.proposer()?);
     let write = move |mut out: JsonWriter| async move {
         out.open_array();
@@ -155,7 +146,10 @@ struct FilterOfNode {
 
 /// One page of the filters of all nodes, node by node.
 #[utoipa::path(get, path = "/api/v1/cluster/subscriptions/page", tag = "subscriptions", params(Scoped, Paging), responses((status = OK, body = Vec<FilterOfNode>)))]
-async fn cluster_page(Scoped(sources): Scoped, paging: Paging) -> Result<Response, Failure> {
+pub(super) async fn cluster_page(
+    Scoped(sources): Scoped,
+    paging: Paging,
+) -> Result<Response, Failure> {
     let mut window = paging.window();
     let (mut total, mut missing, mut items) = (0, Vec::new(), Vec::new());
     for member in peers::members(sources.proposer()?) {

@@ -6,21 +6,15 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::system::System;
 use super::peers::{gather, list_headers};
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(system))
-}
-
 /// Each node's listeners, certificates, auth source, Kafka bridge and settings.
 #[utoipa::path(get, path = "/api/v1/system", tag = "nodes", responses((status = OK, body = Vec<System>)))]
-async fn system(State(sources): State<Arc<Sources>>) -> Response {
+pub(super) async fn system(State(sources): State<Arc<Sources>>) -> Response {
     let gathered = gather::<System>(&sources, &NodeRequest::System).await;
     let all: Vec<_> = gathered
         .answers

@@ -8,20 +8,14 @@ use axum::extract::State;
 use corqtt_shards::tenants::TenantState;
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
 use crate::http::scoped::check_name;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new().routes(routes!(logins))
-}
-
 #[derive(Debug, Default, Serialize, ToSchema)]
-struct TenantLogins {
+pub(super) struct TenantLogins {
     /// A tenant of this name was deleted, and none has been created since.
     was_deleted: bool,
     /// The users, of all sources, whose account names the tenant.
@@ -36,7 +30,7 @@ struct TenantLogins {
 
 /// The logins that lead to a tenant of this name, whether or not it exists.
 #[utoipa::path(get, path = "/api/v1/tenants/{name}/logins", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = TenantLogins)))]
-async fn logins(
+pub(super) async fn logins(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<TenantLogins>, Failure> {

@@ -21,8 +21,6 @@ use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::local::tenants::{ByQuota, Usage};
@@ -45,12 +43,6 @@ const FORGOTTEN: &str = "with storage-way memory, a restart forgets this tenant 
 type Shared = State<Arc<Sources>>;
 /// By `connections`, `sessions`, `subscriptions`, `queued_bytes`, `retained_bytes`, `messages_per_second` and `bytes_per_second`.
 type Amounts = BTreeMap<String, u64>;
-
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(one, put, delete))
-}
 
 #[derive(Debug, Serialize, ToSchema)]
 struct Tenant {
@@ -84,7 +76,7 @@ struct TenantTotals {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct OneTenant {
+pub(super) struct OneTenant {
     #[serde(flatten)]
     tenant: Tenant,
     missing_nodes: Vec<String>,
@@ -181,14 +173,14 @@ async fn totals(sources: &Arc<Sources>, only: Option<&str>) -> Result<ByTenant, 
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Order {
+pub(super) struct Order {
     /// A quota's name: the tenants that use most of it come first. By default, they are sorted by name.
     sort: Option<String>,
 }
 
 /// The tenants, with what they use. `search` looks at the name.
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Paging, Order), responses((status = OK, body = Page<Tenant>)))]
-async fn list(
+pub(super) async fn list(
     State(sources): Shared,
     paging: Paging,
     Params(Order { sort }): Params<Order>,
@@ -233,7 +225,7 @@ async fn list(
 
 /// One tenant, with what it uses.
 #[utoipa::path(get, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = OneTenant)))]
-async fn one(
+pub(super) async fn one(
     State(sources): Shared,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<OneTenant>, Failure> {
@@ -286,7 +278,7 @@ impl TenantChange {
 
 /// Creates or changes a tenant on all nodes. The clients of a suspended tenant are disconnected, and its data stays.
 #[utoipa::path(put, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), request_body = TenantChange, responses((status = OK, body = OneTenant)))]
-async fn put(
+pub(super) async fn put(
     State(sources): Shared,
     PathParts(name): PathParts<String>,
     body: Bytes,
@@ -327,7 +319,7 @@ async fn put(
 
 /// Deletes a tenant. Its clients are disconnected, and its sessions and retained messages are freed in the background.
 #[utoipa::path(delete, path = "/api/v1/tenants/{name}", tag = "tenants", params(("name" = String, Path)), responses((status = OK, body = Unanswered)))]
-async fn delete(
+pub(super) async fn delete(
     State(sources): Shared,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<Unanswered>, Failure> {

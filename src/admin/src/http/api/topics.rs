@@ -1,16 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The busiest topics, and who would get a message on a topic.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use corqtt_topics::acl::Action;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::topics::{BusyTopic, Subscriber, check_name, merge};
@@ -21,15 +17,9 @@ use crate::http::extract::Params;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(busiest))
-        .routes(routes!(subscribers))
-}
-
 /// The 100 topics to which most is published, on all nodes.
 #[utoipa::path(get, path = "/api/v1/topics/busiest", tag = "topics", params(Scoped), responses((status = OK, body = Vec<BusyTopic>)))]
-async fn busiest(Scoped(sources): Scoped) -> Response {
+pub(super) async fn busiest(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<BusyTopic>>(&sources, &NodeRequest::BusiestTopics).await;
     let all = merge(gathered.items());
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
@@ -37,14 +27,14 @@ async fn busiest(Scoped(sources): Scoped) -> Response {
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Topic {
+pub(super) struct Topic {
     /// A topic name.
     topic: String,
 }
 
 /// The subscriptions on all nodes that match a topic, each with the access rule that decides.
 #[utoipa::path(get, path = "/api/v1/topics/subscribers", tag = "topics", params(Scoped, Topic, Paging), responses((status = OK, body = Page<Subscriber>)))]
-async fn subscribers(
+pub(super) async fn subscribers(
     Scoped(sources): Scoped,
     Params(Topic { topic }): Params<Topic>,
     paging: Paging,

@@ -17,8 +17,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::sleep;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::local::traces::{self, TraceEvent, TracePart, no_trace};
@@ -42,15 +40,6 @@ type Shared = State<Arc<Sources>>;
 /// By node, the time of the last event that was read.
 type Cursor = BTreeMap<String, u64>;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list, start))
-        .routes(routes!(delete))
-        .routes(routes!(stop))
-        .routes(routes!(events))
-        .routes(routes!(download))
-}
-
 /// Takes part in the traces that run when this node joins its cluster, and later frees outdated traces.
 pub(crate) async fn maintain(sources: Arc<Sources>) {
     let mut is_joining = sources.cluster.is_some();
@@ -72,7 +61,7 @@ pub(crate) async fn maintain(sources: Arc<Sources>) {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct TraceStatus {
+pub(super) struct TraceStatus {
     id: String,
     order: TraceOrder,
     started_by: String,
@@ -144,7 +133,7 @@ pub(crate) async fn is_in_scope(sources: &Arc<Sources>, id: &str) -> bool {
 
 /// The traces, newest first: all, or those of one tenant.
 #[utoipa::path(get, path = "/api/v1/traces", tag = "traces", params(Scoped), responses((status = OK, body = Vec<TraceStatus>)))]
-async fn list(Scoped(sources): Scoped) -> Response {
+pub(super) async fn list(Scoped(sources): Scoped) -> Response {
     let (mut all, missing) = statuses(&sources).await;
     all.retain(|trace| {
         sources
@@ -157,7 +146,7 @@ async fn list(Scoped(sources): Scoped) -> Response {
 
 /// Starts a trace on all nodes.
 #[utoipa::path(post, path = "/api/v1/traces", tag = "traces", params(Scoped), request_body = TraceOrder, responses((status = OK, body = TraceStatus)))]
-async fn start(
+pub(super) async fn start(
     Scoped(sources): Scoped,
     Extension(caller): Extension<Identity>,
     JsonBody(mut order): JsonBody<TraceOrder>,
@@ -213,7 +202,7 @@ fn check(order: &mut TraceOrder) -> Result<(), Failure> {
 
 /// Stops a trace, and keeps its events.
 #[utoipa::path(post, path = "/api/v1/traces/{id}/stop", tag = "traces", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Unanswered)))]
-async fn stop(
+pub(super) async fn stop(
     State(sources): Shared,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Unanswered>, Failure> {
@@ -222,7 +211,7 @@ async fn stop(
 
 /// Stops a trace, and deletes its events.
 #[utoipa::path(delete, path = "/api/v1/traces/{id}", tag = "traces", params(Scoped, ("id" = String, Path)), responses((status = OK, body = Unanswered)))]
-async fn delete(
+pub(super) async fn delete(
     State(sources): Shared,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Unanswered>, Failure> {
@@ -247,13 +236,13 @@ async fn end(
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Position {
+pub(super) struct Position {
     /// From the previous answer.
     cursor: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct TraceEvents {
+pub(super) struct TraceEvents {
     items: Vec<TraceEvent>,
     cursor: String,
     /// Further events are recorded already.
@@ -263,7 +252,7 @@ struct TraceEvents {
 
 /// The next events of a trace, oldest first. To follow a trace, repeat the request with the last `cursor`.
 #[utoipa::path(get, path = "/api/v1/traces/{id}/events", tag = "traces", params(("id" = String, Path), Position), responses((status = OK, body = TraceEvents)))]
-async fn events(
+pub(super) async fn events(
     State(sources): Shared,
     PathParts(id): PathParts<String>,
     Params(Position { cursor }): Params<Position>,
@@ -319,7 +308,7 @@ async fn read(sources: &Arc<Sources>, id: &str, cursor: &str) -> Result<TraceEve
 
 /// All events so far, one JSON object per line. A last line of the kind `gap` says if some are missing.
 #[utoipa::path(get, path = "/api/v1/traces/{id}/download", tag = "traces", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/x-ndjson")))]
-async fn download(
+pub(super) async fn download(
     State(sources): Shared,
     PathParts(id): PathParts<String>,
 ) -> Result<Response, Failure> {

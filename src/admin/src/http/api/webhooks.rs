@@ -8,8 +8,6 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::local::NodeRequest;
 use super::local::webhooks::{Webhook, WebhookTest};
@@ -19,15 +17,9 @@ use crate::http::extract::PathParts;
 use crate::http::scoped::Scoped;
 use crate::http::sources::Sources;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(test))
-}
-
 /// The state, backlog and last error of each webhook on each node.
 #[utoipa::path(get, path = "/api/v1/webhooks", tag = "webhooks", params(Scoped), responses((status = OK, body = Vec<Webhook>)))]
-async fn list(Scoped(sources): Scoped) -> Response {
+pub(super) async fn list(Scoped(sources): Scoped) -> Response {
     let mut gathered = gather::<Vec<Webhook>>(&sources, &NodeRequest::Webhooks).await;
     let mut all: Vec<_> = gathered.items().collect();
     all.retain(|webhook| sources.has_receiver(&format!("webhook/{}", webhook.name)));
@@ -36,14 +28,14 @@ async fn list(Scoped(sources): Scoped) -> Response {
 }
 
 #[derive(Debug, Serialize, ToSchema)]
-struct WebhookTests {
+pub(super) struct WebhookTests {
     results: Vec<WebhookTest>,
     missing_nodes: Vec<String>,
 }
 
 /// Sends the event `webhook.test` from each node, once and ahead of any backlog.
 #[utoipa::path(post, path = "/api/v1/webhooks/{name}/test", tag = "webhooks", params(Scoped, ("name" = String, Path)), responses((status = OK, body = WebhookTests)))]
-async fn test(
+pub(super) async fn test(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<WebhookTests>, Failure> {
