@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Parses the command line. Every flag form that comqtt accepts is normalised to one form for the parser.
+//! Parses the command line, with every flag form that comqtt accepts.
 //!
 //! `--x=y`, `--x y`, `-x=y` and `-x y` mean the same. A boolean flag may stand alone, take `=value`, or precede a word such
 //! as `false`. Values stay strings here; the settings table defines their types.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 
-use argh::FromArgs;
-
 pub use crate::command_line::{Args, ClusterCommand, StoreCommand};
-use crate::{nearest, typo_distance_max};
+use crate::table::{ROWS, index_of_flag};
+use crate::{nearest, read_bool, typo_distance_max};
 
 /// What `corqtt store --help` prints.
 pub const STORE_HELP: &str = "\
@@ -43,45 +43,6 @@ impl fmt::Display for UsageError {
 
 impl std::error::Error for UsageError {}
 
-/// Defines the struct that argh fills. Every value is a string here; the settings table defines its type.
-macro_rules! flags {
-    ($($field:ident)+) => {
-        /// A clustered MQTT broker.
-        #[derive(FromArgs)]
-        struct Flags {
-            #[argh(switch)]
-            version: bool,
-            #[argh(switch)]
-            check: bool,
-            $(#[argh(option)] $field: Vec<String>,)+
-        }
-
-        impl Flags {
-            fn into_args(self, help: bool) -> Args {
-                let mut flags = Vec::new();
-                $(if let Some(value) = self.$field.into_iter().last() {
-                    flags.push((crate::flag_of_field(stringify!($field)), value));
-                })+
-                Args { help, version: self.version, check: self.check, flags, ..Args::default() }
-            }
-        }
-
-        #[cfg(test)]
-        const FIELDS: &[&str] = &[$(stringify!($field)),+];
-    };
-}
-
-flags! {
-    conf comqtt_api shards cpus runtime leave storage_way storage_path storage_sync auth_way auth_ds auth_path
-    tcp ws http quic tls wss unix forwarded_from
-    node_name bind_ip gossip_port advertise_ip raft_port peer_port members raft_dir raft_bootstrap
-    bootstrap_majority replace_dead replicas roster_file zone raft_log_level
-    cluster_secret_file server_reference grpc_enable grpc_port nodes_file_dir
-    redis redis_user redis_pass redis_db
-    event_topics
-    log_enable level env log_file info_file error_file
-}
-
 /// Parses a command line without the program's name.
 ///
 /// # Errors
@@ -101,15 +62,12 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, UsageErr
         Some(_) => (None, &words[..]),
         None => store_command(&words)?,
     };
-    let (words, help) = normalise(words)?;
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let flags = Flags::from_args(&["corqtt"], &words)
-        .map_err(|exit| UsageError(exit.output.trim_end().to_owned()))?;
+    let args = read_flags(words)?;
     Ok(Args {
         store,
         cluster,
-        help_on_store: help && is_on_store,
-        ..flags.into_args(help)
+        help_on_store: args.help && is_on_store,
+        ..args
     })
 }
 
@@ -167,11 +125,11 @@ fn is_help(word: &str) -> bool {
     matches!(word, "--help" | "-help" | "-h")
 }
 
-/// Rewrites every flag as `--flag value`, or as `--flag` for `--check` and `--version`. `--help` is removed and returned as
-/// the boolean: argh would print its own help, but ours is generated from the settings table.
-fn normalise(words: &[String]) -> Result<(Vec<String>, bool), UsageError> {
-    let mut normal = Vec::with_capacity(words.len() + 8);
-    let mut help = false;
+/// Reads the flags of the settings table, and those that act at once.
+fn read_flags(words: &[String]) -> Result<Args, UsageError> {
+    let mut args = Args::default();
+    // by their row in the table; the last of a repeated flag holds
+    let mut flags = BTreeMap::new();
     let mut words = words.iter().map(String::as_str).peekable();
     while let Some(word) = words.next() {
         let Some(body) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
@@ -185,15 +143,16 @@ fn normalise(words: &[String]) -> Result<(Vec<String>, bool), UsageError> {
         };
         let name = if name == "h" { "help" } else { name };
         if crate::is_action(name) {
-            match value.map_or(Some(true), crate::read_bool) {
-                Some(true) if name == "help" => help = true,
-                Some(true) => normal.push(format!("--{name}")),
+            match value.map_or(Some(true), read_bool) {
+                Some(true) if name == "help" => args.help = true,
+                Some(true) if name == "version" => args.version = true,
+                Some(true) => args.check = true,
                 Some(false) => {}
                 None => return Err(UsageError(format!("--{name} takes no value"))),
             }
             continue;
         }
-        let Some(switch) = crate::flag_is_switch(name) else {
+        let Some(index) = index_of_flag(name) else {
             return Err(match name.chars().count() {
                 1 => unknown_letter(word),
                 _ => unknown(name),
@@ -201,18 +160,18 @@ fn normalise(words: &[String]) -> Result<(Vec<String>, bool), UsageError> {
         };
         let value = match value {
             Some(value) => value,
-            None if switch => match words.peek() {
-                Some(next) if crate::is_switch_value(next) => words.next().unwrap_or("true"),
-                _ => "true",
-            },
+            None if ROWS[index].is_switch() => words
+                .next_if(|next| read_bool(next).is_some() || *next == "force")
+                .unwrap_or("true"),
             None => words
                 .next()
                 .ok_or_else(|| UsageError(format!("--{name} needs a value")))?,
         };
-        normal.push(format!("--{name}"));
-        normal.push(value.to_owned());
+        let flag = ROWS[index].flag.expect("the row was found by its flag");
+        flags.insert(index, (flag, value.to_owned()));
     }
-    Ok((normal, help))
+    args.flags = flags.into_values().collect();
+    Ok(args)
 }
 
 /// The error for an unknown one-letter flag such as `-c`. One letter is too short to suggest a similar flag.
@@ -410,14 +369,12 @@ mod tests {
 
     #[test]
     fn the_parser_knows_exactly_the_flags_of_the_table() {
-        let mut fields: Vec<String> = FIELDS.iter().map(|field| field.replace('_', "-")).collect();
-        let mut table: Vec<String> = crate::flags()
-            .filter(|flag| !crate::is_action(flag))
-            .map(str::to_owned)
-            .collect();
-        fields.sort();
-        table.sort();
-        assert_eq!(fields, table);
+        for flag in crate::flags().filter(|flag| !crate::is_action(flag)) {
+            assert_eq!(flags(&[&format!("--{flag}=x")]), pairs(&[(flag, "x")]));
+        }
+        // `read_flags` takes every other action for `--check`
+        let actions = Vec::from_iter(crate::flags().filter(|flag| crate::is_action(flag)));
+        assert_eq!(actions, ["check", "version", "help"]);
     }
 
     #[test]

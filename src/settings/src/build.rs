@@ -17,6 +17,7 @@ mod sinks;
 mod sources;
 mod storage;
 
+use std::fmt::Display;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,17 +40,17 @@ impl Sources<'_> {
     pub(super) fn settings(
         &self,
         host_name: &str,
-        problems: Vec<Problem>,
+        mut problems: Vec<Problem>,
     ) -> Result<ExtendedSettings, SettingsError> {
-        let layered = self.layered(problems);
+        let mut notices = Vec::new();
+        let values = &self.layered(&mut notices, &mut problems);
         Builder {
             program: self.program,
-            values: &layered.values,
-            has_cluster_block: layered.has_cluster_block,
+            values,
             host_name,
             conf_dir: self.conf_dir(),
-            problems: layered.problems,
-            notices: layered.notices,
+            problems,
+            notices,
         }
         .settings()
     }
@@ -58,7 +59,6 @@ impl Sources<'_> {
 pub(super) struct Builder<'a> {
     pub(super) program: &'a Program,
     pub(super) values: &'a Values,
-    pub(super) has_cluster_block: bool,
     pub(super) host_name: &'a str,
     pub(super) conf_dir: Option<&'a Path>,
     pub(super) problems: Vec<Problem>,
@@ -105,8 +105,8 @@ impl Builder<'_> {
                 .and_then(|shards| NonZeroUsize::new(to(shards))),
             cpus: values.cpus("cpus"),
             comqtt_api: values.bool("comqtt-api"),
-            runtime: Runtime::nth(values.choice("runtime").unwrap_or_default()),
-            leave: Leave::nth(values.choice("leave").unwrap_or_default()),
+            runtime: values.chosen("runtime", Runtime::nth),
+            leave: values.chosen("leave", Leave::nth),
             listeners,
             http,
             shared,
@@ -131,27 +131,15 @@ impl Builder<'_> {
             node_name,
         };
         settings.in_force = in_force::document(&settings, values);
-        let of_clients = settings.listeners.iter().filter_map(|listener| {
-            let address = listener.socket.tcp_address()?.clone();
-            Some((listener.id.as_str(), address))
-        });
-        let of_http = settings.http.iter();
-        let of_http = of_http.map(|http| ("http", http.address.clone()));
-        let addresses: Vec<_> = of_clients.chain(of_http).collect();
-        let shared = shared_addresses(&addresses).into_iter();
-        self.problems
-            .extend(shared.map(|text| Problem::new(text, false)));
+        let shared = shared_addresses(&settings.tcp_addresses()).into_iter();
+        self.problems.extend(shared.map(Problem::new));
         if let (Some(shards), Some(cpus)) = (settings.shards, &settings.cpus)
             && cpus.len() < shards.get()
         {
-            self.problems.push(Problem::new(
-                format!(
-                    "{} shards cannot be pinned to {} CPUs; name one CPU per shard",
-                    shards,
-                    cpus.len()
-                ),
-                false,
-            ));
+            self.problems.push(Problem::new(format!(
+                "{shards} shards cannot be pinned to {} CPUs; name one CPU per shard",
+                cpus.len()
+            )));
         }
         let overlapping = values.choice("mqtt.options.overlapping-subscriptions");
         let is_sparkplug_aware = mqtt::is_sparkplug_aware(values, &mut self.problems);
@@ -182,62 +170,47 @@ impl Builder<'_> {
     }
 
     fn warn(&mut self, text: String) {
-        self.notices.push(Notice {
-            level: log::Level::Warn,
-            text,
-        });
+        self.note(log::Level::Warn, text);
+    }
+
+    fn note(&mut self, level: log::Level, text: String) {
+        self.notices.push(Notice { level, text });
+    }
+
+    /// Reports a problem with a setting, if that is named.
+    fn refuse(&mut self, name: &str, text: impl Display) {
+        self.problems.extend(self.values.problem(name, text));
     }
 
     /// Warns of each setting that corqtt ignores, if it is set to anything but false or off.
     fn warn_of_unused(&mut self) {
-        let mut unused = Vec::new();
-        for (row, named) in self.values.all_named() {
-            let is_off = matches!(named.value, Value::Bool(false) | Value::Off);
-            if let Some(why) = row.unused
-                && !is_off
-            {
-                unused.push(format!(
-                    "{} is accepted and does nothing: {why}",
-                    named.origin
-                ));
+        for (row, Named { value, origin, .. }) in self.values.all_named() {
+            let is_off = matches!(value, Value::Bool(false) | Value::Off);
+            if let Some(why) = row.unused.filter(|_| !is_off) {
+                self.warn(format!("{origin} is accepted and does nothing: {why}"));
             }
-        }
-        for text in unused {
-            self.warn(text);
         }
     }
 
     fn node_name(&mut self) -> String {
-        match self.values.named("cluster.node-name") {
-            Some(Named {
-                value: Value::Text(name),
-                origin,
-                ..
-            }) => {
-                if !is_node_name(name) {
-                    self.problems.push(origin.problem(format_args!(
-                        "{name:?} is not a node name; expected up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first"
-                    )));
-                }
-                name.clone()
-            }
-            _ => self.host_name.to_owned(),
+        let Some(name) = self.values.text("cluster.node-name") else {
+            return self.host_name.to_owned();
+        };
+        if !is_node_name(&name) {
+            self.refuse("cluster.node-name", format_args!("{name:?} is not a node name; expected up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first"));
         }
+        name
     }
 
     fn bridge(&mut self) -> Option<BridgeSettings> {
         let values = self.values;
-        let way = BridgeWay::nth(values.choice("bridge-way")?);
-        let named = values.named("bridge-way")?;
+        let way = values.chosen("bridge-way", BridgeWay::nth);
         if way == BridgeWay::Off {
             return None;
         }
         let Some(file) = values.path("bridge-path") else {
-            self.problems.push(
-                named
-                    .origin
-                    .problem("needs the bridge's file; name it with bridge-path"),
-            );
+            let text = "needs the bridge's file; name it with bridge-path";
+            self.refuse("bridge-way", text);
             return None;
         };
         Some(BridgeSettings { way, file })

@@ -57,9 +57,7 @@ pub fn help() -> String {
 }
 
 fn entry(text: &mut String, name: &str, meaning: &str) {
-    text.push_str("  --");
-    text.push_str(name);
-    text.push('\n');
+    let _ = writeln!(text, "  --{name}");
     wrap(text, meaning, "        ");
 }
 
@@ -236,9 +234,7 @@ fn manual_row(text: &mut String, row: &Row) {
         .to_owned(),
     ];
     for cell in cells {
-        text.push_str("| ");
-        text.push_str(&cell.replace('|', "\\|"));
-        text.push(' ');
+        let _ = write!(text, "| {} ", cell.replace('|', "\\|"));
     }
     text.push_str("|\n");
 }

@@ -13,21 +13,18 @@ pub struct SettingsError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     text: String,
-    from_command_line: bool,
+    pub(super) from_command_line: bool,
 }
 
 impl Problem {
     pub(super) fn file(file: &str, line: usize, text: impl fmt::Display) -> Self {
-        Self {
-            text: format!("{file}:{line}: {text}"),
-            from_command_line: false,
-        }
+        Self::new(format!("{file}:{line}: {text}"))
     }
 
-    pub(super) fn new(text: impl Into<String>, from_command_line: bool) -> Self {
+    pub(super) fn new(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
-            from_command_line,
+            from_command_line: false,
         }
     }
 }
@@ -53,15 +50,8 @@ impl SettingsError {
     /// The process's exit code: 2 if any problem is blamed on the command line, such as a flag's invalid value; 1 otherwise.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
-        if self
-            .problems
-            .iter()
-            .any(|problem| problem.from_command_line)
-        {
-            2
-        } else {
-            1
-        }
+        let is_usage = self.problems.iter().any(|of| of.from_command_line);
+        if is_usage { 2 } else { 1 }
     }
 }
 
@@ -75,13 +65,8 @@ impl From<Problem> for SettingsError {
 
 impl fmt::Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (count, problem) in self.problems.iter().enumerate() {
-            if count > 0 {
-                f.write_str("\n")?;
-            }
-            write!(f, "{problem}")?;
-        }
-        Ok(())
+        let lines = Vec::from_iter(self.problems.iter().map(|problem| &*problem.text));
+        f.write_str(&lines.join("\n"))
     }
 }
 

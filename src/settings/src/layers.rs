@@ -12,12 +12,12 @@ use std::time::Duration;
 use super::encoding::{Comments, decode};
 use super::error::Problem;
 use super::events::without_secrets;
-use super::nearest::nearest;
 use super::table::{self, Preset, ROWS, Row};
-use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
+use super::value::{Address, Cidr, Dialect, Kind, Raw, Value};
 use super::yaml;
 use super::{NamedSetting, Notice, Program, paths};
 use crate::command_line::Args;
+use crate::nearest;
 
 /// The largest settings file that is read. A larger file is almost certainly something else.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -52,10 +52,7 @@ pub(super) fn corqtt_variables(
             Ok(value) => {
                 found.insert(name, value);
             }
-            Err(_) => problems.push(Problem::new(
-                format!("{name}: the value is not UTF-8"),
-                false,
-            )),
+            Err(_) => problems.push(Problem::new(format!("{name}: the value is not UTF-8"))),
         }
     }
     found
@@ -80,10 +77,9 @@ pub(super) fn read_file(
             path: std::path::absolute(path).ok(),
         }),
         Err(error) => {
-            problems.push(Problem::new(
-                format!("cannot read the settings file {name}: {error}"),
-                false,
-            ));
+            problems.push(Problem::new(format!(
+                "cannot read the settings file {name}: {error}"
+            )));
             None
         }
     }
@@ -91,9 +87,7 @@ pub(super) fn read_file(
 
 /// Also returns the expanded path.
 fn read_text(path: &str) -> std::io::Result<(String, PathBuf)> {
-    let path = paths::unless_existing(path, None)
-        .map_err(std::io::Error::other)?
-        .path;
+    let (path, _) = paths::unless_existing(path, None).map_err(std::io::Error::other)?;
     Ok((read_expanded(&path)?, path))
 }
 
@@ -118,48 +112,28 @@ pub(super) struct Sources<'a> {
     pub(super) file: Option<&'a FileText>,
 }
 
-/// The merged sources, with the problems and notices from merging them.
-pub(super) struct Layered {
-    pub(super) values: Values,
-    pub(super) has_cluster_block: bool,
-    pub(super) problems: Vec<Problem>,
-    pub(super) notices: Vec<Notice>,
-}
-
 impl Sources<'_> {
     pub(super) fn conf_dir(&self) -> Option<&Path> {
         self.file?.path.as_deref()?.parent()
     }
 
     /// Merges the sources. The environment overrides the file, and flags override both.
-    pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
-        let mut notices = Vec::new();
+    pub(super) fn layered(&self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) -> Values {
         let mut values = Values::default();
-        let mut has_cluster_block = false;
         if let Some(FileText { name, text, path }) = self.file {
-            has_cluster_block = values.take_text(text, name, &mut problems);
+            values.take_text(text, name, problems);
             values.files.extend(path.clone());
-            has_cluster_block |= values.include(self.conf_dir(), &mut problems);
+            values.include(self.conf_dir(), problems);
         }
-        self.take_environment(&mut values, &mut notices, &mut problems);
+        self.take_environment(&mut values, notices, problems);
         for (flag, text) in self.flags {
             let index =
                 table::index_of_flag(flag).expect("the parser takes flags of the table only");
-            values.take(
-                index,
-                &Raw::Scalar(text.clone()),
-                Origin::Flag(flag),
-                &mut problems,
-            );
+            values.take_scalar(index, text, Origin::Flag(flag), problems);
         }
-        self.program.override_values(&mut values, &mut problems);
-        values.expand_paths(self.conf_dir(), &mut notices, &mut problems);
-        Layered {
-            values,
-            has_cluster_block,
-            problems,
-            notices,
-        }
+        self.program.override_values(&mut values, problems);
+        values.expand_paths(self.conf_dir(), notices, problems);
+        values
     }
 
     fn take_environment(
@@ -168,57 +142,46 @@ impl Sources<'_> {
         notices: &mut Vec<Notice>,
         problems: &mut Vec<Problem>,
     ) {
-        let known: Vec<String> = ROWS.iter().filter_map(Row::variable).collect();
-        // COMQTT_ sorts before CORQTT_, which therefore overrides it
         for (name, text) in self.environment {
             if is_of_an_orchestrator(name, text) {
                 continue;
             }
-            if let Some(key) = name.strip_prefix(COMQTT_PREFIX) {
-                if let Some(index) = table::index_of_variable_key(key) {
-                    let raw = Raw::Scalar(text.clone());
-                    values.take(index, &raw, Origin::Variable(name.clone()), problems);
-                }
-                continue;
-            }
-            let index = ROWS
-                .iter()
-                .position(|row| row.variable().as_deref() == Some(name));
-            match index {
-                Some(index) => values.take(
-                    index,
-                    &Raw::Scalar(text.clone()),
-                    Origin::Variable(name.clone()),
-                    problems,
-                ),
-                None => match nearest(name, known.iter().map(String::as_str)) {
-                    Some((near, distance)) if distance <= variable_typo_distance_max(name) => {
-                        problems.push(Problem::new(
-                            format!(
-                                "unknown environment variable {}; the nearest known one is {near}",
-                                name.escape_debug()
-                            ),
-                            false,
-                        ));
-                    }
-                    near => {
-                        let like = near
-                            .filter(|(_, distance)| *distance <= (name.len() - PREFIX.len()) / 3);
-                        let like = like.map_or(String::new(), |(near, _)| {
-                            format!("; the nearest known one is {near}")
-                        });
-                        notices.push(Notice {
-                            level: log::Level::Warn,
-                            text: format!(
-                                "the environment variable {} is unknown and not used{like}",
-                                name.escape_debug()
-                            ),
-                        });
-                    }
-                },
+            // COMQTT_ sorts before CORQTT_, which therefore overrides it
+            let of_comqtt = name.strip_prefix(COMQTT_PREFIX);
+            let index = match of_comqtt {
+                Some(key) => table::index_of_variable_key(key),
+                None => ROWS
+                    .iter()
+                    .position(|row| row.variable().as_ref() == Some(name)),
+            };
+            if let Some(index) = index {
+                values.take_scalar(index, text, Origin::Variable(name.clone()), problems);
+            } else if of_comqtt.is_none() {
+                report_unknown(name, notices, problems);
             }
         }
     }
+}
+
+/// A variable that looks like a typo of a known one is a problem. Any other gets a warning.
+fn report_unknown(name: &str, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
+    let known: Vec<String> = ROWS.iter().filter_map(Row::variable).collect();
+    let shown = name.escape_debug();
+    let like = match nearest(name, known.iter().map(String::as_str)) {
+        Some((near, distance)) if distance <= variable_typo_distance_max(name) => {
+            let text =
+                format!("unknown environment variable {shown}; the nearest known one is {near}");
+            return problems.push(Problem::new(text));
+        }
+        Some((near, distance)) if distance <= (name.len() - PREFIX.len()) / 3 => {
+            format!("; the nearest known one is {near}")
+        }
+        _ => String::new(),
+    };
+    notices.push(Notice {
+        level: log::Level::Warn,
+        text: format!("the environment variable {shown} is unknown and not used{like}"),
+    });
 }
 
 /// The largest edit distance at which an unknown variable counts as a typo. Short names get less, as many names are close.
@@ -270,7 +233,9 @@ pub(super) enum Origin {
 
 impl Origin {
     pub(super) fn problem(&self, text: impl fmt::Display) -> Problem {
-        Problem::new(format!("{self}: {text}"), matches!(self, Self::Flag(_)))
+        let mut problem = Problem::new(format!("{self}: {text}"));
+        problem.from_command_line = matches!(self, Self::Flag(_));
+        problem
     }
 
     fn dialect(&self) -> Dialect {
@@ -316,6 +281,8 @@ pub(super) struct Values {
     lists: BTreeMap<&'static str, Vec<(Origin, Self)>>,
     /// The settings files.
     files: Vec<PathBuf>,
+    /// Whether a file has the key `cluster`, even without anything below it.
+    pub(super) has_cluster_block: bool,
 }
 
 /// Keys that only the log block of comqtt's older files has.
@@ -347,17 +314,16 @@ fn name_older_level(entries: &mut [yaml::Entry]) {
 }
 
 impl Values {
-    /// Returns whether the file has a `cluster` block.
-    fn take_text(&mut self, text: &str, file: &str, problems: &mut Vec<Problem>) -> bool {
-        let read = yaml::read(text, file, problems);
-        self.take_file(read.scope, file, problems);
-        read.has_cluster_block
+    fn take_text(&mut self, text: &str, file: &str, problems: &mut Vec<Problem>) {
+        let scope = yaml::read(text, file, problems);
+        self.has_cluster_block = scope.has_cluster_block;
+        self.take_file(scope, file, problems);
     }
 
-    /// Puts the file that `include` names below these values. Returns whether that file has a `cluster` block.
-    fn include(&mut self, conf_dir: Option<&Path>, problems: &mut Vec<Problem>) -> bool {
+    /// Puts the file that `include` names below these values.
+    fn include(&mut self, conf_dir: Option<&Path>, problems: &mut Vec<Problem>) {
         let Some((named, written)) = self.named("include").zip(self.path("include")) else {
-            return false;
+            return;
         };
         let read = paths::expand(&written.to_string_lossy(), conf_dir).and_then(|path| {
             let path = conf_dir.unwrap_or_else(|| Path::new("")).join(path);
@@ -367,22 +333,16 @@ impl Values {
                 Err(error) => Err(format!("cannot read {shown}: {error}; copy it there")),
             }
         });
-        let Ok((text, name, path)) = read.map_err(|why| problems.push(named.origin.problem(why)))
-        else {
-            return false;
+        let (text, name, path) = match read {
+            Ok(read) => read,
+            Err(why) => return problems.push(named.origin.problem(why)),
         };
         let mut included = Self::default();
-        let has_cluster_block = included.take_text(&text, &name, problems);
-        if let Some(nested) = included.named("include") {
-            problems.push(
-                nested
-                    .origin
-                    .problem("an included file cannot include another one"),
-            );
-        }
+        included.take_text(&text, &name, problems);
+        problems.extend(included.problem("include", "an included file cannot include another one"));
         self.files.push(path);
+        self.has_cluster_block |= included.has_cluster_block;
         self.fall_back_on(included);
-        has_cluster_block
     }
 
     /// Takes what these values lack from `included`. An item of a list continues the included item of its name, or for a
@@ -436,42 +396,38 @@ impl Values {
             .collect()
     }
 
-    fn take_file(
-        &mut self,
-        yaml::Scope { mut entries, items }: yaml::Scope,
-        file: &str,
-        problems: &mut Vec<Problem>,
-    ) {
-        name_older_level(&mut entries);
-        for entry in entries {
-            let origin = Origin::File {
-                file: file.to_owned(),
-                line: entry.line,
-                key: ROWS[entry.index].key.unwrap_or_default(),
-            };
+    fn take_file(&mut self, mut scope: yaml::Scope, file: &str, problems: &mut Vec<Problem>) {
+        let origin = |line, key| Origin::File {
+            file: file.to_owned(),
+            line,
+            key,
+        };
+        name_older_level(&mut scope.entries);
+        for entry in scope.entries {
+            let origin = origin(entry.line, ROWS[entry.index].key.unwrap_or_default());
             self.take(entry.index, &entry.raw, origin, problems);
         }
-        for yaml::Item { list, line, scope } in items {
+        for yaml::Item { list, line, scope } in scope.items {
             let mut values = Self::default();
             values.take_file(scope, file, problems);
-            let origin = Origin::File {
-                file: file.to_owned(),
-                line,
-                key: list,
-            };
+            let origin = origin(line, list);
             self.lists.entry(list).or_default().push((origin, values));
         }
     }
 
-    /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
-    /// a later source overrides it.
-    pub(super) fn take(
+    pub(super) fn take_scalar(
         &mut self,
         index: usize,
-        raw: &Raw,
+        text: &str,
         origin: Origin,
         problems: &mut Vec<Problem>,
     ) {
+        self.take(index, &Raw::Scalar(text.to_owned()), origin, problems);
+    }
+
+    /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
+    /// a later source overrides it.
+    fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
         let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
             (Kind::Url, Raw::Scalar(text)) => without_secrets(text),
@@ -525,16 +481,13 @@ impl Values {
                     // old log
                     let is_log = ROWS[index].name().starts_with("log.");
                     let expanded = match paths::expand(&written, conf_dir) {
-                        Ok(path) if is_log => Ok(paths::Expanded {
-                            path,
-                            warning: None,
-                        }),
+                        Ok(path) if is_log => Ok((path, None)),
                         _ => paths::unless_existing(&written, conf_dir),
                     };
                     match expanded {
-                        Ok(expanded) => {
-                            *path = expanded.path;
-                            expanded.warning
+                        Ok((expanded, warning)) => {
+                            *path = expanded;
+                            warning
                         }
                         Err(cause) => {
                             problems.push(origin.problem(cause));
@@ -562,6 +515,11 @@ impl Values {
 
     pub(super) fn named(&self, name: &str) -> Option<&Named> {
         self.rows.get(&table::index(name))
+    }
+
+    /// A problem with a setting, if that is named.
+    pub(super) fn problem(&self, name: &str, text: impl fmt::Display) -> Option<Problem> {
+        Some(self.named(name)?.origin.problem(text))
     }
 
     /// Whether a flag or a variable sets `name`. Such a value can override a related key too: `--env` wins over
@@ -600,7 +558,7 @@ impl Values {
     }
 
     /// The explicitly set value, else the table's default. `Absent` if the default is derived or there is none.
-    fn value(&self, name: &str) -> Value {
+    pub(super) fn value(&self, name: &str) -> Value {
         let index = table::index(name);
         if let Some(named) = self.rows.get(&index) {
             return named.value.clone();
@@ -638,17 +596,15 @@ impl Values {
         }
     }
 
+    /// The variant that a setting chooses, or the first one if the setting has no default.
+    pub(super) fn chosen<T>(&self, name: &str, nth: fn(usize) -> T) -> T {
+        nth(self.choice(name).unwrap_or_default())
+    }
+
     /// A duration; None for a word such as `never`, and when there is neither value nor default.
     pub(super) fn duration(&self, name: &str) -> Option<Duration> {
         match self.value(name) {
             Value::Duration(duration) => Some(duration),
-            _ => None,
-        }
-    }
-
-    pub(super) fn level(&self, name: &str) -> Option<Level> {
-        match self.value(name) {
-            Value::Level(level) => Some(level),
             _ => None,
         }
     }
@@ -715,9 +671,5 @@ impl Values {
             Value::Map(pairs) => pairs.into_iter().collect(),
             _ => BTreeMap::new(),
         }
-    }
-
-    pub(super) fn is_always(&self, name: &str) -> bool {
-        self.value(name) == Value::Always
     }
 }

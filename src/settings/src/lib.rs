@@ -37,6 +37,7 @@ pub mod side_file;
 pub mod sinks;
 #[doc(hidden)]
 pub mod sources;
+pub mod subcommand;
 mod syntax;
 mod table;
 mod unusable;
@@ -582,23 +583,4 @@ pub(crate) fn flags() -> impl Iterator<Item = &'static str> {
 /// Whether this flag is an action such as `--help` or `--check`, rather than a setting.
 pub(crate) fn is_action(flag: &str) -> bool {
     table::ACTIONS.iter().any(|&(name, _)| name == flag)
-}
-
-/// Whether this flag may stand without a value; `None` if no setting has this flag.
-pub(crate) fn flag_is_switch(flag: &str) -> Option<bool> {
-    table::index_of_flag(flag).map(|index| table::ROWS[index].is_switch())
-}
-
-/// Whether a word that follows a boolean flag is that flag's value.
-pub(crate) fn is_switch_value(word: &str) -> bool {
-    read_bool(word).is_some() || word == "force"
-}
-
-/// The flag name for a field of the parser's struct: `node-name` for `node_name`.
-pub(crate) fn flag_of_field(field: &str) -> &'static str {
-    table::ROWS
-        .iter()
-        .filter_map(|row| row.flag)
-        .find(|flag| flag.len() == field.len() && flag.replace('-', "_") == field)
-        .expect("a test compares the parser's fields with the table")
 }

@@ -6,16 +6,12 @@ use std::path::{Path, PathBuf};
 /// Stands for the folder of the settings file, in that file and in the flags and variables beside it.
 const CONF_DIR: &str = "CORQTT_CONF_DIR";
 
-/// The path to use.
-pub(super) struct Expanded {
-    pub(super) path: PathBuf,
-    /// Set if the path was not expanded, because it exists under its literal name.
-    pub(super) warning: Option<String>,
-}
-
 /// Expands a path, unless a file or a non-empty directory has the literal name: release 0.1.0 expanded nothing, and may
-/// have stored data there.
-pub(super) fn unless_existing(written: &str, conf_dir: Option<&Path>) -> Result<Expanded, String> {
+/// have stored data there. Such a path comes with a warning.
+pub(super) fn unless_existing(
+    written: &str,
+    conf_dir: Option<&Path>,
+) -> Result<(PathBuf, Option<String>), String> {
     let literal = Path::new(written);
     let has_entries = || {
         literal
@@ -23,20 +19,14 @@ pub(super) fn unless_existing(written: &str, conf_dir: Option<&Path>) -> Result<
             .is_ok_and(|mut entries| entries.next().is_some())
     };
     match expand(written, conf_dir) {
-        Ok(path) if path == literal => Ok(Expanded {
-            path,
-            warning: None,
-        }),
-        _ if literal.is_file() || has_entries() => Ok(Expanded {
-            path: literal.to_owned(),
-            warning: Some(format!(
+        Ok(path) if path == literal => Ok((path, None)),
+        _ if literal.is_file() || has_entries() => Ok((
+            literal.to_owned(),
+            Some(format!(
                 "{written} exists under this literal name, so it is used and not expanded; stop the broker and move it to use the expanded path"
             )),
-        }),
-        expanded => expanded.map(|path| Expanded {
-            path,
-            warning: None,
-        }),
+        )),
+        expanded => expanded.map(|path| (path, None)),
     }
 }
 

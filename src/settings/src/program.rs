@@ -5,7 +5,6 @@ use crate::error::Problem;
 use crate::layers::{Origin, Values};
 use crate::nearest::nearest;
 use crate::table::{self, ROWS};
-use crate::value::Raw;
 
 #[derive(Clone, Default)]
 pub struct Program {
@@ -29,21 +28,17 @@ impl Program {
     pub(super) fn override_values(&self, values: &mut Values, problems: &mut Vec<Problem>) {
         for (name, text) in &self.values {
             match row(name) {
-                Some(index) => values.take(
-                    index,
-                    &Raw::Scalar(text.clone()),
-                    Origin::Variable(name.clone()),
-                    problems,
-                ),
+                Some(index) => {
+                    values.take_scalar(index, text, Origin::Variable(name.clone()), problems)
+                }
                 None => {
                     let known = table::keys()
                         .filter(|key| !key.contains("[]"))
                         .chain(ROWS.iter().filter_map(|row| row.flag));
                     let near = nearest(name, known).map_or("", |(near, _)| near);
-                    problems.push(Problem::new(
-                        format!("unknown setting {name:?}; the nearest known one is {near}"),
-                        false,
-                    ));
+                    problems.push(Problem::new(format!(
+                        "unknown setting {name:?}; the nearest known one is {near}"
+                    )));
                 }
             }
         }

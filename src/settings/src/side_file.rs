@@ -32,7 +32,7 @@ pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T
     let name = path.display().to_string();
     match read_commented(path, Comments::Yaml) {
         Ok(text) => parse(&name, &text, build),
-        Err(error) => Err(Problem::new(format!("cannot read {name}: {error}"), false).into()),
+        Err(error) => Err(Problem::new(format!("cannot read {name}: {error}")).into()),
     }
 }
 
@@ -295,12 +295,12 @@ impl<'a> Field<'a> {
     pub fn path(&self) -> Option<PathBuf> {
         let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;
         let expanded = paths::unless_existing(&written, None);
-        let expanded = expanded.map_err(|cause| self.refuse(cause)).ok()?;
-        if let Some(warning) = expanded.warning {
+        let (path, warning) = expanded.map_err(|cause| self.refuse(cause)).ok()?;
+        if let Some(warning) = warning {
             log::warn!("{}:{}: {warning}", self.report.file, self.node.line);
         }
-        self.report.paths.borrow_mut().push(expanded.path.clone());
-        Some(expanded.path)
+        self.report.paths.borrow_mut().push(path.clone());
+        Some(path)
     }
 
     /// `true` or `false`, in any spelling that the settings file takes.

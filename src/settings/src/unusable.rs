@@ -51,20 +51,22 @@ impl Settings {
             ));
         }
         let gossip = Address::from(SocketAddr::new(cluster.bind_ip, port));
-        let of_clients = self
-            .listeners
-            .iter()
-            .filter_map(|listener| Some((listener.id.as_str(), listener.socket.tcp_address()?)));
-        let of_http = self.http.iter().map(|http| ("http", &http.address));
-        for (id, _) in of_clients
-            .chain(of_http)
-            .filter(|(_, address)| address.overlaps(&gossip))
-        {
+        let addresses = self.tcp_addresses().into_iter();
+        for (id, _) in addresses.filter(|(_, address)| address.overlaps(&gossip)) {
             found.push(format!(
                 "--gossip-port and listener {id} both use port {port}; change one of them"
             ));
         }
         found
+    }
+
+    /// The listeners that bind a TCP port, by their ids.
+    pub(crate) fn tcp_addresses(&self) -> Vec<(&str, Address)> {
+        let listeners = self.listeners.iter();
+        let of_clients =
+            listeners.filter_map(|of| Some((&*of.id, of.socket.tcp_address()?.clone())));
+        let of_http = self.http.iter().map(|http| ("http", http.address.clone()));
+        of_clients.chain(of_http).collect()
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) struct Entry {
 pub(super) struct Scope {
     pub(super) entries: Vec<Entry>,
     pub(super) items: Vec<Item>,
+    /// Whether the file has the key `cluster`, even without anything below it.
+    pub(super) has_cluster_block: bool,
 }
 
 /// One block of a list such as `mqtt.listeners`.
@@ -33,45 +35,29 @@ pub(super) struct Item {
     pub(super) scope: Scope,
 }
 
-/// Everything that a file names.
-#[derive(Debug, Default)]
-pub(super) struct FileSettings {
-    pub(super) scope: Scope,
-    /// Whether the file has a `cluster` block, even an empty one.
-    pub(super) has_cluster_block: bool,
-}
-
 /// Reads the text of a settings file. `file` is its name in problems.
-pub(super) fn read(text: &str, file: &str, problems: &mut Vec<Problem>) -> FileSettings {
-    let mut found = FileSettings::default();
+pub(super) fn read(text: &str, file: &str, problems: &mut Vec<Problem>) -> Scope {
+    let mut scope = Scope::default();
     match parse(text) {
-        Ok(Some(root)) => Walk {
-            file,
-            problems,
-            found: &mut found,
-        }
-        .root(root),
+        Ok(Some(root)) => Walk { file, problems }.root(root, &mut scope),
         Ok(None) => {}
         Err(error) => problems.push(Problem::file(file, error.line, error.text)),
     }
-    found
+    scope
 }
 
 /// Sorts the nodes of a document into settings.
 struct Walk<'a> {
     file: &'a str,
     problems: &'a mut Vec<Problem>,
-    found: &'a mut FileSettings,
 }
 
 impl Walk<'_> {
-    fn root(&mut self, root: Node) {
+    fn root(&mut self, root: Node, scope: &mut Scope) {
         match root.content {
             Content::Map(pairs) => {
-                self.found.has_cluster_block = pairs.iter().any(|(key, _)| key == "cluster");
-                let mut scope = Scope::default();
-                self.block("", pairs, &mut scope);
-                self.found.scope = scope;
+                scope.has_cluster_block = pairs.iter().any(|(key, _)| key == "cluster");
+                self.block("", pairs, scope);
             }
             Content::Null { .. } => {}
             Content::Scalar(_) | Content::List(_) => {
@@ -104,10 +90,8 @@ impl Walk<'_> {
                 let mut key = key.replace("[]", "");
                 // in `password:a: b` a part of the secret is read as a key
                 key.truncate(key.find(':').map_or(key.len(), |at| at + 1));
-                self.refuse(
-                    node.line,
-                    format!("unknown key {}; {near}", printable(&key)),
-                );
+                let key = key.escape_debug();
+                self.refuse(node.line, format!("unknown key {key}; {near}"));
             }
         }
     }
@@ -204,9 +188,4 @@ fn is_block(path: &str) -> bool {
         key.strip_prefix(path)
             .is_some_and(|rest| rest.starts_with('.'))
     })
-}
-
-/// Escapes a key from the file for printing.
-fn printable(key: &str) -> String {
-    key.escape_debug().to_string()
 }

@@ -11,37 +11,22 @@ impl Builder<'_> {
         let has_list = !values.items("auth.sources").is_empty();
         let way = match values.named("auth.way") {
             None if has_list || self.program.has_login_hook => AuthWay::Username,
-            _ => AuthWay::nth(values.choice("auth.way").unwrap_or_default()),
+            _ => values.chosen("auth.way", AuthWay::nth),
         };
-        let source = AuthSource::nth(values.choice("auth.datasource").unwrap_or_default());
+        let source = values.chosen("auth.datasource", AuthSource::nth);
         let source_file = values.path("auth.conf-path");
-        if let Some(named) = values.named("auth.way")
-            && way != AuthWay::Anonymous
-            && !has_list
-            && !self.program.has_login_hook
-        {
+        if way != AuthWay::Anonymous && !has_list && !self.program.has_login_hook {
             if source == AuthSource::Free {
-                self.problems.push(named.origin.problem(
-                    "needs a source of credentials; name one with --auth-ds and --auth-path",
-                ));
+                let text = "needs a source of credentials; name one with --auth-ds and --auth-path";
+                self.refuse("auth.way", text);
             } else if source_file.is_none() {
-                self.problems.push(
-                    named.origin.problem(
-                        "needs the file that describes its source; name it with --auth-path",
-                    ),
-                );
+                let text = "needs the file that describes its source; name it with --auth-path";
+                self.refuse("auth.way", text);
             }
         }
-        if let Some(named) = values.named("auth.datasource")
-            && self.program.has_login_hook
-            && source != AuthSource::Free
-            && source_file.is_none()
-        {
-            self.problems.push(
-                named
-                    .origin
-                    .problem("needs its file; name it with --auth-path"),
-            );
+        if self.program.has_login_hook && source != AuthSource::Free && source_file.is_none() {
+            let text = "needs its file; name it with --auth-path";
+            self.refuse("auth.datasource", text);
         }
         AuthSettings {
             way,
@@ -49,9 +34,7 @@ impl Builder<'_> {
             source_file,
             users_optional: values.bool("auth.users-optional"),
             blacklist_file: values.path("auth.blacklist-path"),
-            certificate_user: CertificateUser::nth(
-                values.choice("auth.certificate-user").unwrap_or_default(),
-            ),
+            certificate_user: values.chosen("auth.certificate-user", CertificateUser::nth),
         }
     }
 }

@@ -27,11 +27,9 @@ impl Builder<'_> {
             let tenant = self.tenant(values, "mqtt.bridges[].tenant", true);
             let own = tenant.as_deref().filter(|tenant| *tenant != EVERY_TENANT);
             for (origin, values) in values.items("mqtt.bridges[].topics") {
-                self.problems.extend(
-                    add_rule(values, own, &mut outbound, &mut inbound)
-                        .err()
-                        .map(|text| origin.problem(text)),
-                );
+                if let Err(text) = add_rule(values, own, &mut outbound, &mut inbound) {
+                    self.problems.push(origin.problem(text));
+                }
             }
             match bridge(values, outbound, inbound, &found) {
                 Ok(bridge) => found.push(bridge),
@@ -51,7 +49,7 @@ impl Builder<'_> {
             own.any(|own| own == address || is_here && own.overlaps(local))
         };
         if let Some((name, filter)) = loops::find(&found, is_own) {
-            self.problems.push(Problem::new(format!("mqtt.bridges: the messages of {filter:?} would loop back into bridge {name}; check its address, put both directions into one bridge, or separate the topics with a prefix"), false));
+            self.problems.push(Problem::new(format!("mqtt.bridges: the messages of {filter:?} would loop back into bridge {name}; check its address, put both directions into one bridge, or separate the topics with a prefix")));
         }
         found
     }
@@ -97,6 +95,7 @@ fn bridge(
     let state_topic = values
         .text(&key("notification-topic"))
         .unwrap_or_else(|| format!("$SYS/broker/connection/{client_id}/state"));
+    let tenant = values.text(&key("tenant"));
     let bridge = MqttBridgeSettings {
         proxy: proxy.transpose()?,
         ack_timeout: seconds(values, &key("ack-timeout")),
@@ -104,15 +103,13 @@ fn bridge(
             0 => u32::MAX,
             secs => to(secs),
         },
-        sees_tenants: values.text(&key("tenant")).is_some(),
-        is_shared_by_tenants: values
-            .text(&key("tenant"))
-            .is_some_and(|name| name == EVERY_TENANT),
+        sees_tenants: tenant.is_some(),
+        is_shared_by_tenants: tenant.as_deref() == Some(EVERY_TENANT),
         has_via: values.bool(&key("via")),
         bytes_per_sec: values.above_zero(&key("rate-bytes")),
         is_state_local: values.bool(&key("notifications-local-only")),
         endpoints: endpoints.map_err(|why| format!("bridge {name}: address: {why}"))?,
-        version: match Protocol::nth(values.choice(&key("protocol")).unwrap_or_default()) {
+        version: match values.chosen(&key("protocol"), Protocol::nth) {
             Protocol::V31 => Version::V31,
             Protocol::V311 => Version::V311,
             Protocol::V5 => Version::V5,
@@ -155,56 +152,28 @@ fn fault(bridge: &MqttBridgeSettings, earlier: &[MqttBridgeSettings]) -> Option<
                 .iter()
                 .any(|of| bridge.endpoints.contains(of))
     };
-    let faults = [
-        (
-            bridge.endpoints.is_empty(),
-            "it needs an address like mqtts://HOST:8883",
-        ),
-        (
-            earlier.iter().any(|other| other.name == bridge.name),
-            "another bridge has this name; rename one",
-        ),
-        (
-            earlier.iter().any(takes_over),
-            "another bridge has its client-id at the same address; change one",
-        ),
-        (
-            is_no_string(&bridge.client_id) || bridge.username.iter().any(is_no_string),
-            "client-id and username may have 65,535 bytes, and no NUL",
-        ),
-        (
-            bridge
-                .state_topic
-                .iter()
-                .any(|topic| TopicName::parse(topic).is_err()),
-            "its client-id or notification-topic does not fit into a topic; remove + and #, or set notifications: false",
-        ),
-        (
-            bridge
-                .state_topic
-                .iter()
-                .any(|topic| is_system(topic) && bridge_of_state_topic(topic).is_none()),
-            "below $SYS, notification-topic must be $SYS/broker/connection/NAME/state",
-        ),
-        (
-            has_password && bridge.username.is_none() && !bridge.version.is_v5(),
-            "a password needs a username before MQTT 5",
-        ),
-        (
-            has_tls && bridge.endpoints.iter().all(|of| !of.is_tls),
-            "tls is for mqtts:// and wss://; this address would not be encrypted",
-        ),
-        (
-            bridge
-                .alpn
-                .iter()
-                .any(|name| name.len() > usize::from(u8::MAX)),
-            "a name in tls.alpn may have 255 bytes",
-        ),
-    ];
-    faults
-        .into_iter()
-        .find_map(|(is_wrong, why)| is_wrong.then_some(why))
+    let state_topic = bridge.state_topic.as_deref();
+    Some(if bridge.endpoints.is_empty() {
+        "it needs an address like mqtts://HOST:8883"
+    } else if earlier.iter().any(|other| other.name == bridge.name) {
+        "another bridge has this name; rename one"
+    } else if earlier.iter().any(takes_over) {
+        "another bridge has its client-id at the same address; change one"
+    } else if is_no_string(&bridge.client_id) || bridge.username.iter().any(is_no_string) {
+        "client-id and username may have 65,535 bytes, and no NUL"
+    } else if state_topic.is_some_and(|topic| TopicName::parse(topic).is_err()) {
+        "its client-id or notification-topic does not fit into a topic; remove + and #, or set notifications: false"
+    } else if state_topic.is_some_and(|of| is_system(of) && bridge_of_state_topic(of).is_none()) {
+        "below $SYS, notification-topic must be $SYS/broker/connection/NAME/state"
+    } else if has_password && bridge.username.is_none() && !bridge.version.is_v5() {
+        "a password needs a username before MQTT 5"
+    } else if has_tls && bridge.endpoints.iter().all(|of| !of.is_tls) {
+        "tls is for mqtts:// and wss://; this address would not be encrypted"
+    } else if bridge.alpn.iter().any(|of| of.len() > usize::from(u8::MAX)) {
+        "a name in tls.alpn may have 255 bytes"
+    } else {
+        return None;
+    })
 }
 
 fn add_rule(
@@ -216,7 +185,7 @@ fn add_rule(
     let key = |name: &str| format!("mqtt.bridges[].topics[].{name}");
     let [filter, local, remote] = ["filter", "local-prefix", "remote-prefix"]
         .map(|name| values.text(&key(name)).unwrap_or_default());
-    let direction = Direction::nth(values.choice(&key("direction")).unwrap_or_default());
+    let direction = values.chosen(&key("direction"), Direction::nth);
     let qos = qos(values, &key("qos"));
     let inside = tenant.map_or_else(|| local.clone(), |tenant| Rule::in_tenant(tenant, &local));
     if direction != Direction::In {

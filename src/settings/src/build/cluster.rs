@@ -9,8 +9,9 @@ use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
 use super::{Builder, seconds, to};
 use crate::choices::{MinorityPublish, OutboxFull, RaftBootstrap};
 use crate::error::Problem;
+use crate::layers::Named;
 use crate::value::Value;
-use crate::{Address, ClusterSettings, Host, LinkTlsSettings, Notice};
+use crate::{Address, ClusterSettings, Host, LinkTlsSettings};
 
 /// The default link port is this much above the gossip port.
 const PEER_PORT_ABOVE_GOSSIP: u16 = 10_000;
@@ -35,19 +36,16 @@ impl Builder<'_> {
     pub(super) fn cluster(&mut self) -> Option<ClusterSettings> {
         let values = self.values;
         let mut members = values.addresses("cluster.members");
-        let raft_bootstrap =
-            RaftBootstrap::nth(values.choice("cluster.raft-bootstrap").unwrap_or_default());
+        let raft_bootstrap = values.chosen("cluster.raft-bootstrap", RaftBootstrap::nth);
         let is_on =
-            !members.is_empty() || raft_bootstrap != RaftBootstrap::No || self.has_cluster_block;
+            !members.is_empty() || raft_bootstrap != RaftBootstrap::No || values.has_cluster_block;
         if !is_on {
-            let idle: Vec<String> = values
+            let idle = values
                 .all_named()
                 .filter(|(row, _)| row.is_for_clusters() && row.unused.is_none())
-                .filter(|(_, named)| named.value != Value::Choice(RaftBootstrap::No as usize))
-                .map(|(_, named)| format!("{} does nothing outside cluster mode", named.origin))
-                .collect();
-            for text in idle {
-                self.warn(text);
+                .filter(|(_, named)| named.value != Value::Choice(RaftBootstrap::No as usize));
+            for (_, Named { origin, .. }) in idle {
+                self.warn(format!("{origin} does nothing outside cluster mode"));
             }
             return None;
         }
@@ -64,50 +62,37 @@ impl Builder<'_> {
         let lease = seconds(values, "cluster.lease");
         let dead_node_timeout = seconds(values, "cluster.dead-node-timeout");
         let secret_file = values.path("cluster.secret-file");
-        let mut refuse = |name: &str, text: String| {
-            let problem = match values.named(name) {
-                Some(named) => named.origin.problem(text),
-                None => Problem::new(format!("{name}: {text}"), false),
-            };
+        let mut refuse = |name: &str, text: &str| {
+            let unnamed = || Problem::new(format!("{name}: {text}"));
+            let problem = values.problem(name, text).unwrap_or_else(unnamed);
             self.problems.push(problem);
         };
         if dead_node_timeout < 3 * lease {
-            refuse(
-                "cluster.dead-node-timeout",
-                format!("{dead_node_timeout:?} is below three leases of {lease:?}"),
-            );
+            let text = format!("{dead_node_timeout:?} is below three leases of {lease:?}");
+            refuse("cluster.dead-node-timeout", &text);
         }
         let node_forget_timeout = values.duration("cluster.node-forget-timeout");
         if node_forget_timeout.is_some_and(|timeout| timeout < dead_node_timeout) {
-            refuse(
-                "cluster.node-forget-timeout",
-                format!(
-                    "it is below cluster.dead-node-timeout, {dead_node_timeout:?}: a node that restarts would be removed; never removes none"
-                ),
+            let text = format!(
+                "it is below cluster.dead-node-timeout, {dead_node_timeout:?}: a node that restarts would be removed; never removes none"
             );
+            refuse("cluster.node-forget-timeout", &text);
         }
         if !bind_ip.is_loopback() && secret_file.is_none() {
-            refuse(
-                "cluster.bind-addr",
-                "nodes link on loopback only without a shared secret; name one with --cluster-secret-file".to_owned(),
-            );
+            let text = "nodes link on loopback only without a shared secret; name one with --cluster-secret-file";
+            refuse("cluster.bind-addr", text);
         }
         let bootstrap_majority = values.bool("cluster.bootstrap-majority");
         if bootstrap_majority && raft_bootstrap == RaftBootstrap::Yes && members.is_empty() {
-            refuse(
-                "cluster.bootstrap-majority",
-                "there are no seeds to ask; list every node with --members, this one too"
-                    .to_owned(),
-            );
+            let text = "there are no seeds to ask; list every node with --members, this one too";
+            refuse("cluster.bootstrap-majority", text);
         }
         let advertise_ip = advertise_ip.unwrap_or(bind_ip);
         if advertise_ip.is_unspecified() {
-            refuse(
-                "cluster.advertise-addr",
-                format!(
-                    "{advertise_ip} is no address that other nodes can dial; name one of this machine with --advertise-ip"
-                ),
+            let text = format!(
+                "{advertise_ip} is no address that other nodes can dial; name one of this machine with --advertise-ip"
             );
+            refuse("cluster.advertise-addr", &text);
         }
         let of_tls = ["ca-cert", "node-cert", "node-key"];
         let of_tls = of_tls.map(|name| values.path(&format!("cluster.tls.{name}")));
@@ -120,10 +105,8 @@ impl Builder<'_> {
             }),
             [None, None, None] => None,
             _ => {
-                refuse(
-                    "cluster.tls.ca-cert",
-                    "links need all of ca-cert, node-cert and node-key, or none of them".to_owned(),
-                );
+                let text = "links need all of ca-cert, node-cert and node-key, or none of them";
+                refuse("cluster.tls.ca-cert", text);
                 None
             }
         };
@@ -132,12 +115,10 @@ impl Builder<'_> {
         let tags_bytes = tags_bytes(&tags);
         #[cfg(feature = "full")]
         if tags_bytes > TAGS_BYTES_MAX {
-            refuse(
-                "cluster.tags",
-                format!(
-                    "{tags_bytes} bytes are more than the {TAGS_BYTES_MAX} that gossip has room for"
-                ),
+            let text = format!(
+                "{tags_bytes} bytes are more than the {TAGS_BYTES_MAX} that gossip has room for"
             );
+            refuse("cluster.tags", &text);
         }
         Some(ClusterSettings {
             bind_ip,
@@ -160,12 +141,8 @@ impl Builder<'_> {
             link_stall: seconds(values, "cluster.link-stall"),
             holder_timeout: seconds(values, "cluster.holder-timeout"),
             outbox_bytes: values.number("cluster.outbox-bytes").unwrap_or_default(),
-            outbox_full: OutboxFull::nth(values.choice("cluster.outbox-full").unwrap_or_default()),
-            minority_publish: MinorityPublish::nth(
-                values
-                    .choice("cluster.minority-publish")
-                    .unwrap_or_default(),
-            ),
+            outbox_full: values.chosen("cluster.outbox-full", OutboxFull::nth),
+            minority_publish: values.chosen("cluster.minority-publish", MinorityPublish::nth),
             minority_start: values.bool("cluster.minority-start"),
             will_row_bytes_max: values.number("cluster.will-row-max").unwrap_or_default(),
             queue_depth: values.number("cluster.queue-depth").unwrap_or_default(),
@@ -195,10 +172,8 @@ impl Builder<'_> {
             ));
             return Some(ip);
         };
-        self.notices.push(Notice {
-            level: log::Level::Info,
-            text: format!("{origin}: {name} is {ip} on this machine, so {found} is used instead"),
-        });
+        let text = format!("{origin}: {name} is {ip} on this machine, so {found} is used instead");
+        self.note(log::Level::Info, text);
         for seed in seeds.iter_mut().filter(|seed| seed.host == written.host) {
             seed.host = Host::Ip(found);
         }
@@ -218,20 +193,16 @@ impl Builder<'_> {
                     )))
                 }
                 _ => {
-                    let text = format!(
+                    self.warn(format!(
                         "{} is read as the port of QUIC links, --peer-port",
                         grpc.origin
-                    );
-                    self.warn(text);
+                    ));
                 }
             }
         }
         let above_gossip = || {
             gossip_port.checked_add(PEER_PORT_ABOVE_GOSSIP).unwrap_or_else(|| {
-                self.problems.push(Problem::new(
-                    format!("there is no port 10000 above the gossip port {gossip_port} for links; name --peer-port"),
-                    false,
-                ));
+                self.problems.push(Problem::new(format!("there is no port 10000 above the gossip port {gossip_port} for links; name --peer-port")));
                 0
             })
         };

@@ -35,23 +35,15 @@ impl Builder<'_> {
         let mut webhooks: Vec<WebhookSettings> = Vec::new();
         for item in values.items("events.webhooks") {
             let webhook = self.webhook(item, &directory);
+            let shares_directory = webhooks.iter().any(|of| of.directory == webhook.directory);
+            let mut refuse = |name, text: &str| self.refuse_webhook(item, name, text);
             if webhooks.iter().any(|other| other.name == webhook.name) {
-                self.refuse_webhook(item, "name", "each webhook needs a name of its own");
-            } else if webhooks
-                .iter()
-                .any(|other| other.directory == webhook.directory)
-            {
-                self.refuse_webhook(
-                    item,
-                    "buffer.path",
-                    "each webhook needs a directory of its own",
-                );
+                refuse("name", "each webhook needs a name of its own");
+            } else if shares_directory {
+                refuse("buffer.path", "each webhook needs a directory of its own");
             } else if webhooks.len() == WEBHOOKS_MAX {
-                self.refuse_webhook(
-                    item,
-                    "name",
-                    format_args!("at most {WEBHOOKS_MAX} webhooks are possible"),
-                );
+                let text = format!("at most {WEBHOOKS_MAX} webhooks are possible");
+                refuse("name", &text);
             }
             webhooks.push(webhook);
         }
@@ -108,7 +100,7 @@ impl Builder<'_> {
                 .unwrap_or_else(|| directory.join("webhooks").join(&name)),
             memory_bytes,
             disk_bytes,
-            full: BufferFull::nth(values.choice(&key("buffer.full")).unwrap_or_default()),
+            full: values.chosen(&key("buffer.full"), BufferFull::nth),
             name,
         }
     }

@@ -9,7 +9,7 @@ use crate::error::Problem;
 use crate::layers::{Origin, Values};
 use crate::paths;
 use crate::value::{Address, Cidr};
-use crate::{AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Notice, TlsSettings};
+use crate::{AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, TlsSettings};
 
 impl Builder<'_> {
     /// Returns all MQTT listeners, and the values of each block of `mqtt.listeners` that has yielded a listener. The
@@ -39,24 +39,15 @@ impl Builder<'_> {
             allowed_origins: Vec::new(),
         };
 
-        let tcp = values
-            .address("mqtt.tcp")
-            .map(|address| (address, values.named("mqtt.tcp").is_some()));
-        if let Some((address, is_named)) = tcp
-            && (is_named || !has_list)
-        {
-            let address = self.reachable("tcp", address, is_named, mode);
-            found.push(plain(ListenerSocket::Tcp(address), is_named));
-        }
-
-        let ws = values
-            .address("mqtt.ws")
-            .map(|address| (address, values.named("mqtt.ws").is_some()));
-        if let Some((address, is_named)) = ws
-            && (is_named || !has_list)
-        {
-            let address = self.reachable("ws", address, is_named, mode);
-            found.push(plain(ListenerSocket::Ws(address), is_named));
+        let kinds: [(_, fn(_) -> _); 2] =
+            [("tcp", ListenerSocket::Tcp), ("ws", ListenerSocket::Ws)];
+        for (flag, socket) in kinds {
+            let key = &format!("mqtt.{flag}");
+            let is_named = values.named(key).is_some();
+            if let Some(address) = values.address(key).filter(|_| is_named || !has_list) {
+                let address = self.reachable(flag, address, is_named, mode);
+                found.push(plain(socket(address), is_named));
+            }
         }
 
         for (name, kind) in [
@@ -76,7 +67,6 @@ impl Builder<'_> {
         if found.is_empty() && !self.program.is_embedded {
             self.problems.push(Problem::new(
                 "no listener for clients is on; name one with --tcp=:1883",
-                false,
             ));
         }
         name_listeners(&mut found);
@@ -160,10 +150,10 @@ impl Builder<'_> {
             "http" => ("no address is set for HTTP", "it, behind its login,"),
             _ => ("clients are anonymous", "it"),
         };
-        self.notices.push(Notice {
-            level: log::Level::Info,
-            text: format!("{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"),
-        });
+        let text = format!(
+            "{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"
+        );
+        self.note(log::Level::Info, text);
         Address::loopback(port)
     }
 
@@ -172,28 +162,24 @@ impl Builder<'_> {
     /// states its kind.
     fn check_certificate_is_used(&mut self) {
         let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
-        if let Some(named) = self.values.named("mqtt.tls.server-cert")
-            && encrypted.all(|name| self.values.address(name).is_none())
-        {
-            self.problems.push(named.origin.problem(
-                "no listener uses this certificate; name one with --tls=:8883 or --wss=:8084, and close those in the clear \
-                 with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did",
-            ));
+        if encrypted.all(|name| self.values.address(name).is_none()) {
+            let text = "no listener uses this certificate; name one with --tls=:8883 or --wss=:8084, and close those in the clear \
+                 with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
+            self.refuse("mqtt.tls.server-cert", text);
         }
     }
 
     /// Warns of listeners that other machines can reach without a login or a client certificate.
     fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
         let is_open = |listener: &&ListenerSettings| {
-            let (address, tls) = match &listener.socket {
-                ListenerSocket::Tcp(address) | ListenerSocket::Ws(address) => (address, None),
-                ListenerSocket::Tls(address, tls)
-                | ListenerSocket::Wss(address, tls)
-                | ListenerSocket::Quic(address, tls) => (address, Some(tls)),
-                ListenerSocket::Unix(_) => return false,
+            let socket = &listener.socket;
+            let address = match socket {
+                ListenerSocket::Quic(address, _) => Some(address),
+                _ => socket.tcp_address(),
             };
-            let asks = tls.is_some_and(|tls| tls.ca_cert.is_some());
-            !address.is_loopback() && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
+            let asks = socket.tls().is_some_and(|tls| tls.ca_cert.is_some());
+            let is_exposed = address.is_some_and(|address| !address.is_loopback());
+            is_exposed && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
         };
         let open = listeners.iter().filter(is_open);
         let open = open.map(|listener| format!("{} {}", listener.id, listener.socket.address()));
@@ -215,7 +201,7 @@ impl Builder<'_> {
         auth: &AuthSettings,
     ) -> Option<ListenerSettings> {
         let name = |name: &str| format!("mqtt.listeners[].{name}");
-        let kind = ListenerKind::nth(values.choice(&name("kind")).unwrap_or_default());
+        let kind = values.chosen(&name("kind"), ListenerKind::nth);
         let Some(text) = values.text(&name("address")) else {
             self.problems.push(
                 origin.problem("a listener needs an address: HOST:PORT, :PORT, or a path for unix"),
@@ -234,46 +220,35 @@ impl Builder<'_> {
             "tls.ca-cert",
             "tls.crl",
         ];
-        for (is_wrong, what) in [
-            (
-                !is_encrypted && certificates.into_iter().any(has_path),
-                "tls is for kind: tls, wss or quic; this one would not be encrypted",
-            ),
-            (
-                !is_websocket && !values.texts(&name("allowed-origins")).is_empty(),
-                "allowed-origins is for kind: ws or wss",
-            ),
-            (
-                !is_websocket && !values.cidrs(&name("forwarded-from")).is_empty(),
-                "forwarded-from is for kind: ws or wss; other kinds take proxy-protocol-from",
-            ),
-            (
-                !matches!(kind, ListenerKind::Tls | ListenerKind::Wss)
-                    && values.named(&name("tls.max-record-bytes")).is_some(),
-                "tls.max-record-bytes is for kind: tls or wss",
-            ),
-            (
-                kind == ListenerKind::Unix
-                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
-                "proxy-protocol-from is not for kind: unix, whose clients have no address",
-            ),
-            (
-                kind == ListenerKind::Quic
-                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
-                "proxy-protocol-from is not for kind: quic, which has no PROXY header",
-            ),
-        ] {
-            if is_wrong {
-                self.problems.push(origin.problem(what));
-            }
+        let has_ranges = |key: &str| !values.cidrs(&name(key)).is_empty();
+        let mut refuse = |text: &str| self.problems.push(origin.problem(text));
+        if !is_encrypted && certificates.into_iter().any(has_path) {
+            refuse("tls is for kind: tls, wss or quic; this one would not be encrypted");
+        }
+        if !is_websocket && !values.texts(&name("allowed-origins")).is_empty() {
+            refuse("allowed-origins is for kind: ws or wss");
+        }
+        if !is_websocket && has_ranges("forwarded-from") {
+            refuse("forwarded-from is for kind: ws or wss; other kinds take proxy-protocol-from");
+        }
+        if !matches!(kind, ListenerKind::Tls | ListenerKind::Wss)
+            && values.named(&name("tls.max-record-bytes")).is_some()
+        {
+            refuse("tls.max-record-bytes is for kind: tls or wss");
+        }
+        if kind == ListenerKind::Unix && has_ranges("proxy-protocol-from") {
+            refuse("proxy-protocol-from is not for kind: unix, whose clients have no address");
+        }
+        if kind == ListenerKind::Quic && has_ranges("proxy-protocol-from") {
+            refuse("proxy-protocol-from is not for kind: quic, which has no PROXY header");
         }
         let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
         if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
             && (auth.source == AuthSource::Free || auth.source_file.is_none())
             && !self.program.has_login_hook
         {
-            self.problems.push(
-                origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),
+            refuse(
+                "auth needs a source of credentials; name it with auth.datasource and auth.conf-path",
             );
         }
         let socket = if kind == ListenerKind::Unix {
@@ -366,15 +341,12 @@ fn socket_with_tls(kind: ListenerKind, address: Address, tls: TlsSettings) -> Li
 
 /// Gives each listener its id: `tcp`, `tcp-2` and so on.
 fn name_listeners(listeners: &mut [ListenerSettings]) {
-    let mut names: Vec<&'static str> = Vec::new();
+    let mut counts = BTreeMap::new();
     for listener in listeners {
         let protocol = listener.socket.protocol();
-        names.push(protocol);
-        let count = names.iter().filter(|&&name| name == protocol).count();
-        listener.id = if count == 1 {
-            protocol.to_owned()
-        } else {
-            format!("{protocol}-{count}")
+        listener.id = match counts.entry(protocol).and_modify(|n| *n += 1).or_insert(1) {
+            1 => protocol.to_owned(),
+            count => format!("{protocol}-{count}"),
         };
     }
 }

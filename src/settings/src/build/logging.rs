@@ -3,7 +3,7 @@
 
 use super::{Builder, to};
 use crate::choices::{LogFormat, LogOutput};
-use crate::value::Level;
+use crate::value::{Level, Value};
 use crate::{LogSettings, Rotation};
 
 impl Builder<'_> {
@@ -37,13 +37,13 @@ impl Builder<'_> {
         };
         let [file, info_file, error_file] =
             files.map(|file| file.filter(|_| output != LogOutput::Console));
-        let level = values.level("log.level").unwrap_or(Level::Info);
+        let level = match values.value("log.level") {
+            _ if !values.bool("log.enable") => Level::Off,
+            Value::Level(level) => level,
+            _ => Level::Info,
+        };
         LogSettings {
-            level: if values.bool("log.enable") {
-                level
-            } else {
-                Level::Off
-            },
+            level,
             format,
             console: output != LogOutput::File,
             file,

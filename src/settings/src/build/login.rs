@@ -13,14 +13,8 @@ impl Builder<'_> {
     pub(super) fn login(&mut self, data_folder: &Path) -> LoginSettings {
         let values = self.values;
         for (given, other) in [(CERTIFICATE, KEY), (KEY, CERTIFICATE)] {
-            if let (Some(named), Some(_), None) =
-                (values.named(given), values.path(given), values.path(other))
-            {
-                self.problems.push(
-                    named
-                        .origin
-                        .problem(format_args!("HTTPS also needs {other}")),
-                );
+            if values.path(given).is_some() && values.path(other).is_none() {
+                self.refuse(given, format_args!("HTTPS also needs {other}"));
             }
         }
         let tls = values.path(CERTIFICATE).zip(values.path(KEY));

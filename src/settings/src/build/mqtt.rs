@@ -21,19 +21,16 @@ impl Builder<'_> {
             let choices = GroupStrategy::CHOICES;
             if let Some(nth) = choices.iter().position(|choice| choice.name() == word) {
                 groups.insert(group, GroupStrategy::nth(nth));
-            } else if let Some(named) = values.named("mqtt.shared.groups") {
+            } else {
                 let names = choices.iter().map(Choice::name);
                 let names = names.collect::<Vec<_>>().join(", ");
-                self.problems.push(named.origin.problem(format_args!(
-                    "group {group}: {word:?} is no strategy; expected one of {names}"
-                )));
+                let text =
+                    format!("group {group}: {word:?} is no strategy; expected one of {names}");
+                self.refuse("mqtt.shared.groups", text);
             }
         }
-        let strategy = values.choice("mqtt.shared.strategy").unwrap_or_default();
-        SharedSettings {
-            strategy: GroupStrategy::nth(strategy),
-            groups,
-        }
+        let strategy = values.chosen("mqtt.shared.strategy", GroupStrategy::nth);
+        SharedSettings { strategy, groups }
     }
 
     pub(super) fn limits(&mut self) -> LimitSettings {
@@ -47,21 +44,14 @@ impl Builder<'_> {
         } else {
             of_limits
         };
-        if let Some(named) = values.named(maximum_clients)
-            && connections != of_capabilities
-        {
-            self.problems.push(
-                named
-                    .origin
-                    .problem("is the same limit as mqtt.limits.connections, which has another value; leave one out"),
-            );
+        if connections != of_capabilities {
+            let text = "is the same limit as mqtt.limits.connections, which has another value; leave one out";
+            self.refuse(maximum_clients, text);
         }
         let memory_bytes = limit(values, &key("memory-max"));
-        if matches!(memory_bytes, Limit::Max(max) if max < MEMORY_BYTES_MIN)
-            && let Some(named) = values.named(&key("memory-max"))
-        {
+        if matches!(memory_bytes, Limit::Max(max) if max < MEMORY_BYTES_MIN) {
             let text = "is too little for any client; name 1MiB or more, like 512MiB";
-            self.problems.push(named.origin.problem(text));
+            self.refuse(&key("memory-max"), text);
         }
         LimitSettings {
             connections,
@@ -70,7 +60,7 @@ impl Builder<'_> {
             connect_timeout: seconds(values, &key("connect-timeout")),
             queue_messages: values.above_zero(&key("queue-messages")),
             queue_bytes: values.above_zero(&key("queue-bytes")),
-            queue_full: QueueFull::nth(values.choice(&key("queue-full")).unwrap_or_default()),
+            queue_full: values.chosen(&key("queue-full"), QueueFull::nth),
             out_buffer_bytes: values.above_zero(&key("out-buffer")),
             publishes_per_sec: values.above_zero(&key("publish-rate")),
             subscriptions: values.above_zero(&key("subscriptions")),
@@ -87,12 +77,9 @@ impl Builder<'_> {
 
 pub(super) fn is_sparkplug_aware(values: &Values, problems: &mut Vec<Problem>) -> bool {
     let key = "mqtt.options.sparkplug-aware";
-    if values.bool(key)
-        && !values.bool("mqtt.options.capabilities.retain-available")
-        && let Some(named) = values.named(key)
-    {
+    if values.bool(key) && !values.bool("mqtt.options.capabilities.retain-available") {
         let text = "needs retained messages; leave out retain-available: false";
-        problems.push(named.origin.problem(text));
+        problems.extend(values.problem(key, text));
     }
     values.bool(key)
 }

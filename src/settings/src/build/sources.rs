@@ -16,16 +16,12 @@ impl Builder<'_> {
     /// With `auth.sources`, `auth` becomes the primary source.
     pub(super) fn sources(&mut self, auth: &mut AuthSettings) -> SourceSettings {
         let mut all = SourceSettings::single(auth);
-        let choice = self.values.choice("auth.certificate-tenant");
-        all.certificate_tenant = CertificateTenant::nth(choice.unwrap_or_default());
+        let key = "auth.certificate-tenant";
+        all.certificate_tenant = self.values.chosen(key, CertificateTenant::nth);
         let mut sources: Vec<(String, AuthSettings)> = Vec::new();
         let has_hook = self.program.has_login_hook;
         for (origin, values) in self.values.items("auth.sources") {
-            let source = AuthSource::nth(
-                values
-                    .choice("auth.sources[].datasource")
-                    .unwrap_or_default(),
-            );
+            let source = values.chosen("auth.sources[].datasource", AuthSource::nth);
             let name = values
                 .text("auth.sources[].name")
                 .unwrap_or_else(|| source.name().to_owned());
@@ -88,6 +84,7 @@ impl Builder<'_> {
         blocks: &[&Values],
     ) {
         let way = all.sources[all.primary].1.way;
+        let checks_logins = |of: &ListenerSettings| of.auth.unwrap_or(way) != AuthWay::Anonymous;
         for (listener, values) in listeners.iter().zip(blocks) {
             if let Some(tenant) = self.tenant(values, "mqtt.listeners[].tenant", false) {
                 all.tenants.insert(listener.id.clone(), tenant);
@@ -95,24 +92,19 @@ impl Builder<'_> {
             let key = "mqtt.listeners[].require-tenant";
             if let Some(named) = values.named(key).filter(|_| values.bool(key)) {
                 all.requiring_tenant.insert(listener.id.clone());
-                if listener.auth.unwrap_or(way) == AuthWay::Anonymous
-                    && !all.tenants.contains_key(&listener.id)
-                {
+                if !checks_logins(listener) && !all.tenants.contains_key(&listener.id) {
                     let problem = "this listener checks no logins, so no client has a tenant; remove auth: 0, or set auth.way or tenant";
                     self.problems.push(named.origin.problem(problem));
                 }
             }
             let names = values.texts("mqtt.listeners[].sources");
-            let Some(named) = values
-                .named("mqtt.listeners[].sources")
-                .filter(|_| !names.is_empty())
-            else {
+            if names.is_empty() {
                 continue;
-            };
+            }
             let find = |name: &String| all.sources.iter().position(|(known, _)| known == name);
             let problem = match names.iter().map(find).collect::<Option<Vec<_>>>() {
                 None => "each name must be that of a source in auth.sources",
-                Some(_) if listener.auth.unwrap_or(way) == AuthWay::Anonymous => {
+                Some(_) if !checks_logins(listener) => {
                     "this listener checks no logins; remove auth: 0, or set auth.way"
                 }
                 Some(order) if !is_http_last(all, &order) => HTTP_IS_LAST,
@@ -121,11 +113,11 @@ impl Builder<'_> {
                     continue;
                 }
             };
-            self.problems.push(named.origin.problem(problem));
+            let problem = values.problem("mqtt.listeners[].sources", problem);
+            self.problems.extend(problem);
         }
         let asks_all = |listener: &ListenerSettings| {
-            !all.of_listeners.contains_key(&listener.id)
-                && listener.auth.unwrap_or(way) != AuthWay::Anonymous
+            !all.of_listeners.contains_key(&listener.id) && checks_logins(listener)
         };
         if let Some((origin, _)) = self.values.items("auth.sources").last()
             && listeners.iter().any(asks_all)
@@ -134,18 +126,15 @@ impl Builder<'_> {
             self.problems.push(origin.problem(HTTP_IS_LAST));
         }
         let checks = |listener: &ListenerSettings| {
-            listener.auth.unwrap_or(way) != AuthWay::Anonymous
+            checks_logins(listener)
                 && listener
                     .socket
                     .tls()
                     .is_some_and(|tls| tls.ca_cert.is_some())
         };
-        if let Some(named) = self.values.named("auth.certificate-tenant")
-            && all.certificate_tenant != CertificateTenant::Off
-            && !listeners.iter().any(checks)
-        {
+        if all.certificate_tenant != CertificateTenant::Off && !listeners.iter().any(checks) {
             let problem = "needs a listener that checks logins and asks for a client certificate; name mqtt.tls.ca-cert";
-            self.problems.push(named.origin.problem(problem));
+            self.refuse("auth.certificate-tenant", problem);
         }
     }
 

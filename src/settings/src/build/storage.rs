@@ -5,11 +5,10 @@ use std::path::PathBuf;
 
 use super::{Builder, to};
 use crate::choices::StorageWay;
-use crate::layers::Values;
-use crate::value::Secret;
+use crate::layers::{Named, Values};
+use crate::value::{Secret, Value};
 use crate::{
-    Notice, Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings,
-    StorageSync,
+    Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings, StorageSync,
 };
 
 /// The port of a Sentinel that is named without one.
@@ -41,32 +40,28 @@ impl Builder<'_> {
         };
         if has_sentinels != values.text("redis.sentinel.master-name").is_some() {
             let text = "redis.sentinel.master-name and redis.sentinel.addrs must be named together";
-            self.problems.push(Problem::new(text.to_owned(), false));
+            self.problems.push(Problem::new(text));
         }
         let path = values
             .path("storage-path")
             .unwrap_or_else(|| PathBuf::from("data").join(node_name));
-        let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
+        let mut way = values.chosen("storage-way", StorageWay::nth);
         if values.named("storage-way").is_none()
             && let Some(named) = values.named("redis.options.addr").or_else(sentinels)
         {
             way = StorageWay::Redis;
             let origin = &named.origin;
-            self.notices.push(Notice {
-                level: log::Level::Info,
-                text: format!("{origin} selects the redis store, since storage-way is not named"),
-            });
+            let text = format!("{origin} selects the redis store, since storage-way is not named");
+            self.note(log::Level::Info, text);
         } else if values.named("storage-way").is_none() && path.join(REDB_FILE).exists() {
             // redb was the default of earlier releases, and their stores must still open
             way = StorageWay::Redb;
         }
         self.warn_of_other_stores(way);
-        let sync = if values.is_always("storage-sync") {
-            StorageSync::Always
-        } else {
-            values
-                .duration("storage-sync")
-                .map_or(StorageSync::Never, StorageSync::Every)
+        let sync = match values.value("storage-sync") {
+            Value::Always => StorageSync::Always,
+            Value::Duration(interval) => StorageSync::Every(interval),
+            _ => StorageSync::Never,
         };
         StorageSettings { way, path, sync }
     }
@@ -87,15 +82,10 @@ impl Builder<'_> {
             StorageWay::Redis => embedded.to_vec(),
         };
         for name in idle {
-            if let Some(named) = self
-                .values
-                .named(name)
-                .filter(|_| self.values.overrides_file(name))
+            if self.values.overrides_file(name)
+                && let Some(Named { origin, .. }) = self.values.named(name)
             {
-                self.warn(format!(
-                    "{} does nothing with the {way} store",
-                    named.origin
-                ));
+                self.warn(format!("{origin} does nothing with the {way} store"));
             }
         }
     }

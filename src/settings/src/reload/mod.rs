@@ -35,9 +35,8 @@ impl Outcome {
     #[must_use]
     pub fn kept(what: &'static str, of: &str, why: impl Into<String>) -> Self {
         Self {
-            what,
-            of: of.to_owned(),
             unchanged_because: Some((log::Level::Error, why.into())),
+            ..Self::taken_over(what, of)
         }
     }
 
@@ -150,15 +149,10 @@ fn changed(before: &Settings, now: &Settings, is_applied: bool) -> Option<String
         .collect();
     // `named` omits the listener blocks and masks secrets
     let differs = |of: fn(&Settings) -> Option<&Secret>| of(before) != of(now);
+    let list_differs = |block, list| before.in_force[block][list] != now.in_force[block][list];
     let hidden = [
-        (
-            "mqtt.listeners",
-            before.in_force["mqtt"]["listeners"] != now.in_force["mqtt"]["listeners"],
-        ),
-        (
-            "auth.sources",
-            before.in_force["auth"]["sources"] != now.in_force["auth"]["sources"],
-        ),
+        ("mqtt.listeners", list_differs("mqtt", "listeners")),
+        ("auth.sources", list_differs("auth", "sources")),
         ("redis.options.addr", differs(|of| Some(&of.redis.address))),
         (
             "redis.options.password",
