@@ -70,24 +70,16 @@ impl Validity {
 
 /// Records a chain that is now in use. It expires with the first of its certificates.
 pub(super) fn record_chain(path: &Path, chain: &[CertificateDer<'_>]) {
-    record(
-        path,
-        chain
-            .iter()
-            .filter_map(Validity::of)
-            .min_by_key(|of| of.until_secs),
-    );
+    record(path, validities(chain).min_by_key(|of| of.until_secs));
 }
 
 /// Records a file of CAs. A bundle often holds expired ones, so it expires with the last of them.
 pub(super) fn record_authorities(path: &Path, authorities: &[CertificateDer<'_>]) {
-    record(
-        path,
-        authorities
-            .iter()
-            .filter_map(Validity::of)
-            .max_by_key(|of| of.until_secs),
-    );
+    record(path, validities(authorities).max_by_key(|of| of.until_secs));
+}
+
+fn validities(certificates: &[CertificateDer<'_>]) -> impl Iterator<Item = Validity> {
+    certificates.iter().filter_map(Validity::of)
 }
 
 fn record(path: &Path, validity: Option<Validity>) {

@@ -173,14 +173,6 @@ const INTERMEDIATE_BYTES_MAX: usize = 16 * 1024;
 struct ShortChainVerifier(Arc<dyn ClientCertVerifier>);
 
 impl ClientCertVerifier for ShortChainVerifier {
-    fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
-    }
-
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corqtt_settings::side_file::{self, Comments};
@@ -30,14 +30,8 @@ pub fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>>
     if parse_x509_certificate(&file.bytes).is_ok() {
         found.push(file.bytes.clone());
     }
-    if found.is_empty() {
-        bail!(
-            "{} holds no certificate; {}",
-            path.display(),
-            file.advice("CERTIFICATE")
-        );
-    }
-    Ok(found.into_iter().map(CertificateDer::from).collect())
+    ensure!(!found.is_empty(), file.lacks("certificate", "CERTIFICATE"));
+    Ok(found.into_iter().map(Into::into).collect())
 }
 
 /// The first private key of a file.
@@ -60,12 +54,7 @@ pub(super) fn key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     // a key has version 0 or 1 where PKCS #12 has 3
     let is_pkcs12 = der.get(4..7) == Some(b"\x02\x01\x03");
     let der = if is_pkcs12 { Vec::new() } else { der };
-    PrivateKeyDer::try_from(der).map_err(|_| {
-        anyhow!(
-            "{shown} holds no private key; {}",
-            file.advice("PRIVATE KEY")
-        )
-    })
+    PrivateKeyDer::try_from(der).map_err(|_| file.lacks("private key", "PRIVATE KEY"))
 }
 
 /// The revocation lists of a file, at least one.
@@ -77,13 +66,7 @@ pub(super) fn revocation_lists(
     if parse_x509_crl(&file.bytes).is_ok() {
         found.push(file.bytes.clone());
     }
-    if found.is_empty() {
-        bail!(
-            "{} holds no revocation list; {}",
-            path.display(),
-            file.advice("X509 CRL")
-        );
-    }
+    ensure!(!found.is_empty(), file.lacks("revocation list", "X509 CRL"));
     Ok(found.into_iter().map(Into::into).collect())
 }
 
@@ -106,6 +89,11 @@ impl<'a> File<'a> {
             .filter(|line| !line.trim_start().starts_with('#'))
             .collect();
         Ok(Self { path, bytes, text })
+    }
+
+    fn lacks(&self, what: &str, label: &str) -> anyhow::Error {
+        let advice = self.advice(label);
+        anyhow!("{} holds no {what}; {advice}", self.path.display())
     }
 
     fn has(&self, label: &str) -> bool {
