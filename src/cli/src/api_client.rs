@@ -58,8 +58,16 @@ impl fmt::Display for Unreachable {
 
 /// An answer in JSON.
 pub(super) struct Answer {
-    pub(super) headers: HeaderMap,
+    headers: HeaderMap,
     pub(super) json: Value,
+}
+
+impl Answer {
+    /// Empty if the answer has no such header.
+    pub(super) fn header(&self, name: &str) -> &str {
+        let value = self.headers.get(name).and_then(|value| value.to_str().ok());
+        value.unwrap_or_default()
+    }
 }
 
 /// The URL of a broker's HTTP interface.
@@ -161,12 +169,9 @@ impl ApiClient {
         let (began, mut shown) = (Instant::now(), String::new());
         loop {
             let outcome = self.send(&Method::GET, path, Some(token), None);
-            match outcome.as_ref().err().and_then(anyhow::Error::downcast_ref) {
-                Some(
-                    refusal @ Refusal {
-                        is_transient: true, ..
-                    },
-                ) if began.elapsed() < wait => {
+            let error = outcome.as_ref().err();
+            match error.and_then(anyhow::Error::downcast_ref::<Refusal>) {
+                Some(refusal) if refusal.is_transient && began.elapsed() < wait => {
                     let text = refusal.to_string();
                     if shown != text {
                         eprintln!("waiting, since {text}");

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use argh::{EarlyExit, FromArgs};
-use corqtt_auth::passwd::split_flags;
+use corqtt_settings::subcommand;
 use corqtt_store::backup::Reader;
 
 use super::api_client::{ApiClient, ask_password, parse_duration, parse_url, read_token};
@@ -68,15 +68,12 @@ struct Command {
 
 /// Runs the command. `words` are the arguments after `backup`.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
-    match parse(words) {
-        Ok((command, target)) => outcome::report(command.run(&target)),
-        Err(exit) if exit.status.is_ok() => outcome::report(Ok(HELP.to_owned())),
-        Err(exit) => outcome::wrong_usage("backup", exit.output.trim_end()),
-    }
+    let run = |(command, target): (Command, Target)| command.run(&target);
+    subcommand::run("backup", HELP, parse(words), run)
 }
 
 fn parse(words: impl Iterator<Item = OsString>) -> Result<(Command, Target), EarlyExit> {
-    let words = split_flags(words)?;
+    let words = subcommand::split_flags(words)?;
     // argh takes a dash for a flag, unless it follows two dashes
     let (dash, mut words): (Vec<_>, Vec<_>) = words
         .iter()

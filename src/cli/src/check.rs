@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `--check`: validates the settings, and prints what would run with them.
 
+use std::fmt::Display;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -54,18 +55,11 @@ pub(super) fn read_files(
     {
         errors.push(anyhow!("redis: {error}"));
     }
-    errors.extend(
-        settings
-            .http
-            .iter()
-            .filter_map(|http| Http::check(http, settings).err()),
-    );
-    errors.extend(
-        settings
-            .unusable_reasons()
-            .into_iter()
-            .map(anyhow::Error::msg),
-    );
+    if let Some(http) = &settings.http {
+        errors.extend(Http::check(http, settings).err());
+    }
+    let unusable = settings.unusable_reasons();
+    errors.extend(unusable.into_iter().map(anyhow::Error::msg));
     errors.extend(bridges::check(&settings.mqtt_bridges));
     errors.extend(settings.sinks.iter().filter_map(|sink| {
         corqtt_sinks::check(sink)
@@ -89,65 +83,46 @@ pub(super) fn read_files(
 /// Looks for errors in certificates, allowed origins, cluster secrets and directories that would stop a start.
 fn start_errors(settings: &ExtendedSettings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
+    let mut note = |error: Option<anyhow::Error>, what: &str| {
+        errors.extend(error.map(|error| error.context(what.to_owned())))
+    };
     for listener in &settings.listeners {
         let id = &listener.id;
         if let Some(files) = listener.socket.tls() {
-            errors.extend(
-                tls::terms(files, None)
-                    .with_context(|| format!("listener {id}"))
-                    .err(),
-            );
+            note(tls::terms(files, None).err(), &format!("listener {id}"));
         }
         let origins = Origins::new(listener.allowed_origins.iter().map(String::as_str), false);
-        errors.extend(
-            origins
-                .with_context(|| format!("listener {id}: allowed-origins"))
-                .err(),
-        );
+        let what = format!("listener {id}: allowed-origins");
+        note(origins.err().map(Into::into), &what);
     }
     let cluster = settings.cluster.as_ref();
     if let Some(files) = cluster.and_then(|cluster| cluster.tls.as_ref()) {
-        errors.extend(tls::identity(files).context("cluster.tls").err());
+        note(tls::identity(files).err(), "cluster.tls");
     }
     let secret_file = cluster.and_then(|cluster| cluster.secret_file.as_deref());
     if let Some(Ok(secrets)) = secret_file.map(corqtt_node::cluster::secrets::read) {
-        errors.extend(
-            corqtt_cluster::Identity::of_secrets(&secrets)
-                .context("--cluster-secret-file")
-                .err(),
-        );
+        let identity = corqtt_cluster::Identity::of_secrets(&secrets);
+        note(identity.err().map(Into::into), "--cluster-secret-file");
     }
     if cluster.is_none() && is_member_directory(&settings.raft_dir) {
         let directory = settings.raft_dir.display();
         errors.push(anyhow!("{directory} belongs to a node of a cluster; name its --members, or remove that directory"));
     }
-    let is_embedded = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
-    let directories = [
-        (
-            "--storage-path",
-            is_embedded.then_some(&*settings.storage.path),
-        ),
-        ("--raft-dir", cluster.map(|_| &*settings.raft_dir)),
-        (
-            "--log-file",
-            settings.log.file.as_deref().and_then(Path::parent),
-        ),
-    ];
-    let events = &settings.events;
-    let of_ledger = (
-        "events.path",
-        (events.has_topics || !events.webhooks.is_empty()).then_some(&*events.directory),
-    );
-    let of_webhooks = events
-        .webhooks
-        .iter()
-        .map(|of| ("events.webhooks.buffer.path", Some(&*of.directory)));
-    for (flag, directory) in directories
-        .into_iter()
-        .chain([of_ledger])
-        .chain(of_webhooks)
-    {
-        let existing = directory.and_then(|path| path.ancestors().find(|path| path.exists()));
+    let (events, mut directories) = (&settings.events, Vec::<(_, &Path)>::new());
+    if matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall) {
+        directories.push(("--storage-path", &settings.storage.path));
+    }
+    directories.extend(cluster.map(|_| ("--raft-dir", &*settings.raft_dir)));
+    let of_log = settings.log.file.as_deref().and_then(Path::parent);
+    directories.extend(of_log.map(|path| ("--log-file", path)));
+    if events.has_topics || !events.webhooks.is_empty() {
+        directories.push(("events.path", &events.directory));
+    }
+    for webhook in &events.webhooks {
+        directories.push(("events.webhooks.buffer.path", &webhook.directory));
+    }
+    for (flag, directory) in directories {
+        let existing = directory.ancestors().find(|path| path.exists());
         if let Some(file) = existing.filter(|path| !path.is_dir()) {
             errors.push(anyhow!(
                 "{flag}: {} is a file, but a directory is needed; choose another path",
@@ -164,165 +139,110 @@ fn would_run(
     bridge: Option<&kafka::Config>,
 ) -> String {
     let mut text = format!("corqtt {} would run:\n", env!("CARGO_PKG_VERSION"));
-    let mut item = |name: &str, value: std::fmt::Arguments<'_>| {
-        line(&mut text, format_args!("  {name}: {value}"))
-    };
-
-    item("node", format_args!("{}", settings.node_name));
-    match &settings.cluster {
-        None => item("cluster", format_args!("off, a single node")),
-        Some(cluster) => item(
-            "cluster",
-            format_args!(
-                "gossip {ip}:{}, links {ip}:{}, {} seeds",
-                cluster.gossip_port,
-                cluster.peer_port,
-                cluster.members.len(),
-                ip = cluster.bind_ip,
-            ),
-        ),
-    }
+    let mut item =
+        |name: &str, value: &dyn Display| line(&mut text, format_args!("  {name}: {value}"));
+    item("node", &settings.node_name);
+    let cluster = settings.cluster.as_ref().map(|of| {
+        let (ip, gossip, links) = (of.bind_ip, of.gossip_port, of.peer_port);
+        let seeds = of.members.len();
+        format!("gossip {ip}:{gossip}, links {ip}:{links}, {seeds} seeds")
+    });
+    item(
+        "cluster",
+        &cluster.as_deref().unwrap_or("off, a single node"),
+    );
     for listener in &settings.listeners {
         let mut text = format!("{} {}", listener.id, listener.socket.address());
         if let Some(bytes) = settings.record_bytes_max.get(&listener.id) {
-            text.push_str(&format!(", records of at most {bytes} bytes"));
+            text += &format!(", records of at most {bytes} bytes");
         }
         if let Some(ranges) = settings.forwarded_from.get(&listener.id) {
             let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
-            text.push_str(&format!(", X-Forwarded-For from {}", ranges.join(" ")));
+            text += &format!(", X-Forwarded-For from {}", ranges.join(" "));
         }
         if let Some(tenant) = settings.sources.tenants.get(&listener.id) {
             text += &format!(", tenant {tenant}");
         }
-        item("listener", format_args!("{text}"));
+        item("listener", &text);
     }
     for of in &settings.mqtt_bridges {
+        let rules = format!("{} out, {} in", of.outbound.len(), of.inbound.len());
+        let (name, remote) = (&of.name, &of.endpoints[0]);
         item(
             "mqtt bridge",
-            format_args!(
-                "{} to {}, rules: {} out, {} in",
-                of.name,
-                of.endpoints[0],
-                of.outbound.len(),
-                of.inbound.len()
-            ),
+            &format!("{name} to {remote}, rules: {rules}"),
         );
     }
     for sink in &settings.sinks {
-        item("sink", format_args!("{} to {}", sink.name, sink.address()));
+        item("sink", &format!("{} to {}", sink.name, sink.address()));
         for statement in corqtt_sinks::create_statements(sink) {
-            item("  needs", format_args!("{statement}"));
+            item("  needs", &statement);
         }
     }
     if let Some(http) = &settings.http {
-        item("http", format_args!("{}", http.address));
+        item("http", &http.address);
     }
-    match settings.shards {
-        Some(shards) => item(
-            "shards",
-            format_args!("{shards}, {} driver", settings.runtime),
-        ),
-        None => item(
-            "shards",
-            format_args!("one per CPU, {} driver", settings.runtime),
-        ),
-    }
+    let shards = settings.shards.map(|count| count.to_string());
+    let shards = shards.as_deref().unwrap_or("one per CPU");
+    item("shards", &format!("{shards}, {} driver", settings.runtime));
     if let Some(cpus) = &settings.cpus {
-        item("cpus", format_args!("{cpus:?}"));
+        item("cpus", &format!("{cpus:?}"));
     }
-    match (settings.storage.way, settings.storage.sync) {
-        (way @ (StorageWay::Memory | StorageWay::Redis), _) => item("store", format_args!("{way}")),
-        (way, sync) => {
-            let path = settings.storage.path.display();
-            match sync {
-                StorageSync::Always => {
-                    item("store", format_args!("{way} in {path}, synced always"))
-                }
-                StorageSync::Every(every) => item(
-                    "store",
-                    format_args!("{way} in {path}, synced every {every:?}"),
-                ),
-                StorageSync::Never => item("store", format_args!("{way} in {path}, never synced")),
-            }
-        }
+    let sync = match settings.storage.sync {
+        StorageSync::Always => "synced always",
+        StorageSync::Every(every) => &format!("synced every {every:?}"),
+        StorageSync::Never => "never synced",
+    };
+    let path = settings.storage.path.display();
+    match settings.storage.way {
+        way @ (StorageWay::Memory | StorageWay::Redis) => item("store", &way),
+        way => item("store", &format!("{way} in {path}, {sync}")),
     }
     match auth {
-        Some(auth) => item("clients", format_args!("{}", auth.summary())),
-        None => item("clients", format_args!("{}", settings.auth.way)),
+        Some(auth) => item("clients", &auth.summary()),
+        None => item("clients", &settings.auth.way),
     }
     if let Some(bridge) = bridge {
-        item("bridge", format_args!("{bridge}"));
+        item("bridge", bridge);
     }
     if settings.events.has_topics {
-        item("events", format_args!("below $SYS/brokers/"));
+        item("events", &"below $SYS/brokers/");
     }
     for webhook in &settings.events.webhooks {
-        let events: Vec<_> = webhook
-            .selection
-            .events
-            .iter()
-            .map(|name| name.name())
-            .collect();
+        let events = webhook.selection.events.iter().map(|name| name.name());
+        let events = Vec::from_iter(events).join(" ");
         let (name, url) = (&webhook.name, without_secrets(webhook.url.expose()));
-        let signed = if webhook.secret_file.is_some() {
-            "signed"
-        } else {
-            "not signed"
-        };
-        item(
-            "webhook",
-            format_args!("{name} to {url}, {signed}: {}", events.join(" ")),
-        );
+        let signed = webhook
+            .secret_file
+            .as_ref()
+            .map_or("not signed", |_| "signed");
+        item("webhook", &format!("{name} to {url}, {signed}: {events}"));
     }
-    match settings.limits.connections {
-        Limit::Derived if settings.has_quic() => item(
-            "connections",
-            format_args!("limit of open files less 512 or more, halved for QUIC"),
-        ),
-        Limit::Derived => item(
-            "connections",
-            format_args!("limit of open files less 512 or more"),
-        ),
-        Limit::None => item("connections", format_args!("no limit")),
-        Limit::Max(max) => item("connections", format_args!("{max}")),
-    }
-    if settings.log.level == Level::Off {
-        item("log", format_args!("off"));
+    let connections = match settings.limits.connections {
+        Limit::Derived if settings.has_quic() => {
+            "limit of open files less 512 or more, halved for QUIC"
+        }
+        Limit::Derived => "limit of open files less 512 or more",
+        Limit::None => "no limit",
+        Limit::Max(max) => &max.to_string(),
+    };
+    item("connections", &connections);
+    let log = &settings.log;
+    if log.level == Level::Off {
+        item("log", &"off");
     } else {
-        let files = [
-            &settings.log.file,
-            &settings.log.info_file,
-            &settings.log.error_file,
-        ];
-        let console = settings.log.console.then(|| "console".to_owned());
-        let files = files
-            .into_iter()
-            .flatten()
-            .map(|file| file.display().to_string());
-        let outputs: Vec<String> = console.into_iter().chain(files).collect();
-        item(
-            "log",
-            format_args!(
-                "{}, {}, to {}",
-                settings.log.level.filter().as_str().to_lowercase(),
-                settings.log.format,
-                outputs.join(" and ")
-            ),
-        );
+        let console = log.console.then(|| "console".to_owned());
+        let files = [&log.file, &log.info_file, &log.error_file].into_iter();
+        let files = files.flatten().map(|file| file.display().to_string());
+        let outputs = Vec::from_iter(console.into_iter().chain(files)).join(" and ");
+        let level = log.level.filter().as_str().to_lowercase();
+        item("log", &format!("{level}, {}, to {outputs}", log.format));
     }
-
     if !settings.named.is_empty() {
         text.push_str("named settings:\n");
         for named in &settings.named {
-            line(
-                &mut text,
-                format_args!(
-                    "  {} = {} ({})",
-                    named.name,
-                    named.value.escape_debug(),
-                    named.origin
-                ),
-            );
+            let (name, value, origin) = (&named.name, named.value.escape_debug(), &named.origin);
+            line(&mut text, format_args!("  {name} = {value} ({origin})"));
         }
     }
     let notices = settings.notices.iter().map(|notice| &notice.text);

@@ -24,11 +24,10 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use argh::{EarlyExit, FromArgs};
-use corqtt_auth::passwd::split_flags;
-use corqtt_settings::ExtendedSettings;
 use corqtt_settings::args;
+use corqtt_settings::{ExtendedSettings, subcommand};
 
-use super::{check, outcome};
+use super::check;
 use conf::Conf;
 use files::Files;
 use report::Report;
@@ -64,21 +63,14 @@ struct Command {
 
 /// Runs the command. `words` are the arguments after `import`.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
-    match parse(words) {
-        Ok(command) => outcome::report(command.run()),
-        Err(exit) if exit.status.is_ok() => outcome::report(Ok(HELP.to_owned())),
-        Err(exit) => outcome::wrong_usage("import", exit.output.trim_end()),
-    }
+    subcommand::run("import", HELP, parse(words), |command| command.run())
 }
 
 fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, EarlyExit> {
-    let words = split_flags(words)?;
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let mut command = Command::from_args(&["corqtt", "import"], &words)?;
+    let mut command: Command = subcommand::parse("import", words)?;
     if command.broker != "mosquitto" || command.out.as_os_str().is_empty() {
-        return Err("corqtt import takes mosquitto FILE --out=DIR"
-            .to_owned()
-            .into());
+        let usage = "corqtt import takes mosquitto FILE --out=DIR";
+        return Err(usage.to_owned().into());
     }
     // a shell does not expand the tilde of --out=~/dir
     if let (Ok(rest), Some(home)) = (command.out.strip_prefix("~"), std::env::home_dir()) {

@@ -18,6 +18,7 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use corqtt_auth::passwd::{FIRST_USER, first_file};
 use corqtt_settings::side_file::read_text;
+use corqtt_settings::subcommand::{report, wrong_usage};
 
 use self::certificates::{CA_CERT, CertificateFlags, Source};
 use self::edits::Edits;
@@ -64,8 +65,8 @@ pub(super) struct Init {
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     match outcome::parse::<Init>(words) {
         Ok(init) => match init.missing_argument() {
-            Some(why) => outcome::wrong_usage("init", why),
-            None => outcome::report(init.run()),
+            Some(why) => wrong_usage("init", why),
+            None => report(init.run()),
         },
         Err(code) => code,
     }
@@ -182,19 +183,14 @@ impl Init {
 fn found(files: &mut NewFiles, is_cluster: bool) -> anyhow::Result<Record> {
     let generate = corqtt_auth::passwd::generate;
     let ((admin_password, _), (mqtt_password, stored)) = (generate()?, generate()?);
-    files.create(
-        ADMIN_PASSWORD,
-        format!("{admin_password}\n"),
-        Access::Private,
-    )?;
-    files.create(MQTT_PASSWORD, format!("{mqtt_password}\n"), Access::Private)?;
+    let mut write_secret =
+        |name, secret: &str| files.create(name, format!("{secret}\n"), Access::Private);
+    write_secret(ADMIN_PASSWORD, &admin_password)?;
+    write_secret(MQTT_PASSWORD, &mqtt_password)?;
     if is_cluster {
         files.create(CLUSTER_FILE, node_settings::of_cluster(), Access::Public)?;
-        files.create(
-            SECRET,
-            format!("{}{}\n", generate()?.0, generate()?.0),
-            Access::Private,
-        )?;
+        let secret = format!("{}{}\n", generate()?.0, generate()?.0);
+        files.create(SECRET, secret, Access::Private)?;
     }
     Ok(Record::new(
         first_file(&stored)?,
@@ -211,21 +207,13 @@ fn write_node(
     let path = |name: &str| Path::new(&node.name).join(name);
     files.create_folder(&node.name)?;
     files.create_folder(path("users"))?;
-    files.create(
-        path(NODE_FILE),
-        edits.settings(record, node),
-        Access::Public,
-    )?;
-    files.create(
-        path(node_settings::MQTT_USERS),
-        edits.mqtt_users().as_ref().unwrap_or(&record.mqtt_users),
-        Access::Private,
-    )?;
-    files.create(
-        path(node_settings::DASHBOARD_USERS),
-        &record.dashboard_users,
-        Access::Private,
-    )?;
+    let settings = edits.settings(record, node);
+    files.create(path(NODE_FILE), settings, Access::Public)?;
+    let edited = edits.mqtt_users();
+    let mqtt_users = edited.as_ref().unwrap_or(&record.mqtt_users);
+    let mut create_private = |name, text| files.create(path(name), text, Access::Private);
+    create_private(node_settings::MQTT_USERS, mqtt_users)?;
+    create_private(node_settings::DASHBOARD_USERS, &record.dashboard_users)?;
     if record.is_cluster() {
         let file = files.directory().join(SECRET);
         let secret = read_text(&file).with_context(|| {

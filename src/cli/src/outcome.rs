@@ -2,29 +2,11 @@
 //! What a command prints, and its exit code. Write errors, such as a closed pipe, are ignored.
 
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::Write;
 use std::process::ExitCode;
 
 /// The file name that stands for standard input or output.
 pub(super) const STANDARD: &str = "-";
-
-pub(super) fn report(outcome: anyhow::Result<String>) -> ExitCode {
-    let _ = match &outcome {
-        Ok(text) if text.is_empty() => Ok(()),
-        Ok(text) => writeln!(io::stdout(), "{text}"),
-        Err(error) => writeln!(io::stderr(), "corqtt: {error:#}"),
-    };
-    ExitCode::from(u8::from(outcome.is_err()))
-}
-
-pub(super) fn wrong_usage(command: &str, problem: impl Display) -> ExitCode {
-    let _ = writeln!(
-        io::stderr(),
-        "corqtt: {problem}\n`corqtt {command} --help` shows the usage"
-    );
-    ExitCode::from(2)
-}
 
 /// Parses the arguments behind the command's name. The error is the exit code, after the help or the problem was printed.
 pub(super) fn parse<T: clap::Parser>(words: impl Iterator<Item = OsString>) -> Result<T, ExitCode> {

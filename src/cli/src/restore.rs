@@ -13,6 +13,7 @@ use corqtt_auth::Restoration;
 use corqtt_cluster::{DEFAULT_REPLICAS, Timeouts, found_with_records};
 use corqtt_codec::namespace::RECORD_PREFIX;
 use corqtt_settings::args;
+use corqtt_settings::subcommand::{report, wrong_usage};
 use corqtt_settings::{ExtendedSettings, Settings, StorageWay};
 use corqtt_store::backup::{Manifest, Reader};
 use corqtt_store::import::{Destination, Import, Imported};
@@ -49,15 +50,15 @@ pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     let mut words = words.into_iter().peekable();
     let file = words.next_if(|word| word == STANDARD || !word.as_encoded_bytes().starts_with(b"-"));
     let (file, args) = match (file, args::parse(words.chain(check))) {
-        (_, Ok(args)) if args.help => return outcome::report(Ok(HELP.to_owned())),
-        (Some(_), Err(error)) => return outcome::wrong_usage("restore", error),
+        (_, Ok(args)) if args.help => return report(anyhow::Ok(HELP.to_owned())),
+        (Some(_), Err(error)) => return wrong_usage("restore", error),
         (Some(file), Ok(args))
             if !args.version && args.store.is_none() && args.cluster.is_none() =>
         {
             (PathBuf::from(file), args)
         }
         _ => {
-            return outcome::wrong_usage(
+            return wrong_usage(
                 "restore",
                 "corqtt restore takes FILE, and then the broker's flags",
             );
@@ -65,7 +66,7 @@ pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     };
     corqtt_platform::memory::set_up_allocator();
     outcome::print_warnings();
-    outcome::report(run(&file, &args, !keep.is_empty()))
+    report(run(&file, &args, !keep.is_empty()))
 }
 
 /// Returns what to print.
@@ -91,17 +92,12 @@ fn run(file: &Path, args: &args::Args, keeps_users: bool) -> anyhow::Result<Stri
         .with_context(|| format!("{shown} is not restored"))?;
     let of_mqtt_users = match mqtt_users {
         Ok(restoration) => {
-            let (count, mut lines) = restoration
-                .write()
-                .context("the store is restored, but not the MQTT users")?;
-            lines.insert(
-                0,
-                format!(
-                    "restored {} with their rules",
-                    counted(count as u64, "MQTT user")
-                ),
-            );
-            lines.join("\n")
+            let written = restoration.write();
+            let (count, notes) =
+                written.context("the store is restored, but not the MQTT users")?;
+            let users = counted(count as u64, "MQTT user");
+            let first = format!("restored {users} with their rules");
+            [vec![first], notes].concat().join("\n")
         }
         Err(why) => format!("left out the MQTT users and their rules: {why:#}"),
     };

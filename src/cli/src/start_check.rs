@@ -75,10 +75,7 @@ impl StartCheck {
         started: SystemTime,
     ) -> Self {
         let secrets = SecretsInForce {
-            file: settings
-                .cluster
-                .as_ref()
-                .and_then(|of| of.secret_file.clone()),
+            file: secret_file(settings).map(Path::to_owned),
             secrets: Mutex::default(),
         };
         secrets.note_reload(&[]);
@@ -123,12 +120,8 @@ impl StartCheck {
         if self.files.pipe().is_some() {
             return Vec::new();
         }
-        let secret_file = settings
-            .cluster
-            .as_ref()
-            .and_then(|of| of.secret_file.as_deref());
-        let mut errors =
-            Vec::from_iter(secret_file.and_then(|file| self.secrets.check(file).err()));
+        let of_secrets = secret_file(&settings).and_then(|file| self.secrets.check(file).err());
+        let mut errors = Vec::from_iter(of_secrets);
         let now = data_directories(&settings);
         for (key, path) in self.data.iter().filter(|of| !now.contains(of)) {
             let moved = now.iter().find(|(other, _)| other == key);
@@ -149,12 +142,10 @@ impl StartCheck {
             .into_iter()
             .flatten()
         {
-            let tried = try_writing(path);
-            errors.extend(
-                tried
-                    .err()
-                    .map(|error| anyhow!("cannot open the log file {}: {error}", path.display())),
-            );
+            if let Err(error) = try_writing(path) {
+                let path = path.display();
+                errors.push(anyhow!("cannot open the log file {path}: {error}"));
+            }
         }
         read_files(&settings, errors).err().unwrap_or_default()
     }
@@ -214,32 +205,26 @@ impl Socket {
 
 fn sockets(settings: &ExtendedSettings) -> Vec<Socket> {
     let mut all = Vec::new();
+    let mut add = |address, is_udp| all.push(Socket { address, is_udp });
     for listener in &settings.listeners {
         match &listener.socket {
             Tcp(address) | Ws(address) | Tls(address, _) | Wss(address, _) => {
-                all.push((address.clone(), false))
+                add(address.clone(), false)
             }
-            Quic(address, _) => all.push((address.clone(), true)),
+            Quic(address, _) => add(address.clone(), true),
             Unix(_) => {}
         }
     }
-    all.extend(
-        settings
-            .http
-            .iter()
-            .map(|http| (http.address.clone(), false)),
-    );
+    if let Some(http) = &settings.http {
+        add(http.address.clone(), false);
+    }
     if let Some(of) = &settings.cluster {
         let at = |port| Address::from(SocketAddr::new(of.bind_ip, port));
-        all.extend([
-            (at(of.gossip_port), false),
-            (at(of.gossip_port), true),
-            (at(of.peer_port), true),
-        ]);
+        add(at(of.gossip_port), false);
+        add(at(of.gossip_port), true);
+        add(at(of.peer_port), true);
     }
-    let all = all.into_iter();
-    all.map(|(address, is_udp)| Socket { address, is_udp })
-        .collect()
+    all
 }
 
 fn data_directories(settings: &ExtendedSettings) -> Vec<(&'static str, PathBuf)> {
@@ -248,4 +233,8 @@ fn data_directories(settings: &ExtendedSettings) -> Vec<(&'static str, PathBuf)>
     let of_raft = settings.cluster.as_ref();
     let of_raft = of_raft.map(|_| ("cluster.raft-dir", settings.raft_dir.clone()));
     of_store.into_iter().chain(of_raft).collect()
+}
+
+fn secret_file(settings: &ExtendedSettings) -> Option<&Path> {
+    settings.cluster.as_ref()?.secret_file.as_deref()
 }

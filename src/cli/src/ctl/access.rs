@@ -9,7 +9,6 @@ use super::args::{BanOrder, Rules, UserCommand};
 use super::context::{Context, part, with_query};
 use super::exit::{self, Exit};
 use super::output::{Column, items, plain, tell};
-use crate::api_client::Answer;
 
 const BANS_ROUTE: &str = "/api/v1/bans";
 const USERS_ROUTE: &str = "/api/v1/auth/users";
@@ -53,17 +52,12 @@ pub(super) fn ban(ctl: &Context, order: &BanOrder) -> anyhow::Result<()> {
     };
     if order.lift {
         let path = with_query(BANS_ROUTE, &[("kind", Some(kind)), ("value", Some(value))]);
-        return ctl.changed(
-            &ctl.ask(Method::DELETE, &path, None)?,
-            &format!("lifted the ban of {value}"),
-        );
+        return ctl.change(Method::DELETE, &path, &format!("lifted the ban of {value}"));
     }
     let seconds = order.duration.map(|time| time.as_secs().max(1));
     let body = json!({"kind": kind, "value": value, "reason": order.reason, "seconds": seconds});
-    ctl.changed(
-        &ctl.ask(Method::POST, BANS_ROUTE, Some(&body))?,
-        &format!("banned {value}"),
-    )
+    let answer = ctl.send(Method::POST, BANS_ROUTE, &body)?;
+    ctl.changed(&answer, &format!("banned {value}"))
 }
 
 pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Result<()> {
@@ -88,7 +82,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             let body =
                 json!({"username": user, "password": password, "allow": true, "hashed": false});
             let generated = generate.then_some(&password);
-            let added = match ctl.ask(Method::POST, USERS_ROUTE, Some(&body)) {
+            let added = match ctl.send(Method::POST, USERS_ROUTE, &body) {
                 Err(error) if !may_be_stored(&error) => return Err(error),
                 stored => stored.and_then(|_| set_rules(ctl, &route, &rules)),
             };
@@ -96,7 +90,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
                 return report_password(ctl, &user, generated, "added");
             };
             // the list tells, since a deletion that fails may have happened too
-            let _ = ctl.ask(Method::DELETE, &route, None);
+            let _ = ctl.ask(Method::DELETE, &route);
             if exists(ctl, &user).is_ok_and(|exists| !exists) {
                 tell(&format!("{user} was not added"));
             } else {
@@ -112,7 +106,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
         UserCommand::Passwd { user, generate } => {
             let (route, password) = (route(&user)?, new_password(generate)?);
             let body = json!({"password": password, "hashed": false});
-            let changed = ctl.ask(Method::PUT, &route, Some(&body)).map(drop);
+            let changed = ctl.send(Method::PUT, &route, &body).map(drop);
             let done = match &changed {
                 Ok(()) => "changed the password of",
                 Err(error) if generate && may_be_stored(error) => {
@@ -130,11 +124,7 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
             let route = route(&user)?;
             set_rules(ctl, &route, &rules)?;
             for filter in delete {
-                ctl.ask(
-                    Method::DELETE,
-                    &format!("{route}/acl/{}", part(&filter)?),
-                    None,
-                )?;
+                ctl.ask(Method::DELETE, &format!("{route}/acl/{}", part(&filter)?))?;
             }
             let rules = ctl.get(&format!("{route}/acl"))?;
             if exists(ctl, &user).is_ok_and(|exists| !exists) {
@@ -149,12 +139,8 @@ pub(super) fn users(ctl: &Context, command: Option<UserCommand>) -> anyhow::Resu
 }
 
 fn list_users(ctl: &Context) -> anyhow::Result<()> {
-    let Answer { headers, json } = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
-    let unlisted = headers
-        .get("x-unlisted-sources")
-        .and_then(|names| names.to_str().ok())
-        .unwrap_or_default();
-    let users = items(&json);
+    let answer = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
+    let (users, unlisted) = (items(&answer.json), answer.header("x-unlisted-sources"));
     let has_several = !unlisted.is_empty()
         || users
             .iter()
@@ -173,27 +159,17 @@ fn delete_user(ctl: &Context, user: &str, route: &str) -> anyhow::Result<()> {
     if exists(ctl, user).is_ok_and(|exists| !exists)
         && items(&ctl.get(&format!("{route}/acl"))?).is_empty()
     {
-        let unlisted = ctl
-            .answer(Method::GET, ALL_USERS_ROUTE, None)?
-            .headers
-            .remove("x-unlisted-sources");
-        let hint = match unlisted
-            .as_ref()
-            .and_then(|names| names.to_str().ok())
-            .filter(|names| !names.is_empty())
-        {
-            Some(names) => format!("the broker cannot change the users of {names}"),
-            None => "corqtt ctl users lists them".to_owned(),
+        let answer = ctl.answer(Method::GET, ALL_USERS_ROUTE, None)?;
+        let hint = match answer.header("x-unlisted-sources") {
+            "" => "corqtt ctl users lists them".to_owned(),
+            names => format!("the broker cannot change the users of {names}"),
         };
         return Err(Exit::NotFound.because(format!("there is no user {user}; {hint}")));
     }
     ctl.confirm(&format!(
         "this deletes {user} with its password and rules, and disconnects its clients"
     ))?;
-    ctl.changed(
-        &ctl.ask(Method::DELETE, route, None)?,
-        &format!("deleted {user}"),
-    )?;
+    ctl.change(Method::DELETE, route, &format!("deleted {user}"))?;
     let left = ctl.get(ALL_USERS_ROUTE).unwrap_or_default();
     for other in items(&left)
         .iter()
@@ -223,10 +199,9 @@ fn new_password(is_generated: bool) -> anyhow::Result<String> {
     } else {
         read_password()?
     };
-    match password.is_empty() {
-        true => Err(Exit::Usage.because("the password is empty; type one, or use --generate")),
-        false => Ok(password),
-    }
+    let text = "the password is empty; type one, or use --generate";
+    Exit::Usage.unless(!password.is_empty(), text)?;
+    Ok(password)
 }
 
 /// A generated password is all that standard output gets, so that a script can take it from there.
@@ -248,11 +223,8 @@ fn report_password(
 
 fn set_rules(ctl: &Context, route: &str, rules: &Rules) -> anyhow::Result<()> {
     for (filter, access) in &rules.acl {
-        ctl.ask(
-            Method::POST,
-            &format!("{route}/acl"),
-            Some(&json!({"topic": filter, "access": access})),
-        )?;
+        let rule = json!({"topic": filter, "access": access});
+        ctl.send(Method::POST, &format!("{route}/acl"), &rule)?;
     }
     Ok(())
 }

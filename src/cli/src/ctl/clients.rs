@@ -79,13 +79,8 @@ fn check_node(ctl: &Context, node: &str) -> anyhow::Result<()> {
     let members = ctl.get_unscoped("/api/v1/cluster/nodes")?;
     let mut names = Vec::from_iter(items(&members).iter().map(|of| plain(&of["name"])));
     names.sort_unstable();
-    match names.iter().any(|name| name == node) {
-        true => Ok(()),
-        false => Err(Exit::NotFound.because(format!(
-            "no member is named {node}; there are {}",
-            names.join(", ")
-        ))),
-    }
+    let text = format!("no member is named {node}; there are {}", names.join(", "));
+    Exit::NotFound.unless(names.iter().any(|name| name == node), text)
 }
 
 fn tenant_hint(client: &str, diagnosis: &Value) -> Option<String> {
@@ -151,11 +146,8 @@ pub(super) fn why(ctl: &Context, client: &str) -> anyhow::Result<()> {
         return Err(Exit::NotFound.because(elsewhere.unwrap_or_else(unknown)));
     }
     elsewhere.inspect(|hint| tell(hint));
-    if diagnosis["verdict"] == "error" {
-        Err(Exit::Failed.because(format!("{client} has a problem")))
-    } else {
-        Ok(())
-    }
+    let is_well = diagnosis["verdict"] != "error";
+    Exit::Failed.unless(is_well, format!("{client} has a problem"))
 }
 
 pub(super) fn queue(ctl: &Context, client: &str, limit: usize) -> anyhow::Result<()> {
@@ -194,7 +186,7 @@ pub(super) fn purge(ctl: &Context, client: &str) -> anyhow::Result<()> {
     ))?;
     let mut purged = 0;
     loop {
-        let step = ctl.ask(Method::DELETE, &of_client("/queue", client), None)?;
+        let step = ctl.ask(Method::DELETE, &of_client("/queue", client))?;
         purged += step["purged"].as_u64().unwrap_or_default();
         let text = format!("dropped {purged} messages");
         if step["complete"] != false {
@@ -206,13 +198,19 @@ pub(super) fn purge(ctl: &Context, client: &str) -> anyhow::Result<()> {
 
 pub(super) fn kick(ctl: &Context, client: &str, ends_session: bool) -> anyhow::Result<()> {
     if !ends_session {
-        let answer = ctl.ask(Method::POST, &of_client("/disconnect", client), None)?;
-        return ctl.changed(&answer, &format!("disconnected {client}"));
+        return ctl.change(
+            Method::POST,
+            &of_client("/disconnect", client),
+            &format!("disconnected {client}"),
+        );
     }
     let (queued, subscriptions) = session_size(ctl, client)?;
     ctl.confirm(&format!("this ends the session of {client}, with {subscriptions} subscriptions and {queued} queued messages"))?;
-    let answer = ctl.ask(Method::DELETE, &of_client("/session", client), None)?;
-    ctl.changed(&answer, &format!("ended the session of {client}"))
+    ctl.change(
+        Method::DELETE,
+        &of_client("/session", client),
+        &format!("ended the session of {client}"),
+    )
 }
 
 /// Every node has all retained messages.
@@ -227,8 +225,9 @@ pub(super) fn retained(ctl: &Context, search: Option<&str>, limit: usize) -> any
 pub(super) fn delete_retained(ctl: &Context, topic: &str) -> anyhow::Result<()> {
     let path = format!("/api/v1/mqtt/retained/{}", part(topic)?);
     ctl.confirm(&format!("this deletes the retained message of {topic}"))?;
-    ctl.changed(
-        &ctl.ask(Method::DELETE, &path, None)?,
+    ctl.change(
+        Method::DELETE,
+        &path,
         &format!("deleted the retained message of {topic}"),
     )
 }

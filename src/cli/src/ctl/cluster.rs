@@ -123,7 +123,7 @@ pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> anyhow::Result<(
         part(node)?,
         if undoes { "undrain" } else { "drain" }
     );
-    let answer = ctl.ask(Method::POST, &path, None)?;
+    let answer = ctl.ask(Method::POST, &path)?;
     if undoes {
         return ctl.changed(&answer, &format!("{node} takes clients again"));
     } else if !ctl.flags.wait {
@@ -143,16 +143,12 @@ pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> anyhow::Result<(
 
 /// The text of the 409 with which the broker answers a request that needs `force`.
 fn consequence(ctl: &Context, method: Method, path: &str) -> anyhow::Result<String> {
-    match ctl.ask(method, path, None) {
-        Err(error) if exit::conflict(&error).is_some_and(|text| text.contains("?force=true")) => {
-            let text = exit::conflict(&error).unwrap_or_default();
-            Ok(text
-                .rsplit_once("; ")
-                .map_or(text, |(loss, _)| loss)
-                .to_owned())
-        }
-        answer => answer
-            .and_then(|_| Err(Exit::Failed.because("the broker has not asked for a confirmation"))),
+    let Err(error) = ctl.ask(method, path) else {
+        return Err(Exit::Failed.because("the broker has not asked for a confirmation"));
+    };
+    match exit::conflict(&error).filter(|text| text.contains("?force=true")) {
+        Some(text) => Ok(text.rsplit_once("; ").map_or(text, |of| of.0).to_owned()),
+        None => Err(error),
     }
 }
 
@@ -205,8 +201,8 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> anyhow:
     if let Some(loss) = loss {
         ctl.confirm(&format!("{loss}; the removal gives that up"))?;
     }
-    let answer = ctl.ask(Method::DELETE, &format!("{path}?force=true"), None)?;
-    ctl.changed(&answer, &format!("removed {node}"))
+    let path = format!("{path}?force=true");
+    ctl.change(Method::DELETE, &path, &format!("removed {node}"))
 }
 
 fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> anyhow::Result<()> {
@@ -221,7 +217,7 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> anyhow::
     ctl.confirm(&format!(
         "{node} is running; it hands its sessions over, leaves the cluster for good and stops"
     ))?;
-    ctl.ask(Method::DELETE, &format!("{path}?leave=true"), None)?;
+    ctl.ask(Method::DELETE, &format!("{path}?leave=true"))?;
     if !ctl.flags.wait {
         return ctl.changed(&json!({"leaving": node}), &format!("{node} is leaving"));
     }
@@ -265,7 +261,7 @@ pub(super) fn adopt(ctl: &Context, node: &str) -> anyhow::Result<()> {
         );
     };
     ctl.confirm(&loss)?;
-    let answer = ctl.ask(Method::POST, &format!("{path}?force=true"), None)?;
+    let answer = ctl.ask(Method::POST, &format!("{path}?force=true"))?;
     let text = format!(
         "{} adopts the sessions of {node}",
         plain(&answer["adopter"])
@@ -281,14 +277,13 @@ pub(super) fn adopt(ctl: &Context, node: &str) -> anyhow::Result<()> {
 pub(super) fn rebalance(ctl: &Context, order: &RebalanceOrder) -> anyhow::Result<()> {
     let begun = match (order.status, order.stop) {
         (true, _) => ctl.get(REBALANCE_ROUTE)?,
-        (_, true) => ctl.ask(Method::DELETE, REBALANCE_ROUTE, None)?,
+        (_, true) => ctl.ask(Method::DELETE, REBALANCE_ROUTE)?,
         _ => ctl.ask(
             Method::POST,
             &format!(
                 "{REBALANCE_ROUTE}?rate={}&clean_sessions={}",
                 order.rate, order.clean_sessions
             ),
-            None,
         )?,
     };
     // the node that does not answer may be the coordinator
@@ -325,8 +320,6 @@ pub(super) fn rebalance(ctl: &Context, order: &RebalanceOrder) -> anyhow::Result
         print_table(REBALANCED, items(&state["nodes"]));
         print(&summary(&state));
     });
-    match state["state"] == "stopped" && !order.stop {
-        true => Err(Exit::Failed.because(plain(&state["detail"]))),
-        false => Ok(()),
-    }
+    let is_well = state["state"] != "stopped" || order.stop;
+    Exit::Failed.unless(is_well, plain(&state["detail"]))
 }

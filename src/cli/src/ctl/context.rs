@@ -98,11 +98,10 @@ impl Context {
         let answer = self
             .client
             .ask(method, path, self.login.token.as_deref(), body)?;
-        let header = answer
-            .headers
-            .get("x-missing-nodes")
-            .and_then(|names| names.to_str().ok());
-        let of_header = header.unwrap_or_default().split(',').map(str::to_owned);
+        let of_header = answer
+            .header("x-missing-nodes")
+            .split(',')
+            .map(str::to_owned);
         let missing = of_header.chain(items(&answer.json["missing_nodes"]).iter().map(plain));
         self.missing
             .borrow_mut()
@@ -110,25 +109,27 @@ impl Context {
         Ok(answer)
     }
 
-    pub(super) fn ask(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> anyhow::Result<Value> {
-        Ok(self.answer(method, path, body)?.json)
+    pub(super) fn ask(&self, method: Method, path: &str) -> anyhow::Result<Value> {
+        Ok(self.answer(method, path, None)?.json)
+    }
+
+    pub(super) fn send(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
+        Ok(self.answer(method, path, Some(body))?.json)
+    }
+
+    /// Sends a request without a body, and reports its answer like [`Self::changed`].
+    pub(super) fn change(&self, method: Method, path: &str, text: &str) -> anyhow::Result<()> {
+        self.changed(&self.ask(method, path)?, text)
     }
 
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.ask(Method::GET, path, None)
+        self.ask(Method::GET, path)
     }
 
     /// As [`Self::get`], without `--tenant`.
     pub(super) fn get_unscoped(&self, path: &str) -> anyhow::Result<Value> {
-        Ok(self
-            .client
-            .ask(Method::GET, path, self.login.token.as_deref(), None)?
-            .json)
+        let token = self.login.token.as_deref();
+        Ok(self.client.ask(Method::GET, path, token, None)?.json)
     }
 
     pub(super) fn is_cluster(&self) -> anyhow::Result<bool> {
@@ -151,15 +152,10 @@ impl Context {
                 ("page", Some(&*numbers[0])),
                 ("page_size", Some(&*numbers[1])),
             ];
-            let Answer { headers, json } =
-                self.answer(Method::GET, &with_query(path, &query), None)?;
-            let counted = headers
-                .get("x-total-count")
-                .and_then(|count| count.to_str().ok()?.parse().ok());
-            let (page, total) = (
-                items(json.get("items").unwrap_or(&json)),
-                json["total"].as_u64().or(counted),
-            );
+            let answer = self.answer(Method::GET, &with_query(path, &query), None)?;
+            let (json, counted) = (&answer.json, answer.header("x-total-count").parse().ok());
+            let page = items(json.get("items").unwrap_or(json));
+            let total = json["total"].as_u64().or(counted);
             rows.extend_from_slice(page);
             if page.len() < size || rows.len() >= limit {
                 rows.truncate(limit);
@@ -200,13 +196,9 @@ impl Context {
     /// Fails if an answer has lacked a node.
     pub(super) fn check_complete(&self) -> anyhow::Result<()> {
         let missing = Vec::from_iter(self.missing.take());
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(Exit::Incomplete.because(format!(
-                "no answer from {}, so this may be incomplete",
-                missing.join(", ")
-            ))),
-        }
+        let nodes = missing.join(", ");
+        let text = format!("no answer from {nodes}, so this may be incomplete");
+        Exit::Incomplete.unless(missing.is_empty(), text)
     }
 
     /// Fails unless the operator accepts the loss, at a terminal or with `--yes`.

@@ -31,6 +31,11 @@ impl Exit {
         anyhow::anyhow!(Ended(self, text.into()))
     }
 
+    /// Ends the command with this code unless all is well.
+    pub(super) fn unless(self, is_well: bool, text: impl Into<String>) -> anyhow::Result<()> {
+        is_well.then_some(()).ok_or_else(|| self.because(text))
+    }
+
     pub(super) fn of(error: &anyhow::Error) -> Self {
         match (error.downcast_ref::<Ended>(), status(error)) {
             (Some(Ended(exit, _)), _) => *exit,

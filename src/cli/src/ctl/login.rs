@@ -93,7 +93,7 @@ fn change_password(ctl: &Context, old: &str) -> anyhow::Result<String> {
         }
     };
     let body = json!({"old_password": old, "new_password": new});
-    ctl.ask(Method::POST, "/dashboard/profile/password", Some(&body))?;
+    ctl.send(Method::POST, "/dashboard/profile/password", &body)?;
     tell("changed the password");
     Ok(new)
 }
@@ -104,7 +104,7 @@ pub(super) fn log_out(ctl: &Context) -> anyhow::Result<()> {
         login.token = None;
         logins.write()?;
     }
-    match ctl.ask(Method::POST, "/dashboard/logout", None) {
+    match ctl.ask(Method::POST, "/dashboard/logout") {
         Err(error) if exit::status(&error) != Some(302) => {
             Err(error).context("the saved login is deleted, but stays valid at the broker")
         }

@@ -82,7 +82,7 @@ pub(super) fn try_sink(ctl: &Context, order: &SinkOrder) -> anyhow::Result<()> {
         format!("/api/v1/sinks/{}/try", part(name)?),
         json!({"topic": topic, "payload": payload}),
     );
-    let answer = ctl.ask(Method::POST, &path, Some(&body))?;
+    let answer = ctl.send(Method::POST, &path, &body)?;
     ctl.show(&answer, || match answer["line"].as_str() {
         Some(line) => drop(print(line)),
         None if answer["refusal"].is_null() && answer["is_skipped"] != true => {
@@ -120,16 +120,11 @@ pub(super) fn test_webhook(ctl: &Context, name: &str) -> anyhow::Result<()> {
     let answer = ctl.ask(
         Method::POST,
         &format!("/api/v1/webhooks/{}/test", part(name)?),
-        None,
     )?;
     let results = items(&answer["results"]);
     ctl.list(TESTS, results, 0)?;
-    match results.iter().all(|of| of["error"].is_null()) {
-        true => Ok(()),
-        false => {
-            Err(Exit::Failed.because(format!("the receiver of {name} has not accepted the test")))
-        }
-    }
+    let text = format!("the receiver of {name} has not accepted the test");
+    Exit::Failed.unless(results.iter().all(|of| of["error"].is_null()), text)
 }
 
 /// The letters of one source on one node.
@@ -179,11 +174,7 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> anyhow::Result
         ctl.confirm(&format!("this deletes {count} dead letters of {source}"))?;
         let mut deleted = 0;
         for Holder { query, .. } in &holders {
-            let answer = ctl.ask(
-                Method::DELETE,
-                &format!("{LETTERS_ROUTE}/messages{query}"),
-                None,
-            )?;
+            let answer = ctl.ask(Method::DELETE, &format!("{LETTERS_ROUTE}/messages{query}"))?;
             deleted += answer["deleted"].as_u64().unwrap_or_default();
         }
         ctl.changed(
@@ -201,9 +192,7 @@ fn read(ctl: &Context, holders: &[Holder], limit: usize) -> anyhow::Result<Vec<V
     for Holder { node, query, .. } in holders {
         let mut next = Some(0);
         while let Some(from) = next.filter(|_| rows.len() < limit) {
-            let page = ctl.get(&format!(
-                "{LETTERS_ROUTE}/messages{query}&from={from}&page_size=100"
-            ))?;
+            let page = letters(ctl, query, from, 100)?;
             for mut letter in items(&page["items"])
                 .iter()
                 .filter_map(Value::as_object)
@@ -223,9 +212,7 @@ fn has_retained(ctl: &Context, holders: &[Holder]) -> anyhow::Result<bool> {
     for Holder { query, .. } in holders {
         let mut next = Some(0);
         while let Some(from) = next {
-            let page = ctl.get(&format!(
-                "{LETTERS_ROUTE}/messages{query}&from={from}&page_size=1000"
-            ))?;
+            let page = letters(ctl, query, from, 1000)?;
             if items(&page["items"]).iter().any(|of| of["retain"] == true) {
                 return Ok(true);
             }
@@ -239,11 +226,7 @@ fn resend(ctl: &Context, holders: &[Holder]) -> anyhow::Result<()> {
     let (mut sent, mut failed, mut error) = (0, 0, None);
     for Holder { query, .. } in holders {
         loop {
-            let step = ctl.ask(
-                Method::POST,
-                &format!("{LETTERS_ROUTE}/resend{query}"),
-                None,
-            )?;
+            let step = ctl.ask(Method::POST, &format!("{LETTERS_ROUTE}/resend{query}"))?;
             sent += step["sent"].as_u64().unwrap_or_default();
             // each request begins with the letters that have failed before
             if step["complete"] != false || step["sent"] == 0 {
@@ -264,4 +247,9 @@ fn resend(ctl: &Context, holders: &[Holder]) -> anyhow::Result<()> {
         ))),
         None => Ok(()),
     }
+}
+
+fn letters(ctl: &Context, query: &str, from: u64, count: usize) -> anyhow::Result<Value> {
+    let path = format!("{LETTERS_ROUTE}/messages{query}&from={from}&page_size={count}");
+    ctl.get(&path)
 }

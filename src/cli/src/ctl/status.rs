@@ -149,7 +149,7 @@ pub(super) fn status(ctl: &Context) -> anyhow::Result<()> {
 }
 
 pub(super) fn reload(ctl: &Context) -> anyhow::Result<()> {
-    let answer = ctl.ask(Method::POST, "/api/v1/reload", None)?;
+    let answer = ctl.ask(Method::POST, "/api/v1/reload")?;
     let mut rows = Vec::new();
     for node in items(&answer) {
         let name = &node["node"];
@@ -240,7 +240,7 @@ pub(super) fn scrub(ctl: &Context, begins: bool) -> anyhow::Result<()> {
         return Err(Exit::Failed
             .because("only an embedded store is scrubbed, and no node that answers has one"));
     } else if begins {
-        ctl.ask(Method::POST, ROUTE, None)?;
+        ctl.ask(Method::POST, ROUTE)?;
     }
     let earlier = |now: &Value, field: &str| {
         let same_node = items(&before).iter().find(|of| of["node"] == now["node"]);
@@ -272,16 +272,9 @@ pub(super) fn scrub(ctl: &Context, begins: bool) -> anyhow::Result<()> {
     }
     let is_unfinished =
         |of: &Value| begins && ctl.flags.wait && of["last_pass"] == earlier(of, "last_pass");
-    if scrubs
-        .iter()
-        .any(|of| of["damaged_copies"] != 0 || of["findings"][0] != earlier(of, "findings")[0])
-    {
-        Err(Exit::Failed.because("damage was found"))
-    } else if scrubs.iter().any(is_unfinished) {
-        Err(Exit::Failed.because(
-            "a pass has ended early, at damage or an unreadable file; see that node's log",
-        ))
-    } else {
-        Ok(())
-    }
+    let is_damaged =
+        |of: &Value| of["damaged_copies"] != 0 || of["findings"][0] != earlier(of, "findings")[0];
+    Exit::Failed.unless(!scrubs.iter().any(is_damaged), "damage was found")?;
+    let text = "a pass has ended early, at damage or an unreadable file; see that node's log";
+    Exit::Failed.unless(!scrubs.iter().any(is_unfinished), text)
 }

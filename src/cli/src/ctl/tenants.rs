@@ -37,19 +37,21 @@ const QUOTAS: &[Column] = &[
 ];
 
 pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Result<()> {
+    let Some(command) = command else {
+        return list(ctl, &[], 100);
+    };
     match command {
-        None => list(ctl, &[], 100),
-        Some(TenantCommand::List {
+        TenantCommand::List {
             search,
             sort,
             limit,
-        }) => list(
+        } => list(
             ctl,
             &[("search", search.as_deref()), ("sort", sort.as_deref())],
             limit.limit,
         ),
-        Some(TenantCommand::Show { name }) => show(ctl, &name),
-        Some(TenantCommand::Add(order)) => match ctl.get(&route(&order.name)?) {
+        TenantCommand::Show { name } => show(ctl, &name),
+        TenantCommand::Add(order) => match ctl.get(&route(&order.name)?) {
             Err(error) if exit::status(&error) == Some(404) => {
                 confirm_reuse(ctl, &order.name)?;
                 put(ctl, &order.name, &quotas(&order), "added")
@@ -58,20 +60,17 @@ pub(super) fn run(ctl: &Context, command: Option<TenantCommand>) -> anyhow::Resu
                 Exit::Failed.because(format!("{} exists; tenants set changes it", order.name))
             )),
         },
-        Some(TenantCommand::Set(order)) => change(ctl, &order.name, &quotas(&order), "changed"),
-        Some(TenantCommand::Suspend { name }) => {
+        TenantCommand::Set(order) => change(ctl, &order.name, &quotas(&order), "changed"),
+        TenantCommand::Suspend { name } => {
             change(ctl, &name, &json!({"state": "suspended"}), "suspended")
         }
-        Some(TenantCommand::Resume { name }) => {
+        TenantCommand::Resume { name } => {
             change(ctl, &name, &json!({"state": "active"}), "resumed")
         }
-        Some(TenantCommand::Delete { name }) => {
+        TenantCommand::Delete { name } => {
             let sessions = ctl.get(&route(&name)?)?["usage"]["sessions"].take();
             ctl.confirm(&format!("this deletes {name} with its {sessions} sessions, its retained messages, its bans and its totals; its users stay in their source"))?;
-            ctl.changed(
-                &ctl.ask(Method::DELETE, &route(&name)?, None)?,
-                &format!("deleted {name}"),
-            )
+            ctl.change(Method::DELETE, &route(&name)?, &format!("deleted {name}"))
         }
     }
 }
@@ -153,7 +152,7 @@ fn change(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result
 }
 
 fn put(ctl: &Context, name: &str, body: &Value, done: &str) -> anyhow::Result<()> {
-    let answer = ctl.ask(Method::PUT, &route(name)?, Some(body))?;
+    let answer = ctl.send(Method::PUT, &route(name)?, body)?;
     for warning in items(&answer["warnings"]) {
         tell(&format!("warning: {}", plain(warning)));
     }

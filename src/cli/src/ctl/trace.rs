@@ -30,7 +30,7 @@ pub(super) fn follow(ctl: &Context, order: &TraceOrder) -> anyhow::Result<()> {
         "seconds": order.duration.as_secs().max(1),
         "max_bytes": BYTES_MAX,
     });
-    let id = ctl.ask(Method::POST, "/api/v1/traces", Some(&body))?["id"].take();
+    let id = ctl.send(Method::POST, "/api/v1/traces", &body)?["id"].take();
     let path = format!("/api/v1/traces/{}", part(&plain(&id))?);
     tell("tracing; Ctrl-C ends it");
     let printed = print_events(ctl, &path, order.duration, &signals);
@@ -40,14 +40,11 @@ pub(super) fn follow(ctl: &Context, order: &TraceOrder) -> anyhow::Result<()> {
             .any(|of| of["id"] == id && of["full"] == true)
     };
     let is_full = ctl.get("/api/v1/traces").is_ok_and(is_full);
-    let deleted = ctl.ask(Method::DELETE, &path, None);
+    let deleted = ctl.ask(Method::DELETE, &path);
     printed.and(deleted)?;
-    match is_full {
-        true => Err(Exit::Incomplete.because(
-            "the trace became full and lacks the later events; select fewer clients or topics",
-        )),
-        false => ctl.check_complete(),
-    }
+    let text = "the trace became full and lacks the later events; select fewer clients or topics";
+    Exit::Incomplete.unless(!is_full, text)?;
+    ctl.check_complete()
 }
 
 fn print_events(

@@ -5,14 +5,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use corqtt_tls as tls;
 
 use super::directive::Directive;
 use super::files::Files;
 use super::report::Report;
-
-const PEM_LINE_BYTES: usize = 48;
 
 /// The value for `ca-cert`. Without a `capath` it is the `cafile` itself.
 pub(super) fn ca_cert(
@@ -51,14 +48,7 @@ fn bundle(cafile: Option<PathBuf>, directory: &Path) -> anyhow::Result<String> {
     );
     let mut text = String::new();
     for path in paths {
-        for certificate in tls::pem::certificates(&path)? {
-            text.push_str("-----BEGIN CERTIFICATE-----\n");
-            for line in certificate.chunks(PEM_LINE_BYTES) {
-                BASE64_STANDARD.encode_string(line, &mut text);
-                text.push('\n');
-            }
-            text.push_str("-----END CERTIFICATE-----\n");
-        }
+        text += &tls::issue::to_pem(&tls::pem::certificates(&path)?);
     }
     Ok(text)
 }
