@@ -14,8 +14,8 @@ use super::http::{Login, LoginTask};
 /// The HTTP interface's certificate and login state. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Guard {
-    login: Arc<Login>,
-    tls: Option<ListenerCertificates>,
+    pub(super) login: Arc<Login>,
+    pub(super) tls: Option<ListenerCertificates>,
 }
 
 impl Guard {
@@ -27,26 +27,13 @@ impl Guard {
         let read = |files| ListenerCertificates::read("http", files, None).context("dashboard.tls");
         let tls = settings.tls.as_ref().map(read).transpose()?;
         let (login, task) = Login::open(settings)?;
-        Ok((
-            Self {
-                login: Arc::new(login),
-                tls,
-            },
-            task,
-        ))
-    }
-
-    pub(super) const fn login(&self) -> &Arc<Login> {
-        &self.login
+        let login = Arc::new(login);
+        Ok((Self { login, tls }, task))
     }
 
     /// The certificates for HTTPS; `None` for plain HTTP.
     pub(super) fn certificates(&self) -> Option<Arc<Certificates>> {
         self.tls.as_ref().map(ListenerCertificates::certificates)
-    }
-
-    pub(super) const fn listener_certificates(&self) -> Option<&ListenerCertificates> {
-        self.tls.as_ref()
     }
 }
 

@@ -33,6 +33,7 @@ use corqtt_shards::{Clients, Listener, Place, ToShard, listen_alone, open_each};
 use corqtt_store::{PersistentCounters, Snapshots, StoreMetrics};
 use corqtt_tls::ListenerCertificates;
 use futures_util::future::join;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -155,9 +156,7 @@ impl Http {
             .map(|(listener, _)| listener.try_clone());
         let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
         let (app, tls) = (http::starting(), self.guard.certificates());
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = new_runtime()?;
         let (started, over) = oneshot::channel::<()>();
         let answer = move || {
             runtime.block_on(async {
@@ -184,24 +183,22 @@ impl Http {
 
     /// The certificates for HTTPS; `None` for plain HTTP.
     pub const fn certificates(&self) -> Option<&ListenerCertificates> {
-        self.guard.listener_certificates()
+        self.guard.tls.as_ref()
     }
 
     /// The bound addresses.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.listeners.iter().map(|(_, address)| *address)
     }
-
-    fn is_loopback(&self) -> bool {
-        self.listeners
-            .iter()
-            .all(|(_, address)| address.ip().is_loopback())
-    }
 }
 
 fn polled(listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
     listener.set_nonblocking(true)?;
     tokio::net::TcpListener::from_std(listener)
+}
+
+fn new_runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
 }
 
 /// The thread that answers HTTP until the admin thread does. Dropping this stops the thread.
@@ -245,14 +242,10 @@ impl AdminThread {
         let (ready, started) = mpsc::sync_channel(1);
         let (counting, counted) = mpsc::sync_channel(1);
         let (ending, ended) = mpsc::sync_channel(1);
-        let attached: Vec<_> = parts
-            .http
-            .iter()
-            .flat_map(|http| http.listeners.iter().map(|(_, address)| *address))
-            .collect();
+        let attached = Vec::from_iter(parts.http.iter().flat_map(Http::addresses));
         let settings = parts.settings.clone();
         let (files, agreement) = (parts.api.files.clone(), parts.api.agreement.clone());
-        let is_open = parts.http.as_ref().is_some_and(|http| !http.is_loopback());
+        let is_open = attached.iter().any(|address| !address.ip().is_loopback());
         let guard = parts.http.as_ref().map(|http| http.guard.clone());
         let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
         let thread = corqtt_port::threads::spawn("admin", move || {
@@ -295,7 +288,7 @@ impl AdminThread {
 
     /// The login state of HTTP; `None` if HTTP is off.
     pub fn login(&self) -> Option<&Login> {
-        self.guard.as_ref().map(|guard| &**guard.login())
+        self.guard.as_ref().map(|guard| &*guard.login)
     }
 
     /// Returns a closure with which any thread can switch the phase from `Joining` to `Serving`. The closure returns false
@@ -348,10 +341,7 @@ fn run(
     ready: &mpsc::SyncSender<io::Result<()>>,
     counting: &mpsc::SyncSender<()>,
 ) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = match runtime {
+    let runtime = match new_runtime() {
         Ok(runtime) => runtime,
         Err(error) => return drop(ready.send(Err(error))),
     };
@@ -406,7 +396,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some((admin, cluster)) = parts.auth_admin.clone().zip(parts.cluster.clone()) {
         tokio::spawn(admin.follow(cluster));
     }
-    let login = parts.http.as_ref().map(|http| http.guard.login().clone());
+    let login = parts.http.as_ref().map(|http| http.guard.login.clone());
     let sources = Sources::new(NodeSources {
         queries: queries.clone(),
         history: http::History::start(queries.clone(), parts.store.clone()),

@@ -2,9 +2,10 @@
 //! The metrics of the whole node: the sums over all shards, and the process's own memory and threads.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use corqtt_port::admin::{ByReason, ShardMetrics};
+use corqtt_port::kernel::wall_ms;
 use corqtt_shards::Clients;
 use corqtt_store::{PERSISTENT_COUNTERS, PersistentCounters};
 use serde::Serialize;
@@ -25,7 +26,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn start(clients: Arc<Clients>) -> Self {
         Self {
-            started_secs: wall_secs(),
+            started_secs: wall_ms() / 1000,
             started: Instant::now(),
             clients,
             former: [0; PERSISTENT_COUNTERS.len()],
@@ -110,7 +111,7 @@ impl Overall {
         Self {
             version: env!("CARGO_PKG_VERSION"),
             started: node.started_secs,
-            time: wall_secs(),
+            time: wall_ms() / 1000,
             uptime: node.started.elapsed().as_secs(),
             bytes_received: sum(|shard| shard.bytes_received),
             bytes_sent: sum(|shard| shard.bytes_sent),
@@ -132,9 +133,7 @@ impl Overall {
             threads: process.threads,
         }
     }
-}
 
-impl Overall {
     /// The fields that correspond to [`PERSISTENT_COUNTERS`], in the same order.
     const fn persistent(&mut self) -> [&mut u64; PERSISTENT_COUNTERS.len()] {
         [
@@ -180,12 +179,6 @@ impl Process {
             threads: number("Threads:").unwrap_or_default(),
         }
     }
-}
-
-fn wall_secs() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }
 
 #[cfg(test)]

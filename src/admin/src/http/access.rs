@@ -129,10 +129,7 @@ impl Access {
         let Some(credential) = credential else {
             return self.admit_anonymous(request, remote, kind).map(|()| None);
         };
-        let identity = sources
-            .login
-            .identify(credential.token(), sources.cluster.as_ref())
-            .await;
+        let identity = identify(sources, &credential).await;
         identity
             .map(Some)
             .ok_or_else(|| unauthorized("the token is wrong, expired or revoked; log in again"))
@@ -263,10 +260,7 @@ async fn pass(access: &Access, sources: &Arc<Sources>, request: Request, next: N
 async fn revoked(sources: Arc<Sources>, credential: Credential, need: Need) {
     loop {
         tokio::time::sleep(RECHECK_PERIOD).await;
-        let identity = sources
-            .login
-            .identify(credential.token(), sources.cluster.as_ref())
-            .await;
+        let identity = identify(&sources, &credential).await;
         if identity.is_none_or(|identity| need.check(&identity).is_err()) {
             return;
         }
@@ -293,4 +287,9 @@ impl Drop for ChangeLine {
             "change through the API"
         );
     }
+}
+
+async fn identify(sources: &Sources, credential: &Credential) -> Option<Identity> {
+    let cluster = sources.cluster.as_ref();
+    sources.login.identify(credential.token(), cluster).await
 }

@@ -138,13 +138,6 @@ fn tenant(sources: &Sources) -> Option<String> {
     sources.scope.tenant().map(str::to_owned)
 }
 
-fn kind(sources: &Sources) -> &'static str {
-    sources
-        .auth_admin
-        .as_ref()
-        .map_or("none", |admin| admin.source().name())
-}
-
 /// MQTT cannot carry other texts, and databases refuse them.
 fn check_text(field: &str, text: &str) -> Result<(), Failure> {
     if text.contains('\0') || text.len() > usize::from(u16::MAX) {
@@ -185,7 +178,7 @@ async fn stored_form(sources: &Sources, change: &MqttUserChange) -> Result<Strin
         .await?)
 }
 
-fn check_rule(rule: &AclRule) -> Result<(), Failure> {
+fn checked(rule: &AclRule) -> Result<(String, i64), Failure> {
     if TopicFilter::parse(&rule.topic).is_err() {
         return Err(Failure::bad_request(
             "topic must be a topic filter, such as plant/#",
@@ -196,19 +189,19 @@ fn check_rule(rule: &AclRule) -> Result<(), Failure> {
             "access must be 0 (deny), 1 (read), 2 (write) or 3 (both)",
         ));
     }
-    Ok(())
+    Ok((rule.topic.clone(), rule.access))
 }
 
 /// Where users and rules come from.
 #[utoipa::path(get, path = "/api/v1/auth/source", tag = "auth", responses((status = OK, body = AuthSourceInfo)))]
 async fn source(State(sources): Shared) -> Json<AuthSourceInfo> {
-    let writable = match &sources.auth_admin {
-        Some(admin) => admin.is_writable().await,
-        None => false,
+    let (kind, writable) = match &sources.auth_admin {
+        Some(admin) => (admin.source().name(), admin.is_writable().await),
+        None => ("none", false),
     };
     Json(AuthSourceInfo {
         enabled: sources.auth_admin.is_some(),
-        kind: kind(&sources),
+        kind,
         writable,
     })
 }
@@ -220,35 +213,19 @@ async fn users(
     Params(Breadth { all_sources }): Params<Breadth>,
 ) -> Result<Response, Failure> {
     let admin = admin(&sources)?;
-    let (mut users, mut unlisted): (Vec<_>, _) = (
-        admin
-            .users()
-            .await?
-            .into_iter()
-            .map(|user| (user, None))
-            .collect(),
-        None,
-    );
+    let users = admin.users().await?.into_iter();
+    let (mut users, mut unlisted) = (Vec::from_iter(users.map(|user| (user, None))), None);
     if all_sources {
         let (others, own) = admin.other_users().await?;
-        users
-            .iter_mut()
-            .for_each(|(_, source)| *source = Some(own.clone()));
-        users.extend(
-            others
-                .users
-                .into_iter()
-                .map(|(source, user)| (user, Some(source))),
-        );
+        for (_, source) in &mut users {
+            *source = Some(own.clone());
+        }
+        let of_others = others.users.into_iter();
+        users.extend(of_others.map(|(source, user)| (user, Some(source))));
         let names = Vec::from_iter(others.unlisted.into_iter().map(|(name, _)| name));
         unlisted = Some([("x-unlisted-sources", names.join(","))]);
     }
-    users.retain(|((.., of), _)| {
-        sources
-            .scope
-            .tenant()
-            .is_none_or(|name| of.as_deref() == Some(name))
-    });
+    users.retain(|((.., of), _)| sources.scope.covers(of.as_deref()));
     users.sort_unstable();
     let users = users
         .into_iter()
@@ -360,16 +337,8 @@ async fn put_rule(
     PathParts(key): PathParts<String>,
     JsonBody(rule): JsonBody<AclRule>,
 ) -> Answer<AclRule> {
-    check_rule(&rule)?;
-    edit(
-        &sources,
-        &key,
-        Edit::PutRule {
-            filter: rule.topic.clone(),
-            access: rule.access,
-        },
-    )
-    .await?;
+    let (filter, access) = checked(&rule)?;
+    edit(&sources, &key, Edit::PutRule { filter, access }).await?;
     Ok(Json(rule))
 }
 
@@ -380,16 +349,8 @@ async fn update_rule(
     PathParts(key): PathParts<String>,
     JsonBody(rule): JsonBody<AclRule>,
 ) -> Answer<AclRule> {
-    check_rule(&rule)?;
-    edit(
-        &sources,
-        &key,
-        Edit::UpdateRule {
-            filter: rule.topic.clone(),
-            access: rule.access,
-        },
-    )
-    .await?;
+    let (filter, access) = checked(&rule)?;
+    edit(&sources, &key, Edit::UpdateRule { filter, access }).await?;
     Ok(Json(rule))
 }
 
@@ -430,16 +391,11 @@ async fn check_by_body(
 }
 
 async fn check(sources: &Sources, question: AclQuestion) -> Answer<AclDecision> {
-    let AclQuestion {
-        username,
-        client_id,
-        topic,
-        action,
-    } = question;
+    let (username, client_id, topic) = (question.username, question.client_id, question.topic);
     check_text("username", &username)?;
     check_text("client_id", &client_id)?;
     let is_valid = TopicFilter::parse(&topic).is_ok();
-    let (action, topic) = match action.as_str() {
+    let (action, topic) = match question.action.as_str() {
         "publish" if is_valid && !topic.contains(['+', '#']) => (Action::Write, topic.as_str()),
         "subscribe" if is_valid => {
             let shared = topic

@@ -49,8 +49,7 @@ pub(super) fn text(
 ) -> String {
     let mut page = Page(String::with_capacity(16 * 1024));
     for (name, kind, help, value) in comqtts(&snapshot.overall) {
-        page.family(name, kind, help);
-        page.sample(name, &[], value);
+        page.single(name, kind, help, value);
     }
     of_process(&mut page, &snapshot.overall, process);
     of_shards(&mut page, &snapshot.shards);
@@ -115,13 +114,10 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
             process.maxima.memory_bytes),
     ];
     for (name, kind, help, value) in rows {
-        page.family(name, kind, help);
-        page.sample(name, &[], value);
+        page.single(name, kind, help, value);
     }
-    let (name, times) = (
-        "corqtt_certificate_expiry_timestamp_seconds",
-        corqtt_tls::expiry::times(),
-    );
+    let name = "corqtt_certificate_expiry_timestamp_seconds";
+    let times = corqtt_tls::expiry::times();
     if !times.is_empty() {
         page.family(name, Gauge, "when a certificate file expires, since 1970");
     }
@@ -134,21 +130,16 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
 pub(super) fn of_auth(auth: &corqtt_auth::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_auth_logins_total";
-    page.family(name, Counter, "logins and re-authentications, by result");
-    for (result, count) in auth.logins() {
-        page.sample(name, &[("result", result)], count);
-    }
+    let help = "logins and re-authentications, by result";
+    page.counters(name, help, "result", auth.logins());
     let name = "corqtt_auth_cache_lookups_total";
-    page.family(name, Counter, "lookups in the cache of accounts and rules");
-    for (result, count) in auth.cache_lookups() {
-        page.sample(name, &[("result", result)], count);
-    }
+    let help = "lookups in the cache of accounts and rules";
+    page.counters(name, help, "result", auth.cache_lookups());
     let name = "corqtt_auth_source_failures_total";
-    page.family(name, Counter, "lookups that the source did not answer");
-    page.sample(name, &[], auth.source_failures());
+    let help = "lookups that the source did not answer";
+    page.single(name, Counter, help, auth.source_failures());
     for (name, help, value) in auth.gauges() {
-        page.family(name, Gauge, help);
-        page.sample(name, &[], value);
+        page.single(name, Gauge, help, value);
     }
     let name = "corqtt_auth_source_seconds";
     page.family(name, Kind::Histogram, "time of a lookup in the source");
@@ -342,22 +333,13 @@ fn of_disk(page: &mut Page, store: &StoreMetrics, scrub: &ScrubStatus) {
 pub(super) fn of_bridge(bridge: &kafka::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_bridge_records_total";
-    page.family(name, Counter, "records for Kafka, by what became of them");
-    for (outcome, count) in bridge.records() {
-        page.sample(name, &[("outcome", outcome)], count);
-    }
+    let help = "records for Kafka, by what became of them";
+    page.counters(name, help, "outcome", bridge.records());
     let name = "corqtt_bridge_errors_total";
-    page.family(
-        name,
-        Counter,
-        "failed attempts to send or store records, and pauses for a quota",
-    );
-    for (cause, count) in bridge.errors() {
-        page.sample(name, &[("cause", cause)], count);
-    }
+    let help = "failed attempts to send or store records, and pauses for a quota";
+    page.counters(name, help, "cause", bridge.errors());
     for (name, help, value) in bridge.gauges() {
-        page.family(name, Gauge, help);
-        page.sample(name, &[], value);
+        page.single(name, Gauge, help, value);
     }
     page.0
 }
@@ -385,8 +367,7 @@ pub(super) fn protocol_level(level: ProtocolLevel) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_cluster_protocol_level";
     let help = "protocol level of the cluster; it rises when every member supports a higher one";
-    page.family(name, Gauge, help);
-    page.sample(name, &[], level);
+    page.single(name, Gauge, help, level);
     page.0
 }
 
@@ -436,13 +417,11 @@ fn of_cluster(page: &mut Page, cluster: &CoreMetrics) {
         ("corqtt_raft_snapshot_index", "the last entry that the snapshot has", raft.snapshot),
     ];
     for (name, help, value) in rows {
-        page.family(name, Gauge, help);
-        page.sample(name, &[], value);
+        page.single(name, Gauge, help, value);
     }
     let name = "corqtt_lease_seconds";
     let help = "for how long this node may still trust its copy of the tables; 0: not now";
-    page.family(name, Gauge, help);
-    page.sample(name, &[], Seconds::of(cluster.lease));
+    page.single(name, Gauge, help, Seconds::of(cluster.lease));
     let name = "corqtt_gossip_members";
     page.family(name, Gauge, "members by what gossip says of them here");
     let members = cluster.gossip;
@@ -524,6 +503,26 @@ impl Page {
             Kind::Histogram => "histogram",
         };
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    }
+
+    /// A family with one sample.
+    fn single(&mut self, name: &str, kind: Kind, help: &str, value: impl Display) {
+        self.family(name, kind, help);
+        self.sample(name, &[], value);
+    }
+
+    /// A family of counters that differ in one label.
+    fn counters<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        counts: impl IntoIterator<Item = (&'a str, u64)>,
+    ) {
+        self.family(name, Counter, help);
+        for (text, count) in counts {
+            self.sample(name, &[(label, text)], count);
+        }
     }
 
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {

@@ -348,3 +348,9 @@ impl Part for DeadLetters {
         }
     }
 }
+
+/// For example "1 message" or "3 messages".
+pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}

@@ -25,6 +25,11 @@ impl Scope {
         self.namespace().map(namespace::tenant)
     }
 
+    /// Whether a list in this scope shows what belongs to `tenant`. Without a tenant it shows everything.
+    pub(crate) fn covers(&self, tenant: Option<&str>) -> bool {
+        self.tenant().is_none_or(|own| tenant == Some(own))
+    }
+
     pub(crate) fn search(&self, text: &str) -> Search {
         Search::new(text).within(self.0.clone())
     }

@@ -18,16 +18,11 @@ use super::sources::Sources;
 impl Sources {
     /// Whether a receiver belongs to the request's tenant. A request without one has them all.
     pub(crate) fn has_receiver(&self, receiver: &str) -> bool {
-        let tenant = self.scope.tenant();
-        tenant.is_none_or(|tenant| self.is_receiver_of(tenant, receiver))
+        let tenant = self.tenant_of_receiver(receiver).flatten();
+        self.scope.covers(tenant.as_deref())
     }
 
-    /// Whether `bridge/NAME`, `sink/NAME` or `webhook/NAME` belongs to a tenant.
-    pub(crate) fn is_receiver_of(&self, tenant: &str, receiver: &str) -> bool {
-        self.tenant_of_receiver(receiver).flatten().as_deref() == Some(tenant)
-    }
-
-    /// Its key `tenant`. `None`: the settings have no such receiver.
+    /// The key `tenant` of `bridge/NAME`, `sink/NAME` or `webhook/NAME`. `None`: the settings have no such receiver.
     pub(crate) fn tenant_of_receiver(&self, receiver: &str) -> Option<Option<String>> {
         let settings = self.settings.borrow();
         let (blocks, name) = match receiver.split_once('/') {

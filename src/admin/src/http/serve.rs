@@ -73,19 +73,9 @@ pub(crate) async fn serve(
                 // a failure is harmless, since a response is usually a single write
                 let _ = stream.set_nodelay(true);
                 let progress = Progress::default();
-                let connection = match &tls {
-                    Some(tls) => {
-                        let acceptor = TlsAcceptor::from(tls.current().config.clone());
-                        tokio::spawn(encrypted(
-                            acceptor,
-                            stream,
-                            caller,
-                            app.clone(),
-                            progress.clone(),
-                        ))
-                    }
-                    None => tokio::spawn(connection(stream, caller, app.clone(), progress.clone())),
-                };
+                let acceptor = tls.as_ref().map(|tls| tls.current().config.clone().into());
+                let served = handshake(acceptor, stream, caller, app.clone(), progress.clone());
+                let connection = tokio::spawn(served);
                 open.push_back((connection.abort_handle(), progress));
             }
             Err(error) => {
@@ -117,13 +107,16 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
     .await
 }
 
-async fn encrypted(
-    acceptor: TlsAcceptor,
+async fn handshake(
+    acceptor: Option<TlsAcceptor>,
     stream: TcpStream,
     caller: SocketAddr,
     app: Router,
     progress: Progress,
 ) {
+    let Some(acceptor) = acceptor else {
+        return connection(stream, caller, app, progress).await;
+    };
     match timeout(HEADERS_TIME_MAX, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => connection(stream, caller, app, progress).await,
         Ok(Err(error)) => log::debug!(remote:% = caller, error:% = error; "HTTPS handshake failed"),

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state that all handlers share.
 
-use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -117,11 +116,5 @@ impl FromRef<Arc<Sources>> for LoginState {
             login: sources.login.clone(),
             cluster: sources.cluster.clone(),
         }
-    }
-}
-
-impl fmt::Debug for Sources {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sources").finish_non_exhaustive()
     }
 }

@@ -45,7 +45,7 @@ impl Totals {
         let Some((at_start, tenants)) = self.at_start.get().zip(tenants) else {
             return all;
         };
-        let mut add = |tenant: &Tenant| {
+        visit(tenants, only, |tenant| {
             let (namespace, since) = (&**tenant.namespace(), tenant.traffic());
             if since != Traffic::default() {
                 let before = at_start.get(namespace).copied().unwrap_or_default();
@@ -54,11 +54,15 @@ impl Totals {
                     array::from_fn(|at| before[at] + since[at]),
                 );
             }
-        };
-        match only {
-            Some(name) => tenants.named(name).iter().for_each(|tenant| add(tenant)),
-            None => tenants.for_each(|_, tenant| tenant.into_iter().for_each(&mut add)),
-        }
+        });
         all
+    }
+}
+
+/// Visits the named tenant, or else all of them.
+pub(crate) fn visit(tenants: &Tenants, only: Option<&str>, mut each: impl FnMut(&Tenant)) {
+    match only {
+        Some(name) => tenants.named(name).iter().for_each(|tenant| each(tenant)),
+        None => tenants.for_each(|_, tenant| tenant.into_iter().for_each(&mut each)),
     }
 }

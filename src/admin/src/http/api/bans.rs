@@ -111,18 +111,9 @@ pub(super) async fn add(
     );
     ban.namespace = sources.scope.namespace().map(str::to_owned);
     bans::add(&sources, &ban).await?;
-    let confirmed = gather::<()>(
-        &sources,
-        &NodeRequest::ConfirmBans {
-            entries: vec![ban.entry().into()],
-            is_banned: true,
-        },
-    )
-    .await;
-    Ok(Json(AddedBan {
-        ban: ban.into(),
-        missing_nodes: confirmed.missing,
-    }))
+    let missing_nodes = confirm(&sources, vec![ban.entry().into()], true).await;
+    let ban = ban.into();
+    Ok(Json(AddedBan { ban, missing_nodes }))
 }
 
 /// Refuses a ban without a tenant if only tenants have such a user or client id. It would keep out nobody.
@@ -135,11 +126,7 @@ pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> R
     let mut tenants = BTreeSet::<Option<String>>::new();
     match target {
         BanTarget::Username(name) => {
-            tenants.extend(
-                gather::<Vec<_>>(sources, &NodeRequest::TenantsOfUser(name.clone()))
-                    .await
-                    .items(),
-            );
+            tenants.extend(tenants_seen(sources, NodeRequest::TenantsOfUser(name.clone())).await);
             if let Some(admin) = &sources.auth_admin {
                 // An account without a tenant may get one from its listener. A source that fails must not prevent a ban.
                 let accounts = admin.tenants_of(name).await.unwrap_or_default();
@@ -147,20 +134,11 @@ pub(super) async fn check_reach(sources: &Arc<Sources>, target: &BanTarget) -> R
             }
         }
         BanTarget::ClientId(id) => {
-            tenants.extend(
-                gather::<Vec<_>>(sources, &NodeRequest::TenantsOf(id.clone()))
-                    .await
-                    .items(),
-            );
+            tenants.extend(tenants_seen(sources, NodeRequest::TenantsOf(id.clone())).await);
             if !tenants.is_empty() {
-                let outside = gather::<Evidence>(sources, &NodeRequest::Evidence(id.clone())).await;
-                tenants.extend(
-                    outside
-                        .answers
-                        .iter()
-                        .any(|(_, of)| of.was_admitted())
-                        .then_some(None),
-                );
+                let mut outside =
+                    gather::<Evidence>(sources, &NodeRequest::Evidence(id.clone())).await;
+                tenants.extend(outside.values().any(|of| of.was_admitted()).then_some(None));
             }
         }
         _ => {}
@@ -199,9 +177,8 @@ async fn check_user_of(
     {
         return Ok(());
     }
-    let mut seen =
-        gather::<Vec<Option<String>>>(sources, &NodeRequest::TenantsOfUser(name.clone())).await;
-    match seen.items().any(|of| of.as_deref() == Some(tenant)) {
+    let seen = tenants_seen(sources, NodeRequest::TenantsOfUser(name.clone())).await;
+    match seen.iter().any(|of| of.as_deref() == Some(tenant)) {
         true => Ok(()),
         false => Err(Failure::not_found(format!(
             "the tenant {tenant} has no user {name:?}; check the tenant"
@@ -229,17 +206,14 @@ pub(super) async fn lift(
             "there is no ban of exactly this value; GET /api/v1/bans lists them",
         ));
     }
-    let confirmed = gather::<()>(
-        &sources,
-        &NodeRequest::ConfirmBans {
-            entries,
-            is_banned: false,
-        },
-    )
-    .await;
-    Ok(Json(Unanswered {
-        missing_nodes: confirmed.missing,
-    }))
+    let missing_nodes = confirm(&sources, entries, false).await;
+    Ok(Json(Unanswered { missing_nodes }))
+}
+
+/// Waits until all nodes have the change, and returns those that have not confirmed it.
+async fn confirm(sources: &Arc<Sources>, entries: Vec<Box<str>>, is_banned: bool) -> Vec<String> {
+    let request = NodeRequest::ConfirmBans { entries, is_banned };
+    gather::<()>(sources, &request).await.missing
 }
 
 fn target(kind: &str, value: String) -> Result<BanTarget, Failure> {
@@ -256,4 +230,9 @@ fn target(kind: &str, value: String) -> Result<BanTarget, Failure> {
             "kind must be client_id, username or address",
         )),
     }
+}
+
+/// The tenants that the nodes answer with; `None` stands for the clients without one.
+async fn tenants_seen(sources: &Arc<Sources>, request: NodeRequest) -> Vec<Option<String>> {
+    gather::<Vec<_>>(sources, &request).await.items().collect()
 }

@@ -134,15 +134,9 @@ async fn refused_logins(sources: &Arc<Sources>, id: &str) -> Vec<Disconnect> {
     let Some(admin) = &sources.auth_admin else {
         return Vec::new();
     };
-    let outside = gather::<Evidence>(
-        &sources.within(Scope::default()),
-        &NodeRequest::Evidence(id.to_owned()),
-    )
-    .await;
-    let all = outside
-        .answers
-        .into_iter()
-        .flat_map(|(_, part)| part.disconnects);
+    let request = NodeRequest::Evidence(id.to_owned());
+    let mut outside = gather::<Evidence>(&sources.within(Scope::default()), &request).await;
+    let all = outside.values().flat_map(|part| part.disconnects);
     let (mut is_meant, mut found) = (BTreeMap::new(), Vec::new());
     for refusal in all.filter(Disconnect::is_denial).take(DISCONNECTS_MAX) {
         if !is_meant.contains_key(&refusal.username) {
@@ -201,9 +195,7 @@ pub(super) async fn disconnect(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
-    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
-        .await
-        .map(Json)
+    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone())).await
 }
 
 /// Ends a session with its subscriptions and queue. A connected client gets 0x98.
@@ -212,9 +204,7 @@ pub(super) async fn end_session(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
-    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone()))
-        .await
-        .map(Json)
+    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone())).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -238,7 +228,7 @@ pub(super) async fn queue(
         from: part.from.unwrap_or(0),
         limit: part.page_size.unwrap_or(20).clamp(1, 100),
     };
-    at_owner(&sources, &id, &request).await.map(Json)
+    at_owner(&sources, &id, &request).await
 }
 
 /// Drops a client's queued messages, also those of shared groups. Its subscriptions and its messages in flight stay.
@@ -247,7 +237,5 @@ pub(super) async fn purge(
     Scoped(sources): Scoped,
     Params(Id { id }): Params<Id>,
 ) -> Result<Json<Value>, Failure> {
-    at_owner(&sources, &id, &NodeRequest::Purge(id.clone()))
-        .await
-        .map(Json)
+    at_owner(&sources, &id, &NodeRequest::Purge(id.clone())).await
 }

@@ -73,9 +73,7 @@ pub(super) async fn disconnect(
     Scoped(sources): Scoped,
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
-    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone()))
-        .await
-        .map(Json)
+    at_owner(&sources, &id, &NodeRequest::Disconnect(id.clone())).await
 }
 
 /// Ends a session with its subscriptions and queue, on whichever node it is. A connected client gets 0x98.
@@ -85,9 +83,7 @@ pub(super) async fn end_session(
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
     sources.proposer()?;
-    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone()))
-        .await
-        .map(Json)
+    at_owner(&sources, &id, &NodeRequest::EndSession(id.clone())).await
 }
 
 /// The answer of the node that has the session. While a node does not answer, the session may be there: that is no 404.
@@ -95,15 +91,15 @@ pub(super) async fn at_owner(
     sources: &Arc<Sources>,
     id: &str,
     request: &NodeRequest,
-) -> Result<Value, Failure> {
+) -> Result<Json<Value>, Failure> {
     match answer(sources, request).await {
         Err(failure) if failure.status == 404 && sources.cluster.is_some() => {}
-        here => return here,
+        here => return here.map(Json),
     }
     let mut failure = no_session(id);
     for answer in ask_all(sources, request).await? {
         match answer.result {
-            Ok(value) => return Ok(value),
+            Ok(value) => return Ok(Json(value)),
             Err(missing) if missing.is_not_found() => {}
             Err(missing) => failure = missing.failure(&answer.node),
         }
@@ -145,11 +141,8 @@ pub(super) async fn cluster_disconnects(
     let mut gathered = gather::<Vec<Disconnect>>(&sources, &searching.into()).await;
     let mut all: Vec<_> = gathered.items().collect();
     all.sort_by(|one, other| other.at.cmp(&one.at));
-    Ok((
-        peers::list_headers(all.len() as u64, &gathered.missing),
-        Json(all),
-    )
-        .into_response())
+    let headers = peers::list_headers(all.len() as u64, &gathered.missing);
+    Ok((headers, Json(all)).into_response())
 }
 
 /// What each node knows of a client id.
@@ -159,10 +152,8 @@ pub(super) async fn cluster_one(
     PathParts(id): PathParts<String>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     let path = format!("/clients/{id}");
-    Ok(Json(envelopes(
-        ask_all(&sources, &NodeRequest::Client(id)).await?,
-        &path,
-    )))
+    let answers = ask_all(&sources, &NodeRequest::Client(id)).await?;
+    Ok(Json(envelopes(answers, &path)))
 }
 
 /// The sessions of all nodes, node by node: the whole list, unless `page` or `page_size` is given.
@@ -240,12 +231,9 @@ async fn cluster_ranking(
     paging: &Paging,
 ) -> Result<Response, Failure> {
     selection.ranking()?;
-    let ranked = gather::<Found<Rank>>(
-        sources,
-        &NodeRequest::Rank(selection, paging.window_from_start()?),
-    )
-    .await;
-    let Found { mut items, total } = ranked.answers.into_iter().map(|(_, found)| found).collect();
+    let request = NodeRequest::Rank(selection, paging.window_from_start()?);
+    let mut ranked = gather::<Found<Rank>>(sources, &request).await;
+    let Found { mut items, total } = ranked.values().collect();
     ranking::keep_highest(&mut items, usize::MAX);
     paging.cut(&mut items);
     let mut described =

@@ -2,7 +2,6 @@
 //! What bridges and webhooks have set aside, on all nodes.
 
 use axum::Json;
-
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;

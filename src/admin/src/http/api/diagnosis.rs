@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use super::local::bans::BanRecord;
 use super::local::clients::{Client, rfc3339};
 use super::local::evidence::{Evidence, Problem};
+use crate::http::problems::counted;
 use Severity::{Error, Info, Warning};
 
 /// An event is recent for this long.
@@ -97,8 +98,8 @@ impl Case<'_> {
                 && findings.0.iter().all(|finding| finding.severity == Info)
             {
                 let (subscriptions, sent) = (
-                    plural(client.subscription_count, "subscription"),
-                    plural(client.counters.messages_sent, "message"),
+                    counted(client.subscription_count, "subscription"),
+                    counted(client.counters.messages_sent, "message"),
                 );
                 findings.add(
                     Severity::Ok,
@@ -204,7 +205,7 @@ impl Case<'_> {
     fn check_session(&self, findings: &mut Findings) {
         match (&self.evidence.client, &self.holder) {
             (Some(client), _) if client.online => {}
-            (Some(client), _) => findings.add(Warning, "offline", format!("Offline, with {}.", plural(client.queue, "queued message"))),
+            (Some(client), _) => findings.add(Warning, "offline", format!("Offline, with {}.", counted(client.queue, "queued message"))),
             (None, Some(node)) if self.missing_nodes.contains(node) => {
                 let text = format!("Its session is on {node}, which is down or does not answer. The session waits until that node returns, or another node adopts its store.");
                 return findings.add(Error, "holder-down", text);
@@ -331,7 +332,7 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
         return;
     }
     let (inflight, secs) = (client.inflight_count, client.counters.unacknowledged_secs);
-    let waiting = format!("It has {}", plural(inflight, "unacknowledged message"));
+    let waiting = format!("It has {}", counted(inflight, "unacknowledged message"));
     if inflight > 0 && secs >= STUCK_SECS {
         findings.add(Error, "no-acknowledgements", format!("{waiting}, and has sent no acknowledgement for at least {secs} s. Check whether its message handler hangs."));
     } else if inflight >= MANY_IN_FLIGHT || inflight as u64 >= client.counters.messages_sent.max(1)
@@ -349,7 +350,7 @@ fn check_backlog(client: &Client, findings: &mut Findings) {
         );
     }
     if client.queue > 0 {
-        findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", plural(client.queue, "message")));
+        findings.add(Warning, "backlog", format!("{} queued behind {inflight} in flight. The client reads or acknowledges more slowly than messages arrive.", counted(client.queue, "message")));
     }
 }
 
@@ -399,17 +400,17 @@ fn describe(problem: &Problem) -> (&'static str, String) {
     let (cause, what, label) = match problem.kind.as_str() {
         "publish-refused" => (
             "publish-refused",
-            plural(problem.count, "published message") + " refused",
+            counted(problem.count, "published message") + " refused",
             "Last topic",
         ),
         "subscription-refused" => (
             "subscription-refused",
-            plural(problem.count, "subscription") + " refused",
+            counted(problem.count, "subscription") + " refused",
             "Last filter",
         ),
         _ => (
             cause,
-            plural(problem.count, "message") + " for it dropped",
+            counted(problem.count, "message") + " for it dropped",
             "Last topic",
         ),
     };
@@ -430,9 +431,4 @@ fn labelled(label: &str, text: &str) -> String {
     } else {
         format!(" {label}: {text:?}.")
     }
-}
-
-fn plural(count: impl ToString, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }

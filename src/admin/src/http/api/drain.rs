@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::nodes::no_member;
@@ -46,8 +45,7 @@ async fn order(sources: &Sources, name: &str, is_drained: bool) -> Result<Json<V
         Ok(false) => Err(Failure::conflict(format!(
             "{name} is shutting down; it takes clients after its next start"
         ))),
-        Err(error) => Err(Failure::new(
-            StatusCode::SERVICE_UNAVAILABLE,
+        Err(error) => Err(Failure::unavailable(
             "the node does not answer",
             format!("{name}: {error}; try again, or ask that node itself"),
         )),

@@ -10,7 +10,7 @@ use utoipa::IntoParams;
 
 use super::local::NodeRequest;
 use super::local::history::{HistoryQuery, NodeHistory, report};
-use super::peers::{Envelope, NodeAnswer, ask, ask_all, envelopes, members};
+use super::peers::{Envelope, NodeAnswer, ask, ask_all, envelopes, member_named};
 use crate::http::error::Failure;
 use crate::http::extract::Params;
 use crate::http::sources::Sources;
@@ -44,11 +44,7 @@ pub(super) async fn of_cluster(
     let answers = match only.node {
         None => ask_all(&sources, &request).await?,
         Some(node) => {
-            let members = members(sources.proposer()?);
-            let Some(member) = members.iter().find(|member| member.name == node.as_str()) else {
-                return Err(Failure::not_found(format!("no member is named {node}")));
-            };
-            let result = ask(&sources, member, &request).await;
+            let result = ask(&sources, &member_named(&sources, &node)?, &request).await;
             vec![NodeAnswer { node, result }]
         }
     };

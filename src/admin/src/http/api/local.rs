@@ -8,7 +8,7 @@ pub(super) mod dead_letters;
 pub(super) mod evidence;
 pub(super) mod filters;
 pub(super) mod history;
-pub(super) mod membership;
+pub(crate) mod membership;
 pub(super) mod publish;
 pub(super) mod queue;
 pub(super) mod ranking;

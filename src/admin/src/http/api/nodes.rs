@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 use corqtt_cluster::{CoreStatus, MemberStatus, Proposer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -57,18 +56,8 @@ pub(super) async fn links(
     State(sources): State<Arc<Sources>>,
 ) -> Result<Json<Vec<NodeLinks>>, Failure> {
     let answers = ask_all(&sources, &NodeRequest::Links).await?.into_iter();
-    let all = answers.map(|NodeAnswer { node, result }| match result {
-        Ok(links) => NodeLinks {
-            node,
-            links,
-            err: String::new(),
-        },
-        Err(missing) => NodeLinks {
-            node,
-            links: json!([]),
-            err: missing.why,
-        },
-    });
+    let all = answers.map(NodeAnswer::into_list);
+    let all = all.map(|(node, links, err)| NodeLinks { node, links, err });
     Ok(Json(all.collect()))
 }
 
@@ -205,31 +194,31 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
     let status = proposer.status();
     let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
-    if !force && proposer.last_copy(row.node).is_some() {
-        return Err(Failure::conflict(format!(
-            "one copy of the store of {name} is left, with {sessions} sessions; save them with POST /api/v1/node/{name}/adopt, \
+    if !force {
+        let loss = if proposer.last_copy(row.node).is_some() {
+            format!(
+                "one copy of the store of {name} is left, with {sessions} sessions; save them with POST /api/v1/node/{name}/adopt, \
              or give them up with ?force=true"
-        )));
-    } else if !force && proposer.awaits_adoption(row.node) {
-        return Err(Failure::conflict(format!(
-            "the store of {name} is not adopted yet, and has {sessions} sessions left; wait until /api/v1/cluster/stores shows \
+            )
+        } else if proposer.awaits_adoption(row.node) {
+            format!(
+                "the store of {name} is not adopted yet, and has {sessions} sessions left; wait until /api/v1/cluster/stores shows \
              it as adopted, or give it up with ?force=true"
-        )));
-    } else if !force && proposer.is_adopted(row.node) {
-        return Err(Failure::conflict(format!(
-            "with {name} go 0 sessions: its store is adopted; confirm with ?force=true"
-        )));
-    } else if !force {
-        return Err(Failure::conflict(format!(
-            "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
+            )
+        } else if proposer.is_adopted(row.node) {
+            format!("with {name} go 0 sessions: its store is adopted; confirm with ?force=true")
+        } else {
+            format!(
+                "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
              still hold for other nodes; \
              start it again to keep them, or give them up with ?force=true"
-        )));
+            )
+        };
+        return Err(Failure::conflict(loss));
     }
     let removed = proposer.remove_node(row.node, row.boot).await;
     let is_removed = removed.map_err(|error| {
-        Failure::new(
-            StatusCode::SERVICE_UNAVAILABLE,
+        Failure::unavailable(
             "the cluster did not agree",
             format!("{error}; look at /cluster/ms whether {name} is still there, and try again"),
         )
@@ -273,11 +262,8 @@ pub(super) fn no_member(status: &CoreStatus, name: &str) -> Failure {
     let names = status.members.iter().map(|member| &*member.row.name);
     let mut members: Vec<_> = names.collect();
     members.sort_unstable();
-    let detail = format!(
-        "no member is named {name}; there are {}",
-        members.join(", ")
-    );
-    Failure::new(StatusCode::NOT_FOUND, "not found", detail)
+    let members = members.join(", ");
+    Failure::not_found(format!("no member is named {name}; there are {members}"))
 }
 
 /// A member of the cluster, as this node sees it.
@@ -329,9 +315,10 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::status_of;
+    use axum::http::StatusCode;
 
     use super::*;
+    use crate::tests::status_of;
 
     #[test]
     fn without_a_majority_nobody_is_told_to_stop_a_node_that_is_gone() {

@@ -60,12 +60,16 @@ pub(crate) struct Found<T> {
     pub(super) total: u64,
 }
 
+impl<T> Found<T> {
+    pub(super) const NONE: Self = Self {
+        items: Vec::new(),
+        total: 0,
+    };
+}
+
 impl<T> FromIterator<Self> for Found<T> {
     fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
-        let mut all = Self {
-            items: Vec::new(),
-            total: 0,
-        };
+        let mut all = Self::NONE;
         for part in parts {
             all.items.extend(part.items);
             all.total += part.total;
@@ -144,12 +148,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Paging {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
         let Params(pairs) =
             Params::<Vec<(String, String)>>::from_request_parts(parts, state).await?;
-        let text = |name: &str| {
-            pairs
-                .iter()
-                .find(|(key, _)| key == name)
-                .map(|(_, value)| value)
-        };
+        let text = |name: &str| pairs.iter().find(|of| of.0 == name).map(|of| &of.1);
         let number = |name: &str| text(name).map(|value| value.parse().unwrap_or(0));
         Ok(Self {
             page: number("page"),

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use utoipa::ToSchema;
 
@@ -36,6 +36,16 @@ struct InTenant<R> {
 pub(crate) struct NodeAnswer {
     pub(crate) node: String,
     pub(crate) result: Result<Value, Missing>,
+}
+
+impl NodeAnswer {
+    /// The node, its list, and why that is missing. Either the list or the reason is empty.
+    pub(super) fn into_list(self) -> (String, Value, String) {
+        match self.result {
+            Ok(list) => (self.node, list, String::new()),
+            Err(missing) => (self.node, json!([]), missing.why),
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -123,12 +133,18 @@ pub(super) struct Gathered<T> {
     pub(super) missing: Vec<String>,
 }
 
-impl<T> Gathered<Vec<T>> {
+impl<T> Gathered<T> {
+    /// Takes the answers, without the names of their nodes.
+    pub(super) fn values(&mut self) -> impl Iterator<Item = T> + use<T> {
+        let answers = std::mem::take(&mut self.answers);
+        answers.into_iter().map(|(_, answer)| answer)
+    }
+}
+
+impl<T: IntoIterator> Gathered<T> {
     /// Takes the items of all answers.
-    pub(super) fn items(&mut self) -> impl Iterator<Item = T> + use<T> {
-        std::mem::take(&mut self.answers)
-            .into_iter()
-            .flat_map(|(_, items)| items)
+    pub(super) fn items(&mut self) -> impl Iterator<Item = T::Item> + use<T> {
+        self.values().flatten()
     }
 }
 
@@ -211,12 +227,14 @@ pub(super) async fn ask_named<T: DeserializeOwned>(
     let Some(node) = node.filter(|node| !node.is_empty()) else {
         return answer_as(sources, request).await;
     };
-    let members = members(sources.proposer()?);
-    let member = members.iter().find(|member| member.name == node);
-    let member = member.ok_or_else(|| Failure::not_found(format!("no member is named {node}")))?;
-    ask(sources, member, request)
-        .await
-        .map_err(|missing| missing.failure(node))
+    let answer = ask(sources, &member_named(sources, node)?, request).await;
+    answer.map_err(|missing| missing.failure(node))
+}
+
+pub(super) fn member_named(sources: &Sources, name: &str) -> Result<NodeRow, Failure> {
+    let mut members = members(sources.proposer()?).into_iter();
+    let member = members.find(|member| member.name == name);
+    member.ok_or_else(|| Failure::not_found(format!("no member is named {name}")))
 }
 
 /// Answers the requests of peers until the cluster's thread ends.
@@ -292,10 +310,4 @@ pub(super) fn list_headers(total: u64, missing: &[String]) -> [(HeaderName, Head
         (HeaderName::from_static("x-total-count"), total.into()),
         (HeaderName::from_static("x-missing-nodes"), missing),
     ]
-}
-
-/// The nodes without an answer.
-pub(super) fn missing(answers: &[NodeAnswer]) -> Vec<String> {
-    let missing = answers.iter().filter(|answer| answer.result.is_err());
-    missing.map(|answer| answer.node.clone()).collect()
 }

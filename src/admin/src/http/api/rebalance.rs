@@ -42,15 +42,12 @@ async fn all(sources: &Arc<Sources>, stops: bool) -> Result<Gathered<Option<Reba
 }
 
 async fn latest(sources: &Arc<Sources>, stops: bool) -> Result<Response, Failure> {
-    let Gathered { answers, missing } = all(sources, stops).await?;
-    let known = answers.into_iter().filter_map(|(_, of)| of);
+    let mut gathered = all(sources, stops).await?;
+    let known = gathered.items();
     let latest =
         known.max_by_key(|of| (of.state == RebalanceState::Running, of.started_at.clone()));
-    Ok((
-        list_headers(latest.is_some().into(), &missing),
-        Json(latest),
-    )
-        .into_response())
+    let headers = list_headers(latest.is_some().into(), &gathered.missing);
+    Ok((headers, Json(latest)).into_response())
 }
 
 /// The running rebalancing, or else the last one that a running node knows of; null if there is none.
@@ -120,11 +117,7 @@ async fn begin(
         nodes: Vec::new(),
     }));
     let prepared = async {
-        let mut others = all(&sources, false)
-            .await?
-            .answers
-            .into_iter()
-            .filter_map(|(_, of)| of);
+        let mut others = all(&sources, false).await?.items();
         if let Some(other) =
             others.find(|of| of.state == RebalanceState::Running && of.coordinator != own)
         {

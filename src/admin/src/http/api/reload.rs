@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::future::join_all;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::local::NodeRequest;
@@ -28,17 +28,7 @@ pub(super) struct NodeReload {
 #[utoipa::path(post, path = "/api/v1/reload", tag = "nodes", responses((status = OK, body = Vec<NodeReload>)))]
 pub(super) async fn reload(State(sources): State<Arc<Sources>>) -> Json<Vec<NodeReload>> {
     let answers = join_all(ask_each(&sources, &NodeRequest::Reload)).await;
-    let of_node = |NodeAnswer { node, result }| match result {
-        Ok(items) => NodeReload {
-            node,
-            items,
-            err: String::new(),
-        },
-        Err(missing) => NodeReload {
-            node,
-            items: json!([]),
-            err: missing.why,
-        },
-    };
-    Json(answers.into_iter().map(of_node).collect())
+    let lists = answers.into_iter().map(NodeAnswer::into_list);
+    let all = lists.map(|(node, items, err)| NodeReload { node, items, err });
+    Json(all.collect())
 }

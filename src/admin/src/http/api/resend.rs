@@ -42,12 +42,8 @@ pub(super) async fn run(sources: Arc<Sources>, of: Selection) -> Result<Resent, 
     let (mut resent, mut blocked) = (Resent::default(), BTreeSet::new());
     let runner = find_runner(&sources, &of.source).await;
     while !resent.complete && began.elapsed() < TIME_MAX {
-        let letters: Vec<(u64, String)> = ask_named(
-            &sources,
-            holder,
-            &NodeRequest::FetchLetters(of.with_ids(&ids)),
-        )
-        .await?;
+        let fetch = NodeRequest::FetchLetters(of.with_ids(&ids));
+        let letters: Vec<(u64, String)> = ask_named(&sources, holder, &fetch).await?;
         resent.complete = letters.is_empty();
         let (mut sent, mut is_run) = (Vec::<RangeInclusive<u64>>::new(), false);
         for (id, letter) in letters {
@@ -80,13 +76,9 @@ pub(super) async fn run(sources: Arc<Sources>, of: Selection) -> Result<Resent, 
             is_run = true;
         }
         for ids in sent {
-            resent.sent += ask_named::<Deleted>(
-                &sources,
-                holder,
-                &NodeRequest::DeleteLetters(of.with_ids(&ids)),
-            )
-            .await?
-            .deleted;
+            let delete = NodeRequest::DeleteLetters(of.with_ids(&ids));
+            let Deleted { deleted } = ask_named(&sources, holder, &delete).await?;
+            resent.sent += deleted;
         }
     }
     // a repeat would only meet the same failures
@@ -100,13 +92,7 @@ async fn find_runner(sources: &Arc<Sources>, source: &str) -> Option<String> {
         return None;
     }
     let is_it = |of: &BridgeReport| of.source() == source && of.state == BridgeState::Connected;
-    let answers = gather::<Vec<BridgeReport>>(sources, &NodeRequest::Bridges)
-        .await
-        .answers;
-    Some(
-        answers
-            .into_iter()
-            .find(|(_, reports)| reports.iter().any(is_it))?
-            .0,
-    )
+    let gathered = gather::<Vec<BridgeReport>>(sources, &NodeRequest::Bridges).await;
+    let mut answers = gathered.answers.into_iter();
+    answers.find_map(|(node, reports)| reports.iter().any(is_it).then_some(node))
 }

@@ -16,7 +16,7 @@ use super::local::publish::{check_topic, submit};
 use super::local::retained::{Merge, Retained};
 use super::local::{NodeRequest, answer_as};
 use super::paging::{Found, Page, Paging, Window};
-use super::peers::{self, ask_all};
+use super::peers;
 use super::stream::{self, JsonWriter};
 use crate::http::error::Failure;
 use crate::http::extract::PathParts;
@@ -84,7 +84,10 @@ pub(super) async fn cluster_list(
     Scoped(sources): Scoped,
     paging: Paging,
 ) -> Result<Response, Failure> {
-    let missing = peers::missing(&ask_all(&sources, &NodeRequest::Online).await?);
+    sources.proposer()?;
+    let missing = peers::gather::<u64>(&sources, &NodeRequest::Online)
+        .await
+        .missing;
     let found: Found<Retained> =
         answer_as(&sources, &NodeRequest::Retained(paging.window())).await?;
     let headers = peers::list_headers(found.total, &missing);

@@ -13,8 +13,8 @@ use super::peers::{gather, list_headers};
 use crate::http::sources::Sources;
 
 async fn ask(sources: &Arc<Sources>, begins: bool) -> Response {
-    let gathered = gather::<Option<Scrub>>(sources, &NodeRequest::Scrub { begins }).await;
-    let all = Vec::from_iter(gathered.answers.into_iter().filter_map(|(_, scrub)| scrub));
+    let mut gathered = gather::<Option<Scrub>>(sources, &NodeRequest::Scrub { begins }).await;
+    let all = Vec::from_iter(gathered.items());
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
 }
 

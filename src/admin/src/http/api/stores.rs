@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use corqtt_cluster::{ReplicaStatus, StoreStatus};
+use corqtt_cluster::StoreStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -40,23 +40,18 @@ struct StoreCopy {
     lag_bytes: Option<u64>,
 }
 
-impl From<ReplicaStatus> for StoreCopy {
-    fn from(of: ReplicaStatus) -> Self {
-        Self {
+impl From<StoreStatus> for Store {
+    fn from(of: StoreStatus) -> Self {
+        let copies = of.replicas.into_iter().map(|of| StoreCopy {
             node: of.node,
             voter: of.votes,
             state: of.state,
             lag_bytes: of.lag_bytes,
-        }
-    }
-}
-
-impl From<StoreStatus> for Store {
-    fn from(of: StoreStatus) -> Self {
+        });
         Self {
             node: of.node,
             leader: of.leader,
-            copies: of.replicas.into_iter().map(Into::into).collect(),
+            copies: copies.collect(),
             adopted: of.is_adopted,
             sessions_left: None,
             complete: of.is_complete,

@@ -89,10 +89,8 @@ pub(super) async fn cluster_topics(
     Scoped(sources): Scoped,
     Params(cut): Params<Cut>,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
-    Ok(Json(envelopes(
-        ask_all(&sources, &NodeRequest::Topics(cut)).await?,
-        "/topics",
-    )))
+    let answers = ask_all(&sources, &NodeRequest::Topics(cut)).await?;
+    Ok(Json(envelopes(answers, "/topics")))
 }
 
 /// All filters of each node, streamed.

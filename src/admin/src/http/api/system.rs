@@ -15,11 +15,7 @@ use crate::http::sources::Sources;
 /// Each node's listeners, certificates, auth source, Kafka bridge and settings.
 #[utoipa::path(get, path = "/api/v1/system", tag = "nodes", responses((status = OK, body = Vec<System>)))]
 pub(super) async fn system(State(sources): State<Arc<Sources>>) -> Response {
-    let gathered = gather::<System>(&sources, &NodeRequest::System).await;
-    let all: Vec<_> = gathered
-        .answers
-        .into_iter()
-        .map(|(_, system)| system)
-        .collect();
+    let mut gathered = gather::<System>(&sources, &NodeRequest::System).await;
+    let all: Vec<_> = gathered.values().collect();
     (list_headers(all.len() as u64, &gathered.missing), Json(all)).into_response()
 }

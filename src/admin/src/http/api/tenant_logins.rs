@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use corqtt_shards::tenants::TenantState;
 use serde::Serialize;
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::http::error::Failure;
@@ -43,19 +44,14 @@ pub(super) async fn logins(
             .into_iter()
             .flatten();
         let listeners = listeners.filter(|block| block["tenant"] == name);
+        let name_of = |block: &Value| {
+            let text = |key: &str| block[key].as_str().filter(|text| !text.is_empty());
+            let name = text("id").or_else(|| text("address"));
+            name.unwrap_or_default().to_owned()
+        };
         TenantLogins {
             was_deleted: record.is_some_and(|record| record.state == TenantState::Deleted),
-            listeners: listeners
-                .map(|block| {
-                    let mut names = ["id", "address"]
-                        .iter()
-                        .filter_map(|key| block[key].as_str());
-                    names
-                        .find(|name| !name.is_empty())
-                        .unwrap_or_default()
-                        .to_owned()
-                })
-                .collect(),
+            listeners: listeners.map(name_of).collect(),
             by_certificate: settings["auth"]["certificate-tenant"]
                 .as_str()
                 .is_some_and(|part| part != "off"),

@@ -146,10 +146,10 @@ async fn usage(
     sources: &Arc<Sources>,
     only: Option<String>,
 ) -> (BTreeMap<Box<str>, Usage>, Vec<String>) {
-    let gathered =
+    let mut gathered =
         gather::<BTreeMap<Box<str>, Usage>>(sources, &NodeRequest::TenantUsage(only)).await;
     let mut sums = BTreeMap::<_, Usage>::new();
-    for (name, usage) in gathered.answers.into_iter().flat_map(|(_, all)| all) {
+    for (name, usage) in gathered.items() {
         sums.entry(name).or_default().add(usage);
     }
     (sums, gathered.missing)
@@ -343,11 +343,7 @@ pub(super) async fn delete(
             .records(&oldest.name)
             .into_iter()
             .filter(|other| other.rank() < oldest.rank());
-        bans::remove(
-            &sources,
-            &Vec::from_iter(others.map(|other| other.entry().into())),
-        )
-        .await?;
+        remove_records(&sources, others.collect()).await?;
         obsolete.push(oldest.entry().into());
     }
     bans::remove(&sources, &obsolete).await?;
@@ -415,11 +411,12 @@ impl<'a> Stored<'a> {
         let former = self.records.iter().filter(|other| **other != record);
         let confirm = NodeRequest::ConfirmTenant(record.entry());
         let confirmed = gather::<()>(sources, &confirm).await;
-        bans::remove(
-            sources,
-            &Vec::from_iter(former.map(|other| other.entry().into())),
-        )
-        .await?;
+        remove_records(sources, former.cloned().collect()).await?;
         Ok(confirmed.missing)
     }
+}
+
+async fn remove_records(sources: &Sources, records: Vec<TenantRecord>) -> Result<(), Failure> {
+    let entries = Vec::from_iter(records.iter().map(|record| record.entry().into()));
+    bans::remove(sources, &entries).await
 }

@@ -41,12 +41,8 @@ pub(super) async fn subscribers(
 ) -> Result<Response, Failure> {
     check_name(&topic)?;
     let request = NodeRequest::Subscribers(topic.clone(), paging.window_from_start()?);
-    let gathered = gather::<Found<Subscriber>>(&sources, &request).await;
-    let mut found: Found<_> = gathered
-        .answers
-        .into_iter()
-        .map(|(_, found)| found)
-        .collect();
+    let mut gathered = gather::<Found<Subscriber>>(&sources, &request).await;
+    let mut found: Found<_> = gathered.values().collect();
     paging.cut(&mut found.items);
     join_all(
         found
@@ -64,23 +60,10 @@ pub(super) async fn subscribers(
 
 /// A shard has no rules for an offline client, so the auth source says what they would be.
 async fn judge_offline(sources: &Sources, subscriber: &mut Subscriber, topic: &str) {
-    if let Some(admin) = sources
-        .auth_admin
-        .as_ref()
-        .filter(|_| subscriber.allowed.is_none())
-    {
-        (subscriber.allowed, subscriber.rule) = match admin
-            .explain(
-                (
-                    &subscriber.client_id,
-                    &subscriber.username,
-                    sources.scope.tenant(),
-                ),
-                Action::Read,
-                topic,
-            )
-            .await
-        {
+    if let (Some(admin), None) = (&sources.auth_admin, subscriber.allowed) {
+        let (id, username) = (&subscriber.client_id, &subscriber.username);
+        let explained = admin.explain((id, username, sources.scope.tenant()), Action::Read, topic);
+        (subscriber.allowed, subscriber.rule) = match explained.await {
             Ok(explained) => (Some(explained.allowed), explained.reason),
             Err(error) => (None, error.to_string()),
         };

@@ -87,13 +87,8 @@ async fn statuses(sources: &Arc<Sources>) -> (Vec<TraceStatus>, Vec<String>) {
         .collect();
     let mut all = BTreeMap::new();
     for (node, parts) in gathered.answers {
-        for TracePart {
-            spec,
-            is_running,
-            is_full,
-            events,
-        } in parts
-        {
+        for part in parts {
+            let spec = part.spec;
             let status = all
                 .entry((spec.started_at_ms, spec.id.clone()))
                 .or_insert_with(|| TraceStatus {
@@ -107,9 +102,9 @@ async fn statuses(sources: &Arc<Sources>) -> (Vec<TraceStatus>, Vec<String>) {
                     events: 0,
                     missing_nodes: nodes.clone(),
                 });
-            status.running |= is_running;
-            status.full |= is_full;
-            status.events += events;
+            status.running |= part.is_running;
+            status.full |= part.is_full;
+            status.events += part.events;
             status.missing_nodes.retain(|other| *other != node);
         }
     }
@@ -135,12 +130,7 @@ pub(crate) async fn is_in_scope(sources: &Arc<Sources>, id: &str) -> bool {
 #[utoipa::path(get, path = "/api/v1/traces", tag = "traces", params(Scoped), responses((status = OK, body = Vec<TraceStatus>)))]
 pub(super) async fn list(Scoped(sources): Scoped) -> Response {
     let (mut all, missing) = statuses(&sources).await;
-    all.retain(|trace| {
-        sources
-            .scope
-            .tenant()
-            .is_none_or(|name| trace.order.tenant.as_deref() == Some(name))
-    });
+    all.retain(|trace| sources.scope.covers(trace.order.tenant.as_deref()));
     (list_headers(all.len() as u64, &missing), Json(all)).into_response()
 }
 
@@ -223,12 +213,10 @@ async fn end(
     id: String,
     deletes: bool,
 ) -> Result<Json<Unanswered>, Failure> {
-    let gathered = gather::<bool>(sources, &NodeRequest::StopTrace { id, deletes }).await;
-    gathered
-        .answers
-        .iter()
-        .find(|(_, has_trace)| *has_trace)
-        .ok_or_else(no_trace)?;
+    let mut gathered = gather::<bool>(sources, &NodeRequest::StopTrace { id, deletes }).await;
+    if !gathered.values().any(|has_trace| has_trace) {
+        return Err(no_trace());
+    }
     Ok(Json(Unanswered {
         missing_nodes: gathered.missing,
     }))
@@ -276,7 +264,7 @@ async fn read(sources: &Arc<Sources>, id: &str, cursor: &str) -> Result<TraceEve
         id: id.to_owned(),
         after: after.clone(),
     };
-    let gathered = gather::<Slice<(u64, TraceEvent), u64>>(sources, &request).await;
+    let mut gathered = gather::<Slice<(u64, TraceEvent), u64>>(sources, &request).await;
     if gathered.answers.is_empty() {
         return Err(no_trace());
     }
@@ -286,10 +274,7 @@ async fn read(sources: &Arc<Sources>, id: &str, cursor: &str) -> Result<TraceEve
         .iter()
         .filter_map(|(_, slice)| slice.next)
         .min();
-    let all = gathered
-        .answers
-        .into_iter()
-        .flat_map(|(_, slice)| slice.items);
+    let all = gathered.values().flat_map(|slice| slice.items);
     let mut all: Vec<_> = all
         .filter(|(at_us, _)| horizon.is_none_or(|last| *at_us <= last))
         .collect();

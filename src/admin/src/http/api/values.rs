@@ -27,6 +27,10 @@ impl Payload {
         Self::beginning(bytes, bytes.len())
     }
 
+    pub(super) fn cut(bytes: &[u8], bytes_max: usize) -> Self {
+        Self::beginning(&bytes[..bytes.len().min(bytes_max)], bytes.len())
+    }
+
     pub(super) fn beginning(bytes: &[u8], payload_bytes: usize) -> Self {
         Self {
             payload: String::from_utf8_lossy(bytes).into_owned(),

@@ -39,13 +39,9 @@ pub(super) async fn test(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
 ) -> Result<Json<WebhookTests>, Failure> {
-    let gathered =
+    let mut gathered =
         gather::<Option<WebhookTest>>(&sources, &NodeRequest::TestWebhook(name.clone())).await;
-    let results: Vec<_> = gathered
-        .answers
-        .into_iter()
-        .filter_map(|(_, result)| result)
-        .collect();
+    let results: Vec<_> = gathered.items().collect();
     if results.is_empty() && gathered.missing.is_empty() {
         return Err(Failure::not_found(format!(
             "there is no webhook {name:?}; GET /api/v1/webhooks lists them"

@@ -19,6 +19,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::login::{Identity, Role};
 use super::sources::Sources;
+use crate::http::api::local::membership::own_name;
 use corqtt_codec::namespace::is_name;
 use layout::{Context, Page};
 
@@ -67,11 +68,7 @@ fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
                 user: caller.name,
                 is_admin: caller.role == Role::Admin,
                 must_change: caller.must_change,
-                node: sources.cluster.as_ref().map(|cluster| {
-                    let members = cluster.status().members;
-                    let own = members.iter().find(|of| of.row.node == cluster.me());
-                    own.map(|of| of.row.name.to_string()).unwrap_or_default()
-                }),
+                node: sources.cluster.is_some().then(|| own_name(&sources)),
                 members: sources
                     .cluster
                     .iter()

@@ -8,7 +8,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use argh::FromArgs;
-use corqtt_auth::passwd::{read_password, split_flags};
+use corqtt_auth::passwd::read_password;
+use corqtt_settings::subcommand;
 
 use super::tokens::{ApiTokens, random, read_text, sha256};
 use super::users::{self, Mark, Role, User};
@@ -75,28 +76,10 @@ fn subject(word: &str) -> Result<Subject, String> {
 
 /// Runs the command with the words behind `dashboard`. The exit code is 1 if it fails, and 2 for a wrong command line.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
-    let parsed = split_flags(words).and_then(|words| {
-        let words: Vec<_> = words.iter().map(String::as_str).collect();
-        Command::from_args(&["corqtt", "dashboard"], &words)
-    });
-    let (text, code) = match parsed.map(|command| command.run()) {
-        Ok(Ok(done)) => (done, 0),
-        Ok(Err(error)) => (format!("{error:#}"), 1),
-        Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
-        Err(exit) => (
-            format!(
-                "{}\n`corqtt dashboard --help` shows the usage",
-                exit.output.trim_end()
-            ),
-            2,
-        ),
-    };
-    // ignore write errors, such as a closed pipe
-    let _ = match code {
-        0 => writeln!(io::stdout(), "{}", text.trim_end()),
-        _ => writeln!(io::stderr(), "corqtt: {text}"),
-    };
-    ExitCode::from(code)
+    let parsed = subcommand::parse("dashboard", words);
+    subcommand::run("dashboard", HELP, parsed, |command: Command| {
+        command.run().map(|done| done.trim_end().to_owned())
+    })
 }
 
 /// The text of a users file with one admin.

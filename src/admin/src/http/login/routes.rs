@@ -19,6 +19,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::accounts::{Account, Change};
+use super::sync::View;
 use super::tokens::LOGIN_SECS;
 use super::users::{self, Role, SAMPLE_PASSWORD};
 use super::verifier::{DECOY, Throttled};
@@ -32,6 +33,12 @@ pub(crate) struct LoginState {
     pub(crate) login: Arc<Login>,
     /// `None` on a single node.
     pub(crate) cluster: Option<Proposer>,
+}
+
+impl LoginState {
+    async fn latest(&self) -> Arc<View> {
+        self.login.latest(self.cluster.as_ref()).await
+    }
 }
 
 pub(in crate::http) fn routes<S>() -> OpenApiRouter<S>
@@ -101,12 +108,7 @@ async fn log_out(
     let login = &state.login;
     let cleared = [(SET_COOKIE, cookie(login, "", 0))];
     if let Some(claims) = Credential::of(&headers).and_then(|given| login.claims(given.token()))
-        && login
-            .latest(state.cluster.as_ref())
-            .await
-            .accounts
-            .of_login(&claims)
-            .is_some()
+        && state.latest().await.accounts.of_login(&claims).is_some()
     {
         let user = claims.username.clone();
         if let Err(failure) = login.change(Change::Logout(claims)).await {
@@ -136,13 +138,7 @@ struct DashboardUser {
 /// The users of the dashboard and the API, who are the same on all nodes.
 #[utoipa::path(get, path = "/api/v1/dashboard/users", tag = "login", responses((status = OK, body = Vec<DashboardUser>)))]
 async fn list_users(State(state): State<LoginState>) -> Json<Vec<DashboardUser>> {
-    let all = state
-        .login
-        .latest(state.cluster.as_ref())
-        .await
-        .accounts
-        .users()
-        .into_iter();
+    let all = state.latest().await.accounts.users().into_iter();
     Json(
         all.map(|user| DashboardUser {
             locked: user.locked_until > users::now(),
@@ -199,7 +195,7 @@ async fn authenticate(
 ) -> Result<Account> {
     let (login, mut found) = (&state.login, None);
     let stored = async {
-        let view = login.latest(state.cluster.as_ref()).await;
+        let view = state.latest().await;
         let is_usable = remote.is_local || password != SAMPLE_PASSWORD;
         found = view.accounts.get(username).filter(|_| is_usable).cloned();
         found

@@ -6,10 +6,10 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use corqtt_port::atomic_file::{self, Durability, Ownership};
+use corqtt_port::kernel::wall_ms;
 use corqtt_settings::side_file::read_text;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -90,8 +90,7 @@ impl User {
 
 /// The time in Unix seconds.
 pub(super) fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs().cast_signed())
+    (wall_ms() / 1000).cast_signed()
 }
 
 /// # Errors

@@ -39,18 +39,11 @@ pub(in crate::http) fn of_events(status: &Status) -> Option<String> {
         ("corqtt_events_topics_buffer_bytes", Gauge, "bytes of events that wait to be published", status.topics.backlog.total_bytes()),
     ];
     for (name, kind, help, value) in of_node {
-        page.family(name, kind, help);
-        page.sample(name, &[], value);
+        page.single(name, kind, help, value);
     }
     let name = "corqtt_events_topics_total";
-    page.family(
-        name,
-        Counter,
-        "events for $SYS topics, by what became of them",
-    );
-    for (outcome, count) in status.topics.outcomes() {
-        page.sample(name, &[("outcome", outcome)], count);
-    }
+    let help = "events for $SYS topics, by what became of them";
+    page.counters(name, help, "outcome", status.topics.outcomes());
     let name = "corqtt_webhook_events_total";
     page.family(
         name,
@@ -80,26 +73,14 @@ pub(in crate::http) fn of_events(status: &Status) -> Option<String> {
 
 pub(in crate::http) fn of_dead_letters(store: &DeadLetters) -> String {
     let (mut page, sizes) = (Page(String::new()), store.sizes());
+    let bytes: u64 = sizes.values().map(|size| size.bytes).sum();
+    let count: u64 = sizes.values().map(|size| size.count).sum();
     let name = "corqtt_dead_letters_dropped_total";
-    page.family(name, Counter, "dead letters that had no room");
-    page.sample(name, &[], store.dropped());
-    let name = "corqtt_dead_letters_bytes";
-    page.family(name, Gauge, "size of all dead letters");
-    page.sample(
-        name,
-        &[],
-        sizes.values().map(|size| size.bytes).sum::<u64>(),
-    );
-    let name = "corqtt_dead_letters";
-    page.family(
-        name,
-        Gauge,
-        "messages and events that a receiver has refused while it took others",
-    );
-    page.sample(
-        name,
-        &[],
-        sizes.values().map(|size| size.count).sum::<u64>(),
-    );
+    let help = "dead letters that had no room";
+    page.single(name, Counter, help, store.dropped());
+    let help = "size of all dead letters";
+    page.single("corqtt_dead_letters_bytes", Gauge, help, bytes);
+    let help = "messages and events that a receiver has refused while it took others";
+    page.single("corqtt_dead_letters", Gauge, help, count);
     page.0
 }

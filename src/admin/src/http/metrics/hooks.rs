@@ -21,11 +21,7 @@ pub(crate) fn text(monitor: &HookMonitor) -> String {
         }
     }
     let name = "corqtt_hook_events_dropped_total";
-    page.family(
-        name,
-        Counter,
-        "events that found the buffer of on_event full",
-    );
-    page.sample(name, &[], monitor.events().dropped());
+    let help = "events that found the buffer of on_event full";
+    page.single(name, Counter, help, monitor.events().dropped());
     page.0
 }

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use corqtt_shards::tenants::{Quota, Tenants};
+use corqtt_shards::tenants::{Quota, Tenant, Tenants};
 
 use super::{Counter, Gauge, Page};
 
@@ -93,22 +93,17 @@ pub(crate) fn text(tenants: &Tenants) -> String {
         .iter()
         .flat_map(|tenant| Quota::ALL.map(|quota| (tenant, quota)));
     let limited = limited.filter(|(tenant, quota)| tenant.limit(*quota) > 0);
-    page.family("corqtt_tenant_quota", Gauge, "a tenant's limits");
-    for (tenant, quota) in limited.clone() {
-        page.sample(
-            "corqtt_tenant_quota",
-            &[("tenant", tenant.name()), ("quota", quota.name())],
-            tenant.limit(quota),
-        );
-    }
+    let mut of_quotas = |name, kind, help, value: fn(&Tenant, Quota) -> u64| {
+        page.family(name, kind, help);
+        for (tenant, quota) in limited.clone() {
+            let labels = [("tenant", tenant.name()), ("quota", quota.name())];
+            page.sample(name, &labels, value(tenant, quota));
+        }
+    };
+    let help = "a tenant's limits";
+    of_quotas("corqtt_tenant_quota", Gauge, help, Tenant::limit);
     let name = "corqtt_tenant_quota_reached_total";
-    page.family(name, Counter, "requests that a quota has refused or slowed");
-    for (tenant, quota) in limited {
-        page.sample(
-            name,
-            &[("tenant", tenant.name()), ("quota", quota.name())],
-            tenant.reached(quota),
-        );
-    }
+    let help = "requests that a quota has refused or slowed";
+    of_quotas(name, Counter, help, Tenant::reached);
     page.0
 }

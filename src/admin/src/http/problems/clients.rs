@@ -8,10 +8,12 @@ use corqtt_shards::tenants::Quota;
 use corqtt_shards::{Attempts, Probe};
 use tokio::time::timeout;
 
+use super::counted;
 use super::report::{Part, Report};
 use crate::http::history::Recent;
 use crate::http::metrics::Maxima;
 use crate::http::sources::Sources;
+use crate::http::totals::visit;
 
 /// Fewer failures in a minute are a scanner's, or somebody's attempts by hand.
 const FAILURES_MIN: u64 = 5;
@@ -207,12 +209,10 @@ impl Quotas {
     pub(super) fn of(sources: &Sources) -> Self {
         let mut all = Vec::new();
         if let Some(tenants) = sources.api.tenants() {
-            tenants.for_each(|_, tenant| {
-                let counts = tenant.into_iter().flat_map(|tenant| {
-                    Quota::ALL.map(|quota| (tenant.name(), quota, tenant.reached(quota)))
-                });
-                let reached = counts.filter(|(.., count)| *count > 0);
-                all.extend(reached.map(|(name, quota, count)| (name.into(), quota, count)));
+            visit(tenants, None, |tenant| {
+                let counts = Quota::ALL.map(|quota| (quota, tenant.reached(quota)));
+                let reached = counts.into_iter().filter(|(_, count)| *count > 0);
+                all.extend(reached.map(|(quota, count)| (tenant.name().into(), quota, count)));
             });
         }
         Self(all)
@@ -240,8 +240,4 @@ impl Part for Quotas {
     fn report(&self, to: &mut Report<'_>) {
         self.report_reached(to);
     }
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

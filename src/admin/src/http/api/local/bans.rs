@@ -51,16 +51,22 @@ impl From<Ban> for BanRecord {
 }
 
 pub(crate) async fn in_force(sources: &Sources) -> Result<Vec<Ban>, Failure> {
+    let read = |entry: &str| {
+        let ban = (!entry.starts_with(RECORD_PREFIX)).then(|| Ban::of_entry(entry));
+        ban.filter(|ban| ban.is_in_force() && is_in_scope(sources, ban))
+    };
+    read_entries(sources, read).await
+}
+
+/// What `read` makes of each entry in the shards' lists of bans.
+pub(super) async fn read_entries<T>(
+    sources: &Sources,
+    read: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     for answer in sources.queries.requests().ask_each(|| Ask::Bans).await? {
         if let Answer::Bans(entries) = answer {
-            all.extend(
-                entries
-                    .iter()
-                    .filter(|entry| !entry.starts_with(RECORD_PREFIX))
-                    .map(|entry| Ban::of_entry(entry))
-                    .filter(|ban| ban.is_in_force() && is_in_scope(sources, ban)),
-            );
+            all.extend(entries.iter().filter_map(|entry| read(entry)));
         }
     }
     Ok(all)

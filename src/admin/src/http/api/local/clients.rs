@@ -4,8 +4,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use corqtt_port::admin::{Answer, Ask};
-use corqtt_port::inspect::{self, Request, Response, Scanned};
-use corqtt_shards::{ClientReport, Probe};
+use corqtt_port::inspect::{self, Request, Response, Scan, Scanned};
+use corqtt_shards::{ClientReport, Probe, ReplyTo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -195,21 +195,30 @@ impl Client {
     }
 }
 
-pub(super) async fn find(sources: &Sources, mut window: Window) -> Result<Found<Client>, Failure> {
+pub(super) async fn find(sources: &Sources, window: Window) -> Result<Found<Client>, Failure> {
     let node = own_name(sources);
-    let mut found = Found {
-        items: Vec::new(),
-        total: 0,
-    };
+    scan_shards(sources, window, Probe::Clients, |row| {
+        Client::new(row, &node)
+    })
+    .await
+}
+
+/// Scans one shard after the other, and describes the rows in `window`.
+pub(super) async fn scan_shards<R, T>(
+    sources: &Sources,
+    mut window: Window,
+    probe: impl Fn(Scan, ReplyTo<Scanned<R>>) -> Probe,
+    describe: impl Fn(R) -> T,
+) -> Result<Found<T>, Failure> {
+    let mut found = Found::NONE;
     for shard in 0..sources.queries.requests().shards() {
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let step = scan(sources, shard, from, &window).await?;
+            let scan = window.scan(&sources.scope, from);
+            let step = sources.api.probes.ask(shard, |to| probe(scan, to)).await?;
             window.advance(step.matched);
             found.total += step.matched;
-            found
-                .items
-                .extend(step.rows.into_iter().map(|row| Client::new(row, &node)));
+            found.items.extend(step.rows.into_iter().map(&describe));
             cursor = step.next;
         }
     }
@@ -232,7 +241,8 @@ pub(super) async fn next(
         skip: 0,
         take: u64::MAX,
     };
-    let step = scan(sources, shard, from, &window).await?;
+    let probe = |to| Probe::Clients(window.scan(&sources.scope, from), to);
+    let step = sources.api.probes.ask(shard, probe).await?;
     let node = own_name(sources);
     let next_shard = (shard + 1 < shards).then_some((shard + 1, 0));
     Ok(Slice {
@@ -243,21 +253,6 @@ pub(super) async fn next(
             .collect(),
         next: step.next.map(|from| (shard, from)).or(next_shard),
     })
-}
-
-async fn scan(
-    sources: &Sources,
-    shard: usize,
-    from: u64,
-    window: &Window,
-) -> Result<Scanned<ClientReport>, Failure> {
-    Ok(sources
-        .api
-        .probes
-        .ask(shard, |to| {
-            Probe::Clients(window.scan(&sources.scope, from), to)
-        })
-        .await?)
 }
 
 pub(super) async fn one(sources: &Sources, id: &str) -> Result<Option<Client>, Failure> {

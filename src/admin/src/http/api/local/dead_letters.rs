@@ -115,18 +115,10 @@ pub(super) async fn read(
     of: &Selection,
     limit: u64,
 ) -> Result<LetterPage, Failure> {
-    let store = store(sources)?;
-    let letters = store
-        .clone()
-        .read(of.source.clone(), of.ids(), limit)
-        .await
-        .map_err(unreadable)?;
+    let letters = stored(sources, of, limit).await?;
     let mut next = None;
     if let Some((last, _)) = letters.last() {
-        let behind = store
-            .read(of.source.clone(), last + 1..=*of.ids().end(), 1)
-            .await
-            .map_err(unreadable)?;
+        let behind = stored(sources, &of.with_ids(&(last + 1..=*of.ids().end())), 1).await?;
         next = behind.first().map(|(id, _)| *id);
     }
     let bytes_max = if of.id.is_some() {
@@ -146,10 +138,7 @@ pub(super) async fn read(
             ),
             Content::Event { client_id, .. } => (None, None, Some(client_id)),
         };
-        let payload = Payload::beginning(
-            &letter.payload[..letter.payload.len().min(bytes_max)],
-            letter.payload.len(),
-        );
+        let payload = Payload::cut(&letter.payload, bytes_max);
         Letter {
             id,
             at: rfc3339(letter.at_ms),
@@ -179,10 +168,7 @@ pub(super) async fn fetch(
     sources: &Sources,
     of: &Selection,
 ) -> Result<Vec<(u64, String)>, Failure> {
-    let letters = store(sources)?
-        .read(of.source.clone(), of.ids(), FETCHED_MAX)
-        .await
-        .map_err(unreadable)?;
+    let letters = stored(sources, of, FETCHED_MAX).await?;
     Ok(letters
         .iter()
         .map(|(id, letter)| (*id, BASE64_STANDARD.encode(letter.encode())))
@@ -271,4 +257,13 @@ pub(super) fn unreadable(error: anyhow::Error) -> Failure {
         "the dead letters cannot be used",
         format!("{error:#}; check events.path"),
     )
+}
+
+async fn stored(
+    sources: &Sources,
+    of: &Selection,
+    limit: u64,
+) -> Result<Vec<(u64, DeadLetter)>, Failure> {
+    let letters = store(sources)?.read(of.source.clone(), of.ids(), limit);
+    letters.await.map_err(unreadable)
 }

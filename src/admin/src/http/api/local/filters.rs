@@ -23,10 +23,7 @@ pub(crate) struct Filter {
 }
 
 pub(super) async fn find(sources: &Sources, mut window: Window) -> Result<Found<Filter>, Failure> {
-    let mut found = Found {
-        items: Vec::new(),
-        total: 0,
-    };
+    let mut found = Found::NONE;
     let mut cursor = Some(0);
     while let Some(from) = cursor {
         let step = scan(sources, from, &window).await?;

@@ -53,10 +53,7 @@ impl QueuedMessage {
             expires_at: message
                 .and_then(|message| message.expires_at_ms)
                 .map(rfc3339),
-            payload: Payload::beginning(
-                &payload[..payload.len().min(PAYLOAD_BYTES_MAX)],
-                payload.len(),
-            ),
+            payload: Payload::cut(payload, PAYLOAD_BYTES_MAX),
         }
     }
 }

@@ -92,10 +92,7 @@ pub(super) async fn rank(
     let (probes, node, count) = (&sources.api.probes, own_name(sources), window.take as usize);
     let mut ranking = selection.ranking()?;
     ranking.search = sources.scope.search(&window.search);
-    let mut found = Found {
-        items: Vec::new(),
-        total: 0,
-    };
+    let mut found = Found::NONE;
     for shard in probes
         .shards()
         .filter(|_| selection.node.is_empty() || selection.node == node)
@@ -132,26 +129,19 @@ pub(crate) async fn describe(
     sources: &Sources,
     ranks: &[Rank],
 ) -> Result<Vec<(usize, Client)>, Failure> {
-    let (node, mut asked, mut clients) = (own_name(sources), Vec::new(), Vec::new());
-    for (position, rank) in ranks
-        .iter()
-        .enumerate()
-        .filter(|(_, rank)| rank.node == node)
-    {
-        asked.push((
-            position,
-            sources
-                .api
-                .probes
-                .ask(rank.shard, |to| Probe::Client((*rank.id).into(), to)),
-        ));
+    let (node, probes) = (own_name(sources), &sources.api.probes);
+    let mut asked = Vec::new();
+    for (position, rank) in ranks.iter().enumerate() {
+        if rank.node == node {
+            let probe = |to| Probe::Client((*rank.id).into(), to);
+            asked.push((position, probes.ask(rank.shard, probe)));
+        }
     }
+    let mut clients = Vec::new();
     for (position, report) in asked {
-        clients.extend(
-            report
-                .await?
-                .map(|report| (position, Client::new(report, &node))),
-        );
+        if let Some(report) = report.await? {
+            clients.push((position, Client::new(report, &node)));
+        }
     }
     Ok(clients)
 }

@@ -135,10 +135,7 @@ impl Merge {
 pub(super) async fn find(sources: &Sources, window: &Window) -> Result<Found<Retained>, Failure> {
     let node = own_name(sources);
     let mut merge = Merge::new(sources, &window.search);
-    let mut found = Found {
-        items: Vec::new(),
-        total: 0,
-    };
+    let mut found = Found::NONE;
     while let Some(message) = merge.next(sources).await? {
         if found.total >= window.skip {
             if (found.items.len() as u64) < window.take {

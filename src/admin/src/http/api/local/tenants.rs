@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
+use crate::http::totals::visit;
 use crate::shard_requests::REPLY_MAX;
 
 /// The rates are measured on request, so that an idle tenant costs no time.
@@ -53,13 +54,10 @@ impl Usage {
 
 fn sample(sources: &Sources, only: Option<&str>) -> BTreeMap<Box<str>, Usage> {
     let mut all = BTreeMap::new();
-    let mut add = |tenant: &Tenant| _ = all.insert(tenant.name().into(), Usage::of(tenant));
-    match (sources.api.tenants(), only) {
-        (Some(tenants), Some(name)) => tenants.named(name).iter().for_each(|tenant| add(tenant)),
-        (Some(tenants), None) => {
-            tenants.for_each(|_, tenant| tenant.into_iter().for_each(&mut add))
-        }
-        (None, _) => {}
+    if let Some(tenants) = sources.api.tenants() {
+        visit(tenants, only, |of| {
+            _ = all.insert(of.name().into(), Usage::of(of))
+        });
     }
     all
 }

@@ -9,6 +9,7 @@ use corqtt_shards::{Probe, TopicRate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::clients::scan_shards;
 use super::membership::own_name;
 use crate::http::api::paging::{Found, Window};
 use crate::http::api::values::check_filter;
@@ -93,13 +94,8 @@ pub(super) async fn fits(sources: &Sources, filters: &[String]) -> Result<Vec<Fi
     let rates = sampled(sources, false).await?;
     let mut fits = Vec::new();
     for filter in filters {
-        fits.push(
-            rates
-                .iter()
-                .filter_map(|rate| fit(filter, &rate.topic))
-                .max()
-                .unwrap_or(Fit::Unknown),
-        );
+        let all = rates.iter().filter_map(|rate| fit(filter, &rate.topic));
+        fits.push(all.max().unwrap_or(Fit::Unknown));
         tokio::task::yield_now().await;
     }
     Ok(fits)
@@ -158,47 +154,31 @@ pub(crate) struct Subscriber {
 pub(super) async fn subscribers(
     sources: &Sources,
     topic: &str,
-    mut window: Window,
+    window: Window,
 ) -> Result<Found<Subscriber>, Failure> {
     check_name(topic)?;
     let topic = &*sources.scope.subject(topic)?;
-    let (probes, node) = (&sources.api.probes, own_name(sources));
-    let mut found = Found {
-        items: Vec::new(),
-        total: 0,
-    };
-    for shard in probes.shards() {
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let step = probes
-                .ask(shard, |to| {
-                    Probe::Subscribers(topic.into(), window.scan(&sources.scope, from), to)
-                })
-                .await?;
-            window.advance(step.matched);
-            found.total += step.matched;
-            found.items.extend(step.rows.into_iter().map(|of| {
-                let is_free = of.is_online || sources.auth.is_none();
-                let (allowed, rule) = of
-                    .ruling
-                    .or_else(|| is_free.then(|| (true, "no rules apply".to_owned())))
-                    .unzip();
-                Subscriber {
-                    client_id: of.client_id.into(),
-                    username: of.username.into(),
-                    node: node.clone(),
-                    filter: of.filter.into(),
-                    qos: of.qos.bits(),
-                    online: of.is_online,
-                    queue: of.queued,
-                    allowed,
-                    rule: rule.unwrap_or_default(),
-                }
-            }));
-            next = step.next;
+    let node = own_name(sources);
+    let probe = |scan, to| Probe::Subscribers(topic.into(), scan, to);
+    scan_shards(sources, window, probe, |of| {
+        let is_free = of.is_online || sources.auth.is_none();
+        let (allowed, rule) = of
+            .ruling
+            .or_else(|| is_free.then(|| (true, "no rules apply".to_owned())))
+            .unzip();
+        Subscriber {
+            client_id: of.client_id.into(),
+            username: of.username.into(),
+            node: node.clone(),
+            filter: of.filter.into(),
+            qos: of.qos.bits(),
+            online: of.is_online,
+            queue: of.queued,
+            allowed,
+            rule: rule.unwrap_or_default(),
         }
-    }
-    Ok(found)
+    })
+    .await
 }
 
 pub(crate) fn check_name(topic: &str) -> Result<(), Failure> {

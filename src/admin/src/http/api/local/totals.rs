@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::admin::{Answer, Ask};
 use corqtt_shards::tenants::{Bucket, TotalsRecord};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
@@ -35,14 +34,12 @@ pub(crate) async fn records(
             .filter_map(|entry| TotalsRecord::of_entry(entry))
             .collect());
     }
-    let mut all = Vec::new();
-    for answer in sources.queries.requests().ask_each(|| Ask::Bans).await? {
-        if let Answer::Bans(entries) = answer {
-            let wanted = entries.iter().filter(|entry| entry.starts_with(&prefix));
-            all.extend(wanted.filter_map(|entry| TotalsRecord::of_entry(entry)));
-        }
-    }
-    Ok(all)
+    let read = |entry: &str| {
+        entry
+            .starts_with(&prefix)
+            .then(|| TotalsRecord::of_entry(entry))?
+    };
+    bans::read_entries(sources, read).await
 }
 
 /// Reads what this node had stored, once it is sure to have all of that.
@@ -55,13 +52,8 @@ async fn begin(sources: &Sources) -> Result<(), Failure> {
                 .map_err(|error| Failure::unavailable("no majority", error.to_string()))?,
             None => sources.queries.settle().await?,
         }
-        let node = own_name(sources);
-        sources.api.totals.begin(
-            records(sources, None)
-                .await?
-                .into_iter()
-                .filter(|record| record.node == node),
-        );
+        let own = records_of(sources, &own_name(sources)).await?;
+        sources.api.totals.begin(own.into_iter());
     }
     Ok(())
 }
@@ -101,11 +93,7 @@ pub(crate) async fn store(sources: &Sources) -> Result<(), Failure> {
         return Ok(());
     }
     let node = own_name(sources);
-    for record in records(sources, None)
-        .await?
-        .into_iter()
-        .filter(|record| record.node == node)
-    {
+    for record in records_of(sources, &node).await? {
         if let Some((totals, former)) = buckets.get_mut(&record.bucket) {
             former.insert(record.entry().into());
             raise(totals, record.totals);
@@ -143,4 +131,10 @@ async fn replace(sources: &Sources, entry: String, former: Vec<Box<str>>) -> Res
 pub(super) async fn own(sources: &Sources, only: Option<&str>) -> Result<ByTenant, Failure> {
     begin(sources).await?;
     Ok(sources.api.totals.own(sources.api.tenants(), only))
+}
+
+async fn records_of(sources: &Sources, node: &str) -> Result<Vec<TotalsRecord>, Failure> {
+    let mut all = records(sources, None).await?;
+    all.retain(|record| record.node == node);
+    Ok(all)
 }
