@@ -3,7 +3,9 @@
 
 mod replica;
 
-use std::path::{Path, PathBuf};
+use std::future::ready;
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use corqtt_cluster::Proposer;
@@ -14,15 +16,15 @@ use corqtt_settings::compared::Compared;
 use corqtt_settings::{AuthSource, ExtendedSettings};
 use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
+use tokio::task::spawn_local;
 
-use super::backup::Backup;
-use super::chain::{Inquiry, Intent};
+use super::chain::{Chain, Intent};
 use super::edit::{Edit, EditError, Listed, OtherUsers};
 use super::loader::{Loader, OldFile};
 use super::passwd::document::Document;
 use super::passwd::edit as file;
-use super::password::NewHash;
-use super::policy::{Client, Explanation, Reply, Request};
+use super::password::{NewHash, Scheme};
+use super::policy::{Client, Explanation};
 use super::service::Command;
 use super::shared_users::{all_retired, deleted};
 
@@ -108,33 +110,41 @@ impl Admin {
                 changes.extend(names.into_iter().map(|name| (name, None)));
             }
             let retired = cluster.as_ref().map(all_retired).unwrap_or_default();
-            Ok(serde_json::json!(Backup::new(text, changes, retired)))
+            Ok(super::backup::to_json(text, changes, retired))
         })
         .await
     }
 
     pub async fn is_writable(&self) -> bool {
         match self.users_file() {
-            Some(path) => self.read(path, file::check_writable).await.is_ok(),
-            None => self.ask(Request::Scheme).await.is_ok(),
+            Some(path) => {
+                let _turn = self.turn.lock().await;
+                blocking(move || file::check_writable(&path)).await.is_ok()
+            }
+            None => self.scheme().await.is_ok(),
         }
     }
 
     pub async fn users(&self) -> Result<Vec<Listed>, EditError> {
         match self.users_file() {
             Some(_) => Ok(file::users(&self.document().await?)),
-            None => self.ask(Request::Users).await,
+            None => {
+                self.ask(|chain| async move { chain.primary().users().await })
+                    .await
+            }
         }
     }
 
     /// The users of the sources that the API does not change, and the name of the one that it does.
     pub async fn other_users(&self) -> Result<(OtherUsers, String), EditError> {
-        self.inquire(Inquiry::OtherUsers).await
+        self.ask(|chain| async move { Ok(chain.other_users().await) })
+            .await
     }
 
     /// The tenant of each account of this name, in the sources that have tenants.
     pub async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
-        self.inquire(|reply| Inquiry::Tenants(key.to_owned(), reply))
+        let key = key.to_owned();
+        self.ask(|chain| async move { chain.tenants_of(&key).await })
             .await
     }
 
@@ -144,22 +154,25 @@ impl Admin {
         key: String,
         tenant: Option<String>,
     ) -> Result<Vec<(String, i64)>, EditError> {
-        self.inquire(|reply| Inquiry::Permit(key.clone(), Intent::Other, tenant, reply))
-            .await?;
+        self.permit(key.clone(), Intent::Other, tenant).await?;
         match self.users_file() {
             Some(_) => Ok(file::own_rules(&self.document().await?, &key)),
-            None => self.ask(|reply| Request::Rules(key, reply)).await,
+            None => {
+                self.ask(|chain| async move { chain.primary().own_rules(&key).await })
+                    .await
+            }
         }
     }
 
     /// The rules that every user has beside its own.
     pub async fn common_rules(&self) -> Result<Vec<(String, i64)>, EditError> {
-        self.ask(Request::CommonRules).await
+        self.ask(|chain| ready(Ok(chain.primary().common_rules())))
+            .await
     }
 
     /// What and where the source is, without secrets.
     pub async fn place(&self) -> Result<String, EditError> {
-        self.ask(Request::Place).await
+        self.ask(|chain| ready(Ok(chain.primary().place()))).await
     }
 
     pub async fn explain(
@@ -176,10 +189,10 @@ impl Admin {
             certificate: None,
             login: None,
         };
-        let client = Client::new(client, tenant);
-        let (mut explanation, source) = self
-            .inquire(|reply| Inquiry::Explain(client, action, topic.to_owned(), reply))
-            .await?;
+        let (client, topic) = (Client::new(client, tenant), topic.to_owned());
+        let explain =
+            move |chain: Rc<Chain>| async move { chain.explain(&client, action, &topic).await };
+        let (mut explanation, source) = self.ask(explain).await?;
         explanation.source = self.loaders[source].1.settings().source.name();
         Ok(explanation)
     }
@@ -190,7 +203,7 @@ impl Admin {
         password: String,
         may_be_hashed: bool,
     ) -> Result<String, EditError> {
-        let scheme = self.ask(Request::Scheme).await?;
+        let scheme = self.scheme().await?;
         if may_be_hashed && scheme.has_form(&password) {
             return Ok(password);
         }
@@ -218,8 +231,7 @@ impl Admin {
             {
                 replica::await_all_changes(cluster).await?;
             }
-            self.inquire(|reply| Inquiry::Permit(key.clone(), Intent::of(&edit), tenant, reply))
-                .await?;
+            self.permit(key.clone(), Intent::of(&edit), tenant).await?;
             let version = match (self.users_file(), &cluster) {
                 (Some(path), Some(cluster)) => {
                     Some(replica::edit_file(cluster, &self.loader, path, key, edit).await?)
@@ -255,9 +267,9 @@ impl Admin {
         edit: Edit,
         cluster: Option<&Proposer>,
     ) -> Result<Option<u64>, EditError> {
-        let edited = self
-            .ask(|reply| Request::Edit(key.clone(), edit, reply))
-            .await;
+        let of = key.clone();
+        let edited = self.ask(|chain| async move { chain.primary().edit(&of, &edit).await });
+        let edited = edited.await;
         // a write that timed out may have happened
         if matches!(edited, Ok(()) | Err(EditError::Failed(_))) {
             self.forget(vec![key.clone()]).await;
@@ -288,25 +300,30 @@ impl Admin {
         read.map_err(|error| file::unsupported(&error))
     }
 
-    async fn read<T: Send + 'static>(
+    async fn scheme(&self) -> Result<Scheme, EditError> {
+        self.ask(|chain| ready(chain.primary().scheme())).await
+    }
+
+    async fn permit(
         &self,
-        path: PathBuf,
-        read: impl FnOnce(&Path) -> T + Send + 'static,
-    ) -> T {
-        let _turn = self.turn.lock().await;
-        blocking(move || read(&path)).await
+        key: String,
+        intent: Intent,
+        tenant: Option<String>,
+    ) -> Result<(), EditError> {
+        self.ask(|chain| async move { chain.permit(&key, &intent, tenant.as_deref()).await })
+            .await
     }
 
-    async fn inquire<T>(&self, inquiry: impl FnOnce(Reply<T>) -> Inquiry) -> Result<T, EditError> {
+    /// Runs a task on the auth thread, which owns the sources.
+    async fn ask<T: Send + 'static, F: Future<Output = Result<T, EditError>> + 'static>(
+        &self,
+        task: impl FnOnce(Rc<Chain>) -> F + Send + 'static,
+    ) -> Result<T, EditError> {
         let (reply, answer) = oneshot::channel();
-        self.commands
-            .push(Command::Inquire(Box::new(inquiry(reply))));
-        answer.await.unwrap_or_else(|_| Err(stopping()))
-    }
-
-    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, EditError> {
-        let (reply, answer) = oneshot::channel();
-        self.commands.push(Command::Admin(Box::new(request(reply))));
+        self.commands.push(Command::Admin(Box::new(|chain| {
+            // a caller that has gone needs no answer
+            spawn_local(async move { drop(reply.send(task(chain).await)) });
+        })));
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 }

@@ -20,7 +20,7 @@ const FORMAT: u32 = 1;
 
 /// Not `Debug`, because it has password hashes.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Backup {
+struct Backup {
     format: u32,
     /// The text of the users file.
     file: String,
@@ -28,6 +28,17 @@ pub(crate) struct Backup {
     changes: Entries,
     /// The digests of each user's retired passwords, in hex.
     retired: BTreeMap<String, String>,
+}
+
+/// The part of a backup that holds the users file.
+pub(crate) fn to_json(file: String, changes: Entries, retired: BTreeMap<String, String>) -> Value {
+    let format = FORMAT;
+    serde_json::json!(Backup {
+        format,
+        file,
+        changes,
+        retired
+    })
 }
 
 /// The users of a backup, before they are written.
@@ -40,21 +51,6 @@ pub struct Restoration {
     keys_note: Option<&'static str>,
     last_users: LastUsers,
     records: Vec<(String, Vec<u8>)>,
-}
-
-impl Backup {
-    pub(crate) const fn new(
-        file: String,
-        changes: Entries,
-        retired: BTreeMap<String, String>,
-    ) -> Self {
-        Self {
-            format: FORMAT,
-            file,
-            changes,
-            retired,
-        }
-    }
 }
 
 impl Restoration {

@@ -23,7 +23,7 @@ use super::policy::{Client, Listeners, Policy};
 use super::pool::Pool;
 use super::refusal::Refusal;
 
-pub(super) use admin::{Inquiry, Intent};
+pub(super) use admin::Intent;
 
 /// A source with its name.
 type Named = (Rc<str>, Rc<Policy>);

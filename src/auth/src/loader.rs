@@ -22,7 +22,7 @@ use super::passwd::edit::{self as file, Entries, Entry};
 use super::passwd::replace;
 use super::service::Command;
 #[cfg(feature = "full")]
-use super::shared_users::{Outstanding, SharedUsers, parse};
+use super::shared_users::{Merged, Outstanding, SharedUsers, parse};
 use super::user_log::log_users;
 
 /// A users file that was found to be an old copy, and was ignored.
@@ -221,13 +221,8 @@ impl Loader {
         let (Some(text), Some(shared)) = (&mut in_force.text, &mut in_force.shared) else {
             return Ok(Outstanding::default());
         };
-        let mut merged = shared.merge(self.path(), text)?;
-        let is_put_back = merged.is_old && self.put_back(text);
-        if is_put_back {
-            merged = shared.merge(self.path(), text)?;
-        }
+        let (mut merged, is_put_back) = self.merge_text(shared, text)?;
         let outstanding = shared.outstanding(&mut merged);
-        self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
         if is_put_back || merged.overrides != in_force.overrides {
             let source = SourceFile::parse(&self.settings, text.clone(), &merged.overrides)?;
             self.note(in_force, &source);
@@ -236,12 +231,8 @@ impl Loader {
         }
         // the first merge finds what was edited while the node was stopped
         if !self.has_users.send_replace(true) {
-            log_users(self.path(), "adds", merged.added.iter().map(String::as_str));
-            log_users(
-                self.path(),
-                "deletes",
-                merged.deleted.iter().map(String::as_str),
-            );
+            log_users(self.path(), "adds", &merged.added);
+            log_users(self.path(), "deletes", &merged.deleted);
         }
         if !outstanding.is_empty() {
             return Ok(outstanding);
@@ -256,6 +247,22 @@ impl Loader {
             }
         }
         written.map(|()| outstanding)
+    }
+
+    /// Merges the file's text with the cluster's users. Also says whether an old copy was replaced first.
+    #[cfg(feature = "full")]
+    fn merge_text(
+        &self,
+        shared: &mut SharedUsers,
+        text: &mut String,
+    ) -> Result<(Merged, bool), String> {
+        let mut merged = shared.merge(self.path(), text)?;
+        let is_put_back = merged.is_old && self.put_back(text);
+        if is_put_back {
+            merged = shared.merge(self.path(), text)?;
+        }
+        self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
+        Ok((merged, is_put_back))
     }
 
     /// Writes the cluster's users into the file, and renews its checksum after an edit. An error asks for another attempt.
@@ -332,16 +339,8 @@ impl Loader {
         }
         if *self.has_users.borrow() {
             let now = &in_force.names;
-            log_users(
-                self.path(),
-                "adds",
-                now.difference(&before).map(String::as_str),
-            );
-            log_users(
-                self.path(),
-                "deletes",
-                before.difference(now).map(String::as_str),
-            );
+            log_users(self.path(), "adds", now.difference(&before));
+            log_users(self.path(), "deletes", before.difference(now));
         }
         Ok(source)
     }
@@ -366,12 +365,8 @@ impl Loader {
         }
         #[cfg(feature = "full")]
         if let (Some(text), Some(shared)) = (&mut text, &mut in_force.shared) {
-            let mut merged = shared.merge(self.path(), text)?;
-            is_put_back = merged.is_old && self.put_back(text);
-            if is_put_back {
-                merged = shared.merge(self.path(), text)?;
-            }
-            self.note_old((merged.is_old && !merged.overrides.is_empty()).then_some(text));
+            let merged;
+            (merged, is_put_back) = self.merge_text(shared, text)?;
             overrides = merged.overrides;
         }
         if let Some(text) = text

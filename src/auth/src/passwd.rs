@@ -12,10 +12,11 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use argh::FromArgs;
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_settings::side_file::{self, Comments};
+use corqtt_settings::subcommand;
 use corqtt_topics::acl::Permission;
 
 use super::file_rules::read_access;
@@ -108,71 +109,34 @@ fn new_hash(text: &str) -> Result<NewHash, String> {
 
 /// Runs the command with the words behind `passwd`. The exit code is 1 if it fails, and 2 for a wrong command line.
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
-    let (text, code) = match parse(words) {
-        Ok(command) => match command.run() {
-            Ok((done, None)) => (done, 0),
-            // scripts take the secret from standard output
-            Ok((done, Some(secret))) => {
-                let _ = writeln!(io::stderr(), "{done}");
-                match writeln!(io::stdout(), "{secret}") {
-                    Ok(()) => return ExitCode::SUCCESS,
-                    Err(error) => (
-                        format!("cannot print the secret: {error}; generate another one"),
-                        1,
-                    ),
-                }
-            }
-            Err(error) => (format!("{error:#}"), 1),
-        },
-        Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
-        Err(exit) => (
-            format!(
-                "{}\n`corqtt passwd --help` shows the usage",
-                exit.output.trim_end()
-            ),
-            2,
-        ),
-    };
-    // that nobody reads the output is no error
-    let _ = match code {
-        0 => writeln!(io::stdout(), "{}", text.trim_end()),
-        _ => writeln!(io::stderr(), "corqtt: {text}"),
-    };
-    ExitCode::from(code)
-}
-
-/// Splits each `--flag=value`, as the broker's other flags are written, into the two words that argh takes.
-pub fn split_flags(words: impl Iterator<Item = OsString>) -> Result<Vec<String>, argh::EarlyExit> {
-    let words: Result<Vec<String>, _> = words.map(OsString::into_string).collect();
-    let words = words.map_err(|word| format!("{} is not UTF-8", word.display()))?;
-    let words = words.iter().flat_map(|word| match word.split_once('=') {
-        Some((flag, value)) if flag.starts_with("--") => vec![flag, value],
-        _ => vec![word.as_str()],
-    });
-    Ok(words.map(str::to_owned).collect())
+    subcommand::run("passwd", HELP, parse(words), |command| {
+        let (done, secret) = command.run()?;
+        let Some(secret) = secret else {
+            return Ok(done.trim_end().to_owned());
+        };
+        // scripts take the secret from standard output
+        let _ = writeln!(io::stderr(), "{done}");
+        writeln!(io::stdout(), "{secret}")
+            .map(|()| String::new())
+            .map_err(|error| anyhow!("cannot print the secret: {error}; generate another one"))
+    })
 }
 
 fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyExit> {
-    let words = split_flags(words)?;
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let command = Command::from_args(&["corqtt", "passwd"], &words)?;
-    if command.delete
-        && (command.keep_password
-            || command.generate
-            || command.hash.is_some()
-            || command.tenant.is_some()
-            || !command.acl.is_empty())
-    {
-        return Err("--delete cannot be combined with other flags"
-            .to_owned()
-            .into());
-    }
-    if command.generate && command.keep_password {
-        return Err("--generate cannot be combined with --keep-password"
-            .to_owned()
-            .into());
-    }
-    Ok(command)
+    let command: Command = subcommand::parse("passwd", words)?;
+    let has_changes = command.keep_password
+        || command.generate
+        || command.hash.is_some()
+        || command.tenant.is_some()
+        || !command.acl.is_empty();
+    let conflict = if command.delete && has_changes {
+        "--delete cannot be combined with other flags"
+    } else if command.generate && command.keep_password {
+        "--generate cannot be combined with --keep-password"
+    } else {
+        return Ok(command);
+    };
+    Err(conflict.to_owned().into())
 }
 
 impl Command {

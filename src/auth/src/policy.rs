@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::auth::{Action, Grant, Identity, LoginKey, Question, Verdict};
+use corqtt_port::auth::{Action, Grant, Identity, LoginKey, Permissions, Proof, Question, Verdict};
 use corqtt_settings::{AuthWay, CertificateUser};
 use corqtt_topics::acl::{Acl, Names, Rules};
 
@@ -33,7 +33,7 @@ use super::source::Logins;
 use super::verified::Verified;
 
 pub use admin::Explanation;
-pub(super) use admin::{Reply, Request};
+
 pub(super) use client::Client;
 pub(super) use listeners::Listeners;
 
@@ -80,22 +80,11 @@ impl Policy {
             metrics,
         };
         let (list, common) = (Rc::new(config.list), Rc::new(common));
-        let sources = config
-            .sources
-            .into_iter()
-            .enumerate()
-            .map(|(index, (name, file))| {
-                (
-                    name.into(),
-                    Rc::new(Self::with(
-                        index,
-                        Rc::new(file),
-                        list.clone(),
-                        common.clone(),
-                    )),
-                )
-            });
-        sources.collect()
+        let named = |(index, (name, file)): (usize, (String, SourceFile))| {
+            let policy = Self::with(index, Rc::new(file), list.clone(), common.clone());
+            (name.into(), Rc::new(policy))
+        };
+        config.sources.into_iter().enumerate().map(named).collect()
     }
 
     /// The next version, with an empty cache. `None` keeps a file as it is.
@@ -244,6 +233,18 @@ pub(super) fn in_tenant(
         grant.set_tenant(tenant);
     }
     Ok(grant)
+}
+
+/// A grant that does not expire, and keeps the user name that the client has sent.
+pub(super) fn new_grant(key: LoginKey, proof: Proof, lease: Permissions) -> Box<Grant> {
+    Box::new(Grant {
+        username: None,
+        key,
+        proof,
+        lease,
+        expires_in: None,
+        data: Box::default(),
+    })
 }
 
 #[cfg(test)]

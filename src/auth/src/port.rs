@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{
-    Action, Auth, Grant, Identity, LoginKey, Permissions, Proof, Question, Verdict,
-};
+use corqtt_port::auth::{Action, Auth, Identity, LoginKey, Permissions, Proof, Question, Verdict};
 use corqtt_port::mailbox::Sender;
 
 use super::metrics::Metrics;
-use super::policy::Listeners;
+use super::policy::{Listeners, new_grant};
 use super::refusal::Refusal;
 use super::scram;
 use super::service::Command;
@@ -77,14 +75,8 @@ impl Port {
             return None;
         }
         if self.listeners.is_open(question.identity.listener) {
-            return Some(Verdict::Grant(Box::new(Grant {
-                username: None,
-                key: LoginKey::None,
-                proof: Proof::OpenListener,
-                lease: Permissions::default(),
-                expires_in: None,
-                data: Box::default(),
-            })));
+            let grant = new_grant(LoginKey::None, Proof::OpenListener, Permissions::default());
+            return Some(Verdict::Grant(grant));
         }
         let is_full = self.metrics.pending.load(Relaxed) + weight > PENDING_MAX;
         is_full.then(|| Refusal::busy("too many logins are waiting").into())
@@ -92,13 +84,8 @@ impl Port {
 }
 
 /// What a question counts against [`PENDING_MAX`]; 0 if it is no login.
-fn weight(
-    Question {
-        identity,
-        wish: action,
-        ..
-    }: &Question,
-) -> usize {
+fn weight(question: &Question) -> usize {
+    let (identity, action) = (&question.identity, &question.wish);
     let bytes = |data: &Option<Box<[u8]>>| data.as_deref().map_or(0, <[u8]>::len);
     let of_action = match action {
         Action::Connect {

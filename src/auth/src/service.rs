@@ -19,11 +19,11 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
-use super::chain::{Chain, Inquiry};
+use super::chain::Chain;
 use super::config::{Config, SourceFile};
 use super::list::List;
 use super::metrics::Metrics;
-use super::policy::{Listeners, Policy, Request};
+use super::policy::{Listeners, Policy};
 use super::pool::Pool;
 use super::refusal::Refusal;
 
@@ -56,8 +56,7 @@ pub(super) enum Command {
         done: mpsc::Sender<()>,
     },
     /// From the HTTP API.
-    Admin(Box<Request>),
-    Inquire(Box<Inquiry>),
+    Admin(Box<dyn FnOnce(Rc<Chain>) + Send>),
     /// These keys have changed in the source.
     Forget {
         keys: Vec<String>,
@@ -205,14 +204,7 @@ impl Service {
                         self.reload(index, source.map(|source| *source), list);
                         let _ = done.send(());
                     }
-                    Command::Admin(request) => {
-                        let policy = self.policy();
-                        spawn_local(async move { policy.serve(*request).await });
-                    }
-                    Command::Inquire(inquiry) => {
-                        let chain = self.chain();
-                        spawn_local(async move { chain.serve(*inquiry).await });
-                    }
+                    Command::Admin(begin) => begin(self.chain()),
                     Command::Forget { keys, done } => {
                         keys.iter().for_each(|key| self.policy().forget(key));
                         self.recheck();

@@ -22,6 +22,7 @@ mod users;
 use std::error::Error;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use corqtt_codec::namespace;
 use corqtt_settings::side_file::Block;
@@ -30,6 +31,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::edit::{Edit, Listed};
 use super::password::{Scheme, Stored};
+use super::refusal::Refusal;
 
 #[cfg(feature = "full")]
 pub(super) use self::redis::Redis;
@@ -55,10 +57,14 @@ pub(super) trait Source: Send {
     }
 
     /// Whether it is a server, whose answers are cached and change without SIGHUP.
-    fn is_remote(&self) -> bool;
+    fn is_remote(&self) -> bool {
+        false
+    }
     fn logins(&self) -> Logins<'_>;
-    /// All rules of `key`.
-    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>>;
+    /// All rules of `key`. Tokens and the hook keep none, so a client without a token has only the rules of the list.
+    fn rules<'a>(&'a self, _key: &'a str) -> Lookup<'a, Arc<Rules>> {
+        Box::pin(async { Ok(no_rules()) })
+    }
     /// The rules that every key has beside its own.
     fn common_rules(&self) -> Option<&Rules> {
         None
@@ -169,13 +175,13 @@ impl Account {
     }
 
     /// `Err` is why the user must not be admitted outside a tenant either, not even by the black and white list.
-    pub(super) fn tenant(&self) -> Result<Option<&str>, &'static str> {
+    pub(super) fn tenant(&self) -> Result<Option<&str>, Refusal> {
         match self {
             Self::InTenant(account) => Ok(Some(&account.1)),
             Self::Forbidden(cause @ (Forbidden::Ambiguous | Forbidden::MalformedTenant)) => {
-                Err(cause.text())
+                Err(Refusal::revoked(cause.text()))
             }
-            Self::ForbiddenIn(_) => Err(Forbidden::NotAllowed.text()),
+            Self::ForbiddenIn(_) => Err(Refusal::revoked(Forbidden::NotAllowed.text())),
             _ => Ok(None),
         }
     }
@@ -221,8 +227,8 @@ impl Account {
 pub(super) struct Failure(String);
 
 impl Failure {
-    pub(super) const fn new(text: String) -> Self {
-        Self(text)
+    pub(super) fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
     }
 
     /// A client library's error with its causes, which often say more than the error itself.
@@ -268,4 +274,11 @@ fn read_matching(root: &mut Block<'_>) -> Matching {
         Some(true) => Matching::LongestPrefix,
         Some(false) | None => Matching::Longest,
     }
+}
+
+/// What a valid JSON Web Token gives its client.
+pub(crate) struct Token {
+    pub(crate) rules: Arc<Rules>,
+    pub(crate) expires_in: Duration,
+    pub(crate) tenant: Option<String>,
 }

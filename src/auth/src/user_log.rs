@@ -9,8 +9,12 @@ use log::Level;
 const LINE_BYTES: usize = 1500;
 
 /// `change` is "adds" or "deletes".
-pub fn log_users<'a>(file: &Path, change: &str, names: impl IntoIterator<Item = &'a str>) {
-    let mut names = names.into_iter().peekable();
+pub fn log_users<'a, S: AsRef<str> + 'a>(
+    file: &Path,
+    change: &str,
+    names: impl IntoIterator<Item = &'a S>,
+) {
+    let mut names = names.into_iter().map(S::as_ref).peekable();
     while let Some(first) = names.next() {
         let mut line = first.to_owned();
         while let Some(name) = names.next_if(|name| line.len() + name.len() < LINE_BYTES) {

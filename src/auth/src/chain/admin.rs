@@ -5,19 +5,8 @@ use corqtt_topics::acl::Action;
 
 use super::Chain;
 use crate::edit::{Edit, EditError, OtherUsers};
-use crate::policy::{Client, Explanation, Reply};
+use crate::policy::{Client, Explanation};
 use crate::source::{Account, Forbidden};
-
-pub(crate) enum Inquiry {
-    /// Fails unless the source that the API changes may be asked this about a key, within a tenant or without one.
-    Permit(String, Intent, Option<String>, Reply<()>),
-    /// The users of the other sources, and the name of the one that the API changes.
-    OtherUsers(Reply<(OtherUsers, String)>),
-    /// The tenant of each account of this name.
-    Tenants(String, Reply<Vec<Option<String>>>),
-    /// Answered with the index of the source.
-    Explain(Client, Action, String, Reply<(Explanation, usize)>),
-}
 
 /// What a request does with a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,23 +31,6 @@ impl Intent {
 }
 
 impl Chain {
-    pub(crate) async fn serve(&self, inquiry: Inquiry) {
-        // a caller that has gone needs no answer
-        match inquiry {
-            Inquiry::Permit(key, intent, tenant, reply) => {
-                drop(reply.send(self.permit(&key, &intent, tenant.as_deref()).await))
-            }
-            Inquiry::OtherUsers(reply) => drop(reply.send(Ok((
-                self.other_users().await,
-                self.sources[self.primary].0.to_string(),
-            )))),
-            Inquiry::Tenants(key, reply) => drop(reply.send(self.tenants_of(&key).await)),
-            Inquiry::Explain(client, action, topic, reply) => {
-                drop(reply.send(self.explain(&client, action, &topic).await))
-            }
-        }
-    }
-
     fn others(&self) -> impl Iterator<Item = (usize, &super::Named)> {
         self.sources
             .iter()
@@ -66,7 +38,8 @@ impl Chain {
             .filter(|(at, _)| *at != self.primary)
     }
 
-    async fn permit(
+    /// Fails unless the source that the API changes may be asked this about a key, within a tenant or without one.
+    pub(crate) async fn permit(
         &self,
         key: &str,
         intent: &Intent,
@@ -143,7 +116,8 @@ impl Chain {
         Ok(())
     }
 
-    async fn other_users(&self) -> OtherUsers {
+    /// The users of the other sources, and the name of the one that the API changes.
+    pub(crate) async fn other_users(&self) -> (OtherUsers, String) {
         let mut all = OtherUsers::default();
         for (_, (name, policy)) in self.others() {
             match policy.users().await {
@@ -153,10 +127,11 @@ impl Chain {
                 Err(_) => all.unlisted.push((name.to_string(), policy.has_tenants())),
             }
         }
-        all
+        (all, self.sources[self.primary].0.to_string())
     }
 
-    async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
+    /// The tenant of each account of this name.
+    pub(crate) async fn tenants_of(&self, key: &str) -> Result<Vec<Option<String>>, EditError> {
         let mut tenants = Vec::new();
         for policy in self.policies().filter(|policy| policy.has_tenants()) {
             let account = policy
@@ -169,34 +144,21 @@ impl Chain {
     }
 
     /// Asks the source that would answer the client's login with a password.
-    async fn explain(
+    /// Also gives the index of the source that was asked.
+    pub(crate) async fn explain(
         &self,
         client: &Client,
         action: Action,
         topic: &str,
     ) -> Result<(Explanation, usize), EditError> {
         let mut source = self.primary;
-        for (at, (_, policy)) in self
-            .sources
-            .iter()
-            .enumerate()
-            .filter(|_| self.sources.len() > 1)
-        {
-            if policy
-                .knows_name(client)
-                .await
-                .map_err(|refusal| EditError::Failed(refusal.cause().to_owned()))?
-            {
+        for (at, policy) in self.policies().enumerate() {
+            if self.sources.len() > 1 && policy.knows_name(client).await? {
                 source = at;
                 break;
             }
         }
-        Ok((
-            self.sources[source]
-                .1
-                .explain(client, action, topic)
-                .await?,
-            source,
-        ))
+        let (_, policy) = &self.sources[source];
+        Ok((policy.explain(client, action, topic).await?, source))
     }
 }

@@ -9,7 +9,7 @@ use corqtt_settings::side_file::{self, Block, Field};
 use corqtt_settings::{AuthSource, AuthWay};
 use corqtt_topics::acl::Permission;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::file_rules::{ACCESS, read_access};
 use crate::password::Scheme;
@@ -39,7 +39,7 @@ impl User {
     }
 
     /// False for a key that only has rules, such as a client id.
-    pub(super) const fn is_account(&self) -> bool {
+    pub(crate) const fn is_account(&self) -> bool {
         self.password.is_some() || self.allow.is_some() || self.tenant.is_some()
     }
 
@@ -56,17 +56,14 @@ impl User {
     /// The lines of the entry. A JSON string is a quoted YAML string too.
     fn lines(&self, name: &str, indent: &str) -> Vec<String> {
         let mut lines = vec![format!("{indent}{}:", Value::from(name))];
-        lines.extend(
-            self.password
-                .as_deref()
-                .map(|stored| format!("{indent}  password: {}", Value::from(stored))),
-        );
-        lines.extend(self.allow.map(|allow| format!("{indent}  allow: {allow}")));
-        lines.extend(
-            self.tenant
-                .as_deref()
-                .map(|name| format!("{indent}  tenant: {}", Value::from(name))),
-        );
+        let fields = [
+            ("password", json!(self.password)),
+            ("allow", json!(self.allow)),
+            ("tenant", json!(self.tenant)),
+        ];
+        for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
+            lines.push(format!("{indent}  {key}: {value}"));
+        }
         lines.extend((!self.acl.is_empty()).then(|| format!("{indent}  acl:")));
         let rule = |(filter, access): &(String, i64)| {
             format!("{indent}    {}: {access}", Value::from(filter.as_str()))

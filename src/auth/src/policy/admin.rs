@@ -5,8 +5,7 @@ use std::borrow::Cow;
 
 use corqtt_port::auth::{LoginKey, Proof};
 use corqtt_settings::CertificateUser;
-use corqtt_topics::acl::Action;
-use tokio::sync::oneshot;
+use corqtt_topics::acl::{Action, Rule, Rules};
 
 use super::{Client, Policy, names};
 use crate::directory::Purpose;
@@ -14,18 +13,6 @@ use crate::edit::{Edit, EditError, Listed};
 use crate::password::Scheme;
 use crate::refusal::Refusal;
 use crate::source::{Account, Editable, Logins, Lookup};
-
-pub(crate) type Reply<T> = oneshot::Sender<Result<T, EditError>>;
-
-pub(crate) enum Request {
-    /// Fails if the source cannot be changed.
-    Scheme(Reply<Scheme>),
-    Users(Reply<Vec<Listed>>),
-    Rules(String, Reply<Vec<(String, i64)>>),
-    CommonRules(Reply<Vec<(String, i64)>>),
-    Place(Reply<String>),
-    Edit(String, Edit, Reply<()>),
-}
 
 /// What the rules say about a client and a topic.
 pub struct Explanation {
@@ -51,28 +38,17 @@ impl Explanation {
 }
 
 impl Policy {
-    pub(crate) async fn serve(&self, request: Request) {
-        // a caller that has gone needs no answer
-        match request {
-            Request::Scheme(reply) => drop(reply.send(self.scheme())),
-            Request::Users(reply) => drop(reply.send(self.with_server(Editable::users).await)),
-            Request::Rules(key, reply) => {
-                drop(reply.send(self.with_server(|server| server.own_rules(&key)).await))
-            }
-            Request::CommonRules(reply) => {
-                let rules = self
-                    .file
-                    .source
-                    .common_rules()
-                    .map_or(&[][..], |common| common.rules());
-                let rules = rules
-                    .iter()
-                    .map(|rule| (rule.filter().to_owned(), rule.permission() as i64));
-                drop(reply.send(Ok(rules.collect())));
-            }
-            Request::Place(reply) => drop(reply.send(Ok(self.file.source.place()))),
-            Request::Edit(key, edit, reply) => drop(reply.send(self.edit(&key, &edit).await)),
-        }
+    pub(crate) async fn own_rules(&self, key: &str) -> Result<Vec<(String, i64)>, EditError> {
+        self.with_server(|server| server.own_rules(key)).await
+    }
+
+    pub(crate) fn common_rules(&self) -> Vec<(String, i64)> {
+        let common = self.file.source.common_rules().map(Rules::rules);
+        common.unwrap_or_default().iter().map(listed).collect()
+    }
+
+    pub(crate) fn place(&self) -> String {
+        self.file.source.place()
     }
 
     /// What the source has under `key` now; `None` if it keeps no accounts.
@@ -118,7 +94,8 @@ impl Policy {
         self.directory.changes()
     }
 
-    fn scheme(&self) -> Result<Scheme, EditError> {
+    /// Fails if the source cannot be changed.
+    pub(crate) fn scheme(&self) -> Result<Scheme, EditError> {
         match self.file.source.logins() {
             Logins::Stored(accounts) => Ok(accounts.scheme().clone()),
             Logins::Service(_) | Logins::Token(_) | Logins::Hook(_) => Err(unsupported()),
@@ -137,7 +114,7 @@ impl Policy {
         answer.map_err(|failure| failed(failure.to_string()))
     }
 
-    async fn edit(&self, key: &str, edit: &Edit) -> Result<(), EditError> {
+    pub(crate) async fn edit(&self, key: &str, edit: &Edit) -> Result<(), EditError> {
         if let Logins::Stored(accounts) = self.file.source.logins()
             && edit.tenant().is_some()
             && !accounts.has_tenants()
@@ -156,7 +133,6 @@ impl Policy {
         action: Action,
         topic: &str,
     ) -> Result<Explanation, EditError> {
-        let failed = |refusal: Refusal| EditError::Failed(refusal.cause().to_owned());
         let key = self.login_key(client);
         let is_anonymous =
             self.file.allows_anonymous && client.username.is_none() && key != LoginKey::ClientId;
@@ -176,8 +152,7 @@ impl Policy {
             Logins::Stored(accounts)
                 if key != LoginKey::None && self.list.login(&client).is_none() =>
             {
-                let found = self.find(accounts, &client, key, Purpose::Login).await;
-                let (found, account) = found.map_err(failed)?;
+                let (found, account) = self.find(accounts, &client, key, Purpose::Login).await?;
                 client = Cow::Owned(found.into_owned());
                 let why = match account.value {
                     Account::Unknown => Some("the user is unknown, and cannot connect"),
@@ -206,16 +181,10 @@ impl Policy {
         {
             return Ok(Explanation::without_rule(false, refusal.cause()));
         }
-        let Some(acl) = self
-            .permissions(client, (key, proof), None, Purpose::Login)
-            .await
-            .map_err(failed)?
-            .acl
-        else {
-            return Ok(Explanation::without_rule(
-                true,
-                "no rules apply to this client",
-            ));
+        let permissions = self.permissions(client, (key, proof), None, Purpose::Login);
+        let Some(acl) = permissions.await?.acl else {
+            let reason = "no rules apply to this client";
+            return Ok(Explanation::without_rule(true, reason));
         };
         let names = names(client);
         let decision = match action {
@@ -232,7 +201,7 @@ impl Policy {
         };
         Ok(Explanation {
             allowed: decision.allowed,
-            rule: Some((rule.filter().to_owned(), rule.permission() as i64)),
+            rule: Some(listed(rule)),
             by_list: decision.by_list,
             source: "none",
             reason: format!("the rule for {} {verb} it", rule.filter()),
@@ -244,4 +213,14 @@ fn unsupported() -> EditError {
     EditError::Unsupported(
         "the broker can list and change users only in Redis, SQL or a users file".to_owned(),
     )
+}
+
+fn listed(rule: &Rule) -> (String, i64) {
+    (rule.filter().to_owned(), rule.permission() as i64)
+}
+
+impl From<Refusal> for EditError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Failed(refusal.cause().to_owned())
+    }
 }

@@ -132,12 +132,7 @@ impl Policy {
                 let salt = salt_for(name);
                 let derive = move || Verifier::derive(&password, &salt, scram::ROUNDS);
                 let flow = Flow::new(&client.remote, name);
-                Some(
-                    self.common
-                        .pool
-                        .run(flow, self.file.timeout, derive)
-                        .await?,
-                )
+                Some(self.compute(flow, derive).await?)
             }
             other => stored_verifier(&other),
         };
@@ -153,10 +148,7 @@ impl Policy {
             .await?;
         grant.username.clone_from(&client.username);
         grant.data = signature.into_bytes().into();
-        Ok(Verdict::Grant(in_tenant(
-            grant,
-            account.value.tenant().map_err(Refusal::revoked)?,
-        )?))
+        in_tenant(grant, account.value.tenant()?).map(Verdict::Grant)
     }
 
     /// The user of the connection's exchange, or of the message that begins one.

@@ -2,11 +2,10 @@
 //! Logins that a program's `authenticate` hook decides.
 
 use corqtt_codec::namespace;
-use corqtt_port::auth::{Action, Grant, LoginKey, Proof, Question, Verdict};
+use corqtt_port::auth::{Action, LoginKey, Proof, Question, Verdict};
 use corqtt_topics::acl::{Matching, Rules};
 
-use super::{Client, Policy, in_tenant};
-use crate::certificate;
+use super::{Client, Policy, in_tenant, new_grant};
 use crate::login_hook::{Authentication, Login};
 use crate::refusal::Refusal;
 use crate::source::Logins;
@@ -27,11 +26,7 @@ impl Policy {
         else {
             return Ok(None);
         };
-        let der = client.certificate.as_deref();
-        let user = der
-            .map(|der| certificate::user(der, self.common.certificate_user))
-            .transpose()?
-            .flatten();
+        let user = self.certificate_user(client)?;
         let named = user.clone().map(|user| client.with_user(user));
         let client = named.as_ref().unwrap_or(client);
         // the list bars a client here too, but only the hook knows its rules and its tenant
@@ -41,7 +36,7 @@ impl Policy {
             username: client.username.as_deref().map(Into::into),
             password: password.as_deref().map(Into::into),
             address: client.remote.parse().ok(),
-            certificate: der.map(Into::into),
+            certificate: client.certificate.as_deref().map(Into::into),
         };
         let granted = match self.directory.watch(hook.ask(login)).await? {
             Authentication::Allow(granted) => granted,
@@ -59,21 +54,13 @@ impl Policy {
         }
         let rules = std::sync::Arc::new(Rules::new(granted.rules, Matching::Longest));
         let rules = self.common.rules.borrow_mut().intern(rules);
-        let grant = Grant {
-            key: if user.is_some() {
-                LoginKey::Username
-            } else {
-                self.login_key(client)
-            },
-            username: user,
-            proof: Proof::Token,
-            lease: self.token_permissions(client, rules),
-            expires_in: None,
-            data: Box::default(),
+        let key = match user {
+            Some(_) => LoginKey::Username,
+            None => self.login_key(client),
         };
-        Ok(Some(Verdict::Grant(in_tenant(
-            Box::new(grant),
-            granted.tenant.as_deref(),
-        )?)))
+        let mut grant = new_grant(key, Proof::Token, self.token_permissions(client, rules));
+        grant.username = user;
+        let grant = in_tenant(grant, granted.tenant.as_deref())?;
+        Ok(Some(Verdict::Grant(grant)))
     }
 }

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logins that take one step: by certificate, by the list, by password, by token.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::auth::{Grant, LoginKey, Proof, Verdict};
 
-use super::{Client, Policy, in_tenant, key_of, name};
+use super::{Client, Policy, in_tenant, key_of, name, new_grant};
 use crate::certificate;
 use crate::directory::Purpose;
 use crate::pool::Flow;
@@ -19,10 +20,7 @@ impl Policy {
         &self,
         client: &Client,
     ) -> Result<Option<Verdict>, Refusal> {
-        let Some(der) = &client.certificate else {
-            return Ok(None);
-        };
-        let Some(user) = certificate::user(der, self.common.certificate_user)? else {
+        let Some(user) = self.certificate_user(client)? else {
             return Ok(None);
         };
         let client = &client.with_user(user);
@@ -37,6 +35,14 @@ impl Policy {
             .account_tenant(client, (key, proof), Purpose::Login)
             .await?;
         Ok(Some(Verdict::Grant(in_tenant(grant, tenant.as_deref())?)))
+    }
+
+    /// The user that the client's certificate stands for, with `certificate-user`.
+    pub(super) fn certificate_user(&self, client: &Client) -> Result<Option<Arc<str>>, Refusal> {
+        let der = client.certificate.as_deref();
+        der.map_or(Ok(None), |der| {
+            certificate::user(der, self.common.certificate_user)
+        })
     }
 
     pub(super) async fn admit(
@@ -54,10 +60,8 @@ impl Policy {
                 let tenant = self
                     .account_tenant(client, (key, Proof::List), Purpose::Login)
                     .await?;
-                in_tenant(
-                    self.grant(client, key, Proof::List, None).await?,
-                    tenant.as_deref(),
-                )?
+                let grant = self.grant(client, key, Proof::List, None).await?;
+                in_tenant(grant, tenant.as_deref())?
             }
             _ if self.is_anonymous(client, key, sent).await? => {
                 self.grant(client, LoginKey::None, Proof::Unchecked, None)
@@ -74,11 +78,9 @@ impl Policy {
                     client,
                 };
                 let account = self.directory.check_login(service, &attempt).await?;
-                let tenant = account.tenant().map_err(Refusal::revoked)?;
-                in_tenant(
-                    self.grant(client, key, Proof::Password, None).await?,
-                    tenant,
-                )?
+                let tenant = account.tenant()?;
+                let grant = self.grant(client, key, Proof::Password, None).await?;
+                in_tenant(grant, tenant)?
             }
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
             Logins::Hook(_) => return Err(Refusal::login("unknown user")),
@@ -143,21 +145,11 @@ impl Policy {
         let (jwt, name, token) = (jwt.clone(), name(key, client).to_owned(), token.to_vec());
         let flow = Flow::new(&client.remote, &name);
         let verify = move || jwt.verify(&name, &token);
-        let token = self
-            .common
-            .pool
-            .run(flow, self.file.timeout, verify)
-            .await??;
+        let token = self.compute(flow, verify).await??;
         let rules = self.common.rules.borrow_mut().intern(token.rules);
-        let grant = Grant {
-            username: None,
-            key,
-            proof: Proof::Token,
-            lease: self.token_permissions(client, rules),
-            expires_in: Some(token.expires_in),
-            data: Box::default(),
-        };
-        in_tenant(Box::new(grant), token.tenant.as_deref())
+        let mut grant = new_grant(key, Proof::Token, self.token_permissions(client, rules));
+        grant.expires_in = Some(token.expires_in);
+        in_tenant(grant, token.tenant.as_deref())
     }
 
     /// Whether the list admits the client without a password.
@@ -186,15 +178,7 @@ impl Policy {
         proof: Proof,
         account_age: Option<Duration>,
     ) -> Result<Box<Grant>, Refusal> {
-        Ok(Box::new(Grant {
-            username: None,
-            key,
-            proof,
-            lease: self
-                .permissions(client, (key, proof), account_age, Purpose::Login)
-                .await?,
-            expires_in: None,
-            data: Box::default(),
-        }))
+        let lease = self.permissions(client, (key, proof), account_age, Purpose::Login);
+        Ok(new_grant(key, proof, lease.await?))
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use corqtt_port::auth::{Action, LoginKey, Proof, Question};
 
 use super::{Client, Policy, name};
-use crate::certificate;
 use crate::directory::Purpose;
 use crate::refusal::Refusal;
 use crate::source::{Account, Forbidden, Jwt, Logins};
@@ -36,11 +35,7 @@ impl Policy {
         question: &Question,
         client: &Client,
     ) -> Result<bool, Refusal> {
-        let by_certificate = client
-            .certificate
-            .as_deref()
-            .map(|der| certificate::user(der, self.common.certificate_user));
-        let (user, key, password) = match (by_certificate.transpose()?.flatten(), &question.wish) {
+        let (user, key, password) = match (self.certificate_user(client)?, &question.wish) {
             (Some(user), Action::Connect { .. }) => (Some(user), LoginKey::Username, None),
             (
                 _,
@@ -107,11 +102,7 @@ impl Policy {
                 if proof == Proof::Certificate && account.value.is_foreign(client.tenant()) {
                     return Ok(None);
                 }
-                Ok(account
-                    .value
-                    .tenant()
-                    .map_err(Refusal::revoked)?
-                    .map(Into::into))
+                Ok(account.value.tenant()?.map(Into::into))
             }
             _ => Ok(None),
         }

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use corqtt_codec::namespace;
-use corqtt_port::auth::{Grant, Identity, LoginKey, Owner, Permissions, Proof, Verdict};
+use corqtt_port::auth::{Identity, LoginKey, Owner, Permissions, Proof, Verdict};
 use corqtt_settings::CertificateUser;
 
-use super::Policy;
+use super::{Policy, new_grant};
 use crate::directory::Purpose;
 use crate::refusal::Refusal;
 use crate::source::{Account, Logins};
@@ -29,14 +29,9 @@ impl Policy {
     }
 
     pub(crate) fn grant_of_deleted(key: Arc<str>) -> Verdict {
-        Verdict::Grant(Box::new(Grant {
-            username: Some(key),
-            key: LoginKey::Username,
-            proof: Proof::Password,
-            lease: Permissions::default(),
-            expires_in: None,
-            data: Box::default(),
-        }))
+        let mut grant = new_grant(LoginKey::Username, Proof::Password, Permissions::default());
+        grant.username = Some(key);
+        Verdict::Grant(grant)
     }
 
     /// The owner's login key, and whether the owner needs an account. A certificate and the list admit users who have none.

@@ -31,18 +31,15 @@ impl Policy {
         let (proof, account) = if is_renamed && self.is_whitelisted(&client, Refusal::login)? {
             (Proof::List, account)
         } else {
-            (
-                Proof::Password,
-                self.check_password(accounts, &client, key, account, password)
-                    .await?,
-            )
+            let checked = self.check_password(accounts, &client, key, account, password);
+            (Proof::Password, checked.await?)
         };
         let age = Some(account.age).filter(|_| proof == Proof::Password);
         let mut grant = self.grant(&client, key, proof, age).await?;
         if is_renamed {
             grant.username.clone_from(&client.username);
         }
-        in_tenant(grant, account.value.tenant().map_err(Refusal::revoked)?)
+        in_tenant(grant, account.value.tenant()?)
     }
 
     /// The client's account, and the client with its login key as the source spells it.
@@ -137,7 +134,7 @@ impl Policy {
             .check(&stored, password, self.file.cache.size, hash);
         match checking.await? {
             Checked::Right => Ok(true),
-            Checked::Wrong => common.pool.run(refusals, self.file.timeout, || false).await,
+            Checked::Wrong => self.compute(refusals, || false).await,
             Checked::WrongLikeAnother => self.hash(stored, password, refusals).await,
         }
     }
@@ -145,7 +142,16 @@ impl Policy {
     async fn hash(&self, stored: Arc<str>, password: &[u8], flow: Flow) -> Result<bool, Refusal> {
         let password = password.to_vec();
         let verify = move || Salted::matches(&stored, &password);
-        self.common.pool.run(flow, self.file.timeout, verify).await
+        self.compute(flow, verify).await
+    }
+
+    /// Runs a slow job on the hash threads, within the source's timeout.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        flow: Flow,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        self.common.pool.run(flow, self.file.timeout, job).await
     }
 
     pub(super) fn decoy(&self, accounts: &dyn Accounts) -> Stored {

@@ -45,23 +45,18 @@ impl Contents {
             .as_deref()
             .is_some_and(|name| !namespace::is_name(name))
         {
-            self.warnings.add(
-                file,
-                line,
-                format!(
-                    "the tenant of {name:?} is not valid, so this user is refused; {}",
-                    namespace::NAME_RULE
-                ),
-            );
+            let rule = namespace::NAME_RULE;
+            let text =
+                format!("the tenant of {name:?} is not valid, so this user is refused; {rule}");
+            self.warnings.add(file, line, text);
         }
-        self.add_user(
-            name,
-            password.as_deref(),
+        let user = User {
+            password,
             allow,
-            tenant.as_deref(),
-            rules,
-            scheme,
-        );
+            tenant,
+            acl: Vec::new(),
+        };
+        self.add_user(name, &user, rules, scheme);
     }
 
     /// Replaces what the file has under `name`.
@@ -73,30 +68,16 @@ impl Contents {
                 Rule::new(filter, Permission::from_number(*access))
             };
             let rules = user.acl.iter().map(rule).collect();
-            self.add_user(
-                name,
-                user.password.as_deref(),
-                user.allow,
-                user.tenant.as_deref(),
-                rules,
-                scheme,
-            );
+            self.add_user(name, user, rules, scheme);
         }
     }
 
-    fn add_user(
-        &mut self,
-        name: &str,
-        password: Option<&str>,
-        allow: Option<bool>,
-        tenant: Option<&str>,
-        rules: Vec<Rule>,
-        scheme: &Scheme,
-    ) {
+    fn add_user(&mut self, name: &str, user: &User, rules: Vec<Rule>, scheme: &Scheme) {
+        let (password, tenant) = (user.password.as_deref(), user.tenant.as_deref());
         // an empty entry is no user
-        if password.is_some() || allow.is_some() || tenant.is_some() || !rules.is_empty() {
+        if user.is_account() || !rules.is_empty() {
             let stored = password.map(|text| scheme.stored(text.as_bytes()));
-            self.add_account(name, allow.unwrap_or(true), stored);
+            self.add_account(name, user.allow.unwrap_or(true), stored);
             if let Some(account) = self.accounts.get_mut(name).filter(|_| tenant.is_some()) {
                 *account = account.clone().in_tenant(tenant);
             }

@@ -1,11 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A program's `authenticate` hook as a source. Like a token, its answer holds the client's rules.
 
-use std::sync::Arc;
-
-use corqtt_topics::acl::Rules;
-
-use super::{Failure, Logins, Lookup, Source, no_rules};
+use super::{Failure, Logins, Source};
 use crate::login_hook::{Authentication, Login, LoginHook};
 
 /// `None` while the settings are only checked.
@@ -28,15 +24,7 @@ impl Source for Hook {
         "the hook authenticate".to_owned()
     }
 
-    fn is_remote(&self) -> bool {
-        false
-    }
-
     fn logins(&self) -> Logins<'_> {
         Logins::Hook(self)
-    }
-
-    fn rules<'a>(&'a self, _key: &'a str) -> Lookup<'a, Arc<Rules>> {
-        Box::pin(async { Ok(no_rules()) })
     }
 }

@@ -140,18 +140,9 @@ impl Http {
         Fingerprint::of(&values)
     }
 
-    fn login_fields(
-        &self,
-        Attempt {
-            key,
-            password,
-            client,
-        }: &Attempt<'_>,
-    ) -> Fields {
-        let mut fields = vec![
-            ("user", key.as_bytes().to_vec()),
-            ("password", password.to_vec()),
-        ];
+    fn login_fields(&self, attempt: &Attempt<'_>) -> Fields {
+        let (key, client) = (attempt.key, attempt.client);
+        let mut fields = vec![("user", key.into()), ("password", attempt.password.into())];
         if self.has_extra_fields {
             let ip = client
                 .remote
@@ -229,7 +220,7 @@ impl Source for Http {
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
         Box::pin(async move {
             let request = self.request(self.acl_url.as_ref(), &vec![("user", key.into())]);
-            let request = request.ok_or_else(|| Failure::new("there is no acl-url".to_owned()))?;
+            let request = request.ok_or_else(|| Failure::new("there is no acl-url"))?;
             let send = |client: &Client| request.build(client);
             let answer = self.connections.send(send, |_| true).await?;
             answer.rules(self.matching)

@@ -9,14 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corqtt_codec::namespace;
 use corqtt_settings::side_file::Block;
-use corqtt_topics::acl::{Matching, Rules};
+use corqtt_topics::acl::Matching;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::Value;
 
 use self::keys::Key;
 use super::stored_rules::Json;
-use super::{Logins, Lookup, Source, no_rules, read_matching};
+use super::{Logins, Source, Token, no_rules, read_matching};
 use crate::refusal::Refusal;
 
 /// Keeps a far `exp` within the range of the shard's timers.
@@ -37,13 +37,6 @@ struct Terms {
 }
 
 type Claims = HashMap<String, Json>;
-
-/// A verified token.
-pub(crate) struct Token {
-    pub(crate) rules: Arc<Rules>,
-    pub(crate) expires_in: Duration,
-    pub(crate) tenant: Option<String>,
-}
 
 impl Jwt {
     pub(crate) fn read(root: &mut Block<'_>, warnings: &mut Vec<String>) -> Option<Self> {
@@ -202,16 +195,7 @@ impl Source for Jwt {
         "JSON Web Tokens".to_owned()
     }
 
-    fn is_remote(&self) -> bool {
-        false
-    }
-
     fn logins(&self) -> Logins<'_> {
         Logins::Token(self)
-    }
-
-    /// A client without a token has only the rules of the list.
-    fn rules<'a>(&'a self, _key: &'a str) -> Lookup<'a, Arc<Rules>> {
-        Box::pin(async { Ok(no_rules()) })
     }
 }

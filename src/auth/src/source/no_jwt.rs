@@ -1,21 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Stands for the source of tokens in a build that leaves it out. No value of it exists.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use corqtt_topics::acl::Rules;
-
+use super::Token;
 use crate::refusal::Refusal;
 
 #[derive(Clone)]
 pub(crate) enum Jwt {}
-
-pub(crate) struct Token {
-    pub(crate) rules: Arc<Rules>,
-    pub(crate) expires_in: Duration,
-    pub(crate) tenant: Option<String>,
-}
 
 impl Jwt {
     pub(crate) const fn has_tenants(&self) -> bool {

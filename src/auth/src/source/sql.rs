@@ -185,7 +185,7 @@ impl<D: Database> Sql<D> {
             }
             if Instant::now() >= deadline {
                 let text = "a user's rules changed during every lookup until the timeout";
-                return Err(Failure::new(text.to_owned()));
+                return Err(Failure::new(text));
             }
             rows = again;
         }

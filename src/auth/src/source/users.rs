@@ -181,10 +181,6 @@ impl Source for Users {
         self.place.clone()
     }
 
-    fn is_remote(&self) -> bool {
-        false
-    }
-
     fn logins(&self) -> Logins<'_> {
         Logins::Stored(self)
     }

@@ -225,8 +225,8 @@ impl AccountSync {
     fn log_changes(&self, before: &Accounts) {
         let (now, file) = (self.current(), &self.users_file);
         let (before, now) = (before.names(), now.names());
-        log_users(file, "adds", now.difference(&before).copied());
-        log_users(file, "deletes", before.difference(&now).copied());
+        log_users(file, "adds", now.difference(&before));
+        log_users(file, "deletes", before.difference(&now));
         if self
             .old_file
             .as_ref()

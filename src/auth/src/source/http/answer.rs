@@ -31,7 +31,7 @@ impl Answer {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(super::failure)? {
             if body.len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(Failure::new("the answer is larger than 4 MiB".to_owned()));
+                return Err(Failure::new("the answer is larger than 4 MiB"));
             }
             body.extend_from_slice(&chunk);
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use redis::cmd;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::Redis;
 use crate::edit::{Edit, Listed};
@@ -17,23 +17,24 @@ impl Redis {
     async fn set_user(
         &self,
         key: &str,
-        fields: [(&str, Option<Value>); 2],
-        tenant: Option<Option<&str>>,
-        must_exist: bool,
+        password: Option<&String>,
+        allow: Option<bool>,
+        edit: &Edit,
     ) -> Result<bool, Failure> {
+        let must_exist = matches!(edit, Edit::UpdateUser { .. });
         let old = self.record(key).await?;
         if must_exist && old.is_none() {
             return Ok(false);
         }
         // a record that is replaced keeps its tenant, or the user would be admitted outside it
         let former = old.as_ref().and_then(|old| self.account_in(old).1);
-        let tenant = tenant.unwrap_or(former.as_deref());
+        let tenant = edit.new_tenant().unwrap_or(former.as_deref());
         let old = old
             .filter(|_| must_exist)
             .and_then(|old| serde_json::from_slice(&old).ok());
         let mut record: Map<String, Value> = old.unwrap_or_default();
-        for (name, value) in fields {
-            if let Some(value) = value {
+        for (name, value) in [("password", json!(password)), ("allow", json!(allow))] {
+            if !value.is_null() {
                 record.retain(|other, _| !other.eq_ignore_ascii_case(name));
                 record.insert(name.to_owned(), value);
             }
@@ -55,27 +56,19 @@ impl Editable for Redis {
             // in pages, so that logins do not wait behind one long command
             let (mut users, mut cursor) = (BTreeMap::new(), 0);
             loop {
-                let (next, page): (u64, Fields) = self
-                    .query(
-                        cmd("HSCAN")
-                            .arg(&self.auth_prefix)
-                            .arg(cursor)
-                            .arg("COUNT")
-                            .arg(1000),
-                    )
-                    .await?;
+                let mut scan = cmd("HSCAN");
+                scan.arg(&self.auth_prefix)
+                    .arg(cursor)
+                    .arg("COUNT")
+                    .arg(1000);
+                let (next, page): (u64, Fields) = self.query(&scan).await?;
                 for (name, record) in page {
                     let (account, tenant) = self.account_in(&record);
-                    users.insert(
-                        String::from_utf8_lossy(&name).into_owned(),
-                        (account.is_allowed(), tenant),
-                    );
+                    let name = String::from_utf8_lossy(&name).into_owned();
+                    users.insert(name.clone(), (name, account.is_allowed(), tenant));
                 }
                 if next == 0 {
-                    return Ok(users
-                        .into_iter()
-                        .map(|(name, (allow, tenant))| (name, allow, tenant))
-                        .collect());
+                    return Ok(users.into_values().collect());
                 }
                 cursor = next;
             }
@@ -87,39 +80,15 @@ impl Editable for Redis {
     }
 
     fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool> {
-        let fields = |password: Option<&str>, allow: Option<bool>| {
-            [
-                ("password", password.map(Value::from)),
-                ("allow", allow.map(Value::from)),
-            ]
-        };
         Box::pin(async move {
             let rules = self.rules_key(key);
             match edit {
                 Edit::PutUser {
                     password, allow, ..
-                } => {
-                    return self
-                        .set_user(
-                            key,
-                            fields(Some(password), Some(*allow)),
-                            edit.new_tenant(),
-                            false,
-                        )
-                        .await;
-                }
+                } => return self.set_user(key, Some(password), Some(*allow), edit).await,
                 Edit::UpdateUser {
                     password, allow, ..
-                } => {
-                    return self
-                        .set_user(
-                            key,
-                            fields(password.as_deref(), *allow),
-                            edit.new_tenant(),
-                            true,
-                        )
-                        .await;
-                }
+                } => return self.set_user(key, password.as_ref(), *allow, edit).await,
                 Edit::DeleteUser | Edit::DeleteUserOf(_) => {
                     self.query::<()>(cmd("HDEL").arg(&self.auth_prefix).arg(key))
                         .await?;

@@ -116,7 +116,7 @@ impl<D: Database> Sql<D> {
                         Account::Unknown if !found.unowned.is_empty() => {
                             let text =
                                 "the rules table holds this name in another spelling; use that one";
-                            return Err(Failure::new(text.to_owned()));
+                            return Err(Failure::new(text));
                         }
                         _ => Some(vec![self.insert(rules, key, filter, *access, None)]),
                     },
