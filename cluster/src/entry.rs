@@ -3,7 +3,6 @@
 //!
 //! Postcard encodes fields and variants by position, so their order must never change.
 
-use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -488,27 +487,17 @@ pub enum Stage {
 const VERSION: u8 = 2;
 
 /// Why bytes cannot be decoded as an [`Entry`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidEntry {
     /// The entry has a format version that this release does not know.
+    #[error(
+        "an entry of version {0}, this node knows {VERSION}: it needs the release of its peers"
+    )]
     Version(u8),
+    #[error("an entry that cannot be read")]
     Malformed,
 }
-
-impl fmt::Display for InvalidEntry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => write!(
-                f,
-                "an entry of version {version}, this node knows {VERSION}: it needs the release of its peers"
-            ),
-            Self::Malformed => f.write_str("an entry that cannot be read"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidEntry {}
 
 /// Encodes an entry for the log: a version byte, then postcard.
 #[must_use]

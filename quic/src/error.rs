@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The errors that prevent or end a link.
 
-use std::fmt;
 use std::io;
 
 use quinn::VarInt;
@@ -16,22 +15,29 @@ pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
 pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
 /// Why a link could not be established, or why it ended.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
     /// The socket cannot be used.
+    #[error("{0}")]
     Io(io::Error),
     /// The address cannot be dialled.
+    #[error("{0}")]
     Address(quinn::ConnectError),
     /// The link timed out or was closed, or one end does not accept the other's identity.
+    #[error("{0}")]
     Connection(quinn::ConnectionError),
     /// One end refused the other, with this reason.
+    #[error("refused: {0}")]
     Refused(String),
     /// A stream ended early, or a handshake timed out or lost its slot to other callers.
+    #[error("a stream ended early")]
     Ended,
     /// The peer sent a malformed frame or cumulative ack.
-    Invalid(InvalidFrame),
+    #[error(transparent)]
+    Invalid(#[from] InvalidFrame),
     /// A hello, header, request or answer exceeds its size limit.
+    #[error("{what} above {limit} bytes")]
     TooLong {
         /// The kind of data, for the error message.
         what: &'static str,
@@ -39,11 +45,14 @@ pub enum LinkError {
         limit: usize,
     },
     /// The peer opened a QUIC stream with a kind byte that this version does not know.
+    #[error("the peer opened a stream of unknown kind {0}")]
     Unknown(u8),
     /// The peer sent an impossible cumulative ack, or an impossible position to resume a stream from.
-    Mark(InvalidAck),
+    #[error(transparent)]
+    Mark(#[from] InvalidAck),
     /// The peer's frames are out of order, or its stream begins with an impossible entry number.
-    Order(OutOfOrder),
+    #[error(transparent)]
+    Order(#[from] OutOfOrder),
 }
 
 impl LinkError {
@@ -53,25 +62,6 @@ impl LinkError {
         matches!(self, Self::Connection(quinn::ConnectionError::ApplicationClosed(close)) if close.reason == LEAVING_REASON)
     }
 }
-
-impl fmt::Display for LinkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Address(error) => error.fmt(f),
-            Self::Connection(error) => error.fmt(f),
-            Self::Refused(reason) => write!(f, "refused: {reason}"),
-            Self::Ended => f.write_str("a stream ended early"),
-            Self::Invalid(error) => error.fmt(f),
-            Self::TooLong { what, limit } => write!(f, "{what} above {limit} bytes"),
-            Self::Unknown(kind) => write!(f, "the peer opened a stream of unknown kind {kind}"),
-            Self::Mark(error) => error.fmt(f),
-            Self::Order(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for LinkError {}
 
 impl From<io::Error> for LinkError {
     fn from(error: io::Error) -> Self {
@@ -120,23 +110,5 @@ impl From<quinn::ReadExactError> for LinkError {
 impl From<quinn::ClosedStream> for LinkError {
     fn from(_: quinn::ClosedStream) -> Self {
         Self::Ended
-    }
-}
-
-impl From<InvalidFrame> for LinkError {
-    fn from(error: InvalidFrame) -> Self {
-        Self::Invalid(error)
-    }
-}
-
-impl From<InvalidAck> for LinkError {
-    fn from(error: InvalidAck) -> Self {
-        Self::Mark(error)
-    }
-}
-
-impl From<OutOfOrder> for LinkError {
-    fn from(error: OutOfOrder) -> Self {
-        Self::Order(error)
     }
 }

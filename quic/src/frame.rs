@@ -9,8 +9,6 @@
 //! All numbers are little-endian. Entries are numbered from 1 over the whole life of a stream, across all its links. A
 //! verdict names an entry that the receiver refused, and a reason code.
 
-use std::fmt;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest body of a frame: the largest MQTT packet plus its metadata.
@@ -56,38 +54,19 @@ pub struct CumulativeAck {
 }
 
 /// A peer's bytes are not a valid frame or cumulative ack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidFrame {
     /// A body above [`FRAME_BYTES_MAX`].
+    #[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong(u32),
     /// An ack lists this many refused entries, which is above the limit.
+    #[error("an ack with {0} verdicts exceeds the limit of {VERDICTS_MAX}")]
     TooManyVerdicts(u32),
     /// An entry number that is 0 or too large.
+    #[error("invalid entry number {0}")]
     Number(u64),
 }
-
-impl fmt::Display for InvalidFrame {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong(bytes) => {
-                write!(
-                    f,
-                    "a frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}"
-                )
-            }
-            Self::TooManyVerdicts(count) => {
-                write!(
-                    f,
-                    "an ack with {count} verdicts exceeds the limit of {VERDICTS_MAX}"
-                )
-            }
-            Self::Number(entry) => write!(f, "invalid entry number {entry}"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidFrame {}
 
 impl Frame {
     /// The number of the last entry; `first - 1` for a frame without entries.

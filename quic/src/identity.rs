@@ -7,7 +7,6 @@
 //! is slow on purpose (PBKDF2, RFC 8018): anyone who reaches a node sees its public key, and could otherwise guess a weak
 //! secret offline.
 
-use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -55,31 +54,21 @@ pub struct Identity {
 }
 
 /// A secret or a certificate cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidIdentity {
     /// There is no secret.
+    #[error("there is no cluster secret")]
     NoSecret,
     /// A secret is shorter than [`SECRET_BYTES_MIN`]. Holds the secret's position in the list, from 1.
+    #[error(
+        "cluster secret {0} is shorter than {SECRET_BYTES_MIN} bytes; `openssl rand -hex 32` makes one"
+    )]
     ShortSecret(usize),
     /// TLS rejects the certificates, the key or the server name.
+    #[error("the link's certificates cannot be used: {0}")]
     Tls(String),
 }
-
-impl fmt::Display for InvalidIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoSecret => f.write_str("there is no cluster secret"),
-            Self::ShortSecret(line) => write!(
-                f,
-                "cluster secret {line} is shorter than {SECRET_BYTES_MIN} bytes; `openssl rand -hex 32` makes one"
-            ),
-            Self::Tls(cause) => write!(f, "the link's certificates cannot be used: {cause}"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidIdentity {}
 
 impl From<Error> for InvalidIdentity {
     fn from(error: Error) -> Self {

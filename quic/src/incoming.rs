@@ -3,7 +3,6 @@
 //! durable.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use crate::frame::{CumulativeAck, ENTRY_MAX, Frame};
 
@@ -20,22 +19,14 @@ pub struct Incoming {
 }
 
 /// A sender's frame leaves a gap in the stream, or has an impossible entry number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the peer sent entry {first} after entry {received}")]
 pub struct OutOfOrder {
     /// The number of the frame's first entry, or the invalid `floor` given to [`Incoming::handle_opening`].
     pub first: u64,
     /// The last entry that was received.
     pub received: u64,
 }
-
-impl fmt::Display for OutOfOrder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { first, received } = self;
-        write!(f, "the peer sent entry {first} after entry {received}")
-    }
-}
-
-impl std::error::Error for OutOfOrder {}
 
 impl Incoming {
     /// A stream whose entries up to `durable` are already received, handled and durable.

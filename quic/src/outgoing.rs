@@ -2,7 +2,6 @@
 //! The sending end of an ordered stream: holds entries until they are durable on the peer, however often the link breaks.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -55,10 +54,11 @@ impl Sent {
 }
 
 /// Why a stream does not accept a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PushError {
     /// The stream's buffer is full of frames that are not yet durable on the peer.
+    #[error("a frame of {wanted} bytes has no room in a stream with {free} bytes free")]
     Full {
         /// The bytes that the frame needs.
         wanted: usize,
@@ -66,35 +66,16 @@ pub enum PushError {
         free: usize,
     },
     /// The frame's body, of this size, exceeds [`FRAME_BYTES_MAX`].
+    #[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong(usize),
 }
 
-impl fmt::Display for PushError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full { wanted, free } => {
-                write!(
-                    f,
-                    "a frame of {wanted} bytes has no room in a stream with {free} bytes free"
-                )
-            }
-            Self::TooLong(bytes) => {
-                write!(
-                    f,
-                    "a frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for PushError {}
-
 /// A receiver reported an impossible position in a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidAck {
     /// The receiver acknowledges entries that were never pushed, or more as durable than as handled.
+    #[error("the peer acknowledges entry {upto}, but the last possible entry is {last}")]
     Ahead {
         /// The entry number that the receiver reported.
         upto: u64,
@@ -102,6 +83,7 @@ pub enum InvalidAck {
         last: u64,
     },
     /// The receiver's position has moved back.
+    #[error("the peer acknowledges entry {upto} after entry {before}")]
     Behind {
         /// The entry number that the receiver reported.
         upto: u64,
@@ -109,24 +91,6 @@ pub enum InvalidAck {
         before: u64,
     },
 }
-
-impl fmt::Display for InvalidAck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ahead { upto, last } => {
-                write!(
-                    f,
-                    "the peer acknowledges entry {upto}, but the last possible entry is {last}"
-                )
-            }
-            Self::Behind { upto, before } => {
-                write!(f, "the peer acknowledges entry {upto} after entry {before}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for InvalidAck {}
 
 impl Outgoing {
     /// An empty stream that buffers up to `bytes_max` bytes of frames that are not yet durable on the peer, or a single

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The handle through which the broker proposes entries and reads the cluster's state, from any thread.
 
-use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -28,19 +27,14 @@ use crate::threads::lock;
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 /// Proposes entries and reads the cluster's state, from any thread.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Proposer {{ .. }}")]
 pub struct Proposer {
     pub(super) pushed: mpsc::UnboundedSender<Pushed>,
     /// How many deltas have been pushed, which is the last delta's ticket.
     pub(super) tickets: Arc<Mutex<u64>>,
     pub(super) shared: Arc<Shared>,
     pub(super) runtime: Handle,
-}
-
-impl fmt::Debug for Proposer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Proposer").finish_non_exhaustive()
-    }
 }
 
 impl Proposer {

@@ -47,15 +47,10 @@ const GOODBYE_MAX: Duration = Duration::from_secs(2);
 const LAST_DELTAS_WAIT: Duration = Duration::from_millis(20);
 
 /// The link endpoint and gossip, which present this node's credentials to peers. Both are dropped with the cluster thread.
+#[derive(Debug)]
 pub(super) struct Ends {
     pub(super) endpoint: Weak<Endpoint>,
     pub(super) gossip: Weak<dyn Presence>,
-}
-
-impl fmt::Debug for Ends {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ends").finish_non_exhaustive()
-    }
 }
 
 /// What becomes of a node's membership when it stops.
@@ -69,6 +64,8 @@ pub enum StopMode {
 }
 
 /// A node whose sockets are bound and whose Raft is open, ready for [`Self::run`].
+#[derive(derive_more::Debug)]
+#[debug("Opened {{ .. }}")]
 pub struct Opened {
     shared: Arc<Shared>,
     carrier: Arc<dyn Carrier>,
@@ -82,12 +79,6 @@ pub struct Opened {
     pushed: mpsc::UnboundedSender<Pushed>,
     deltas: mpsc::UnboundedReceiver<Pushed>,
     tickets: Arc<Mutex<u64>>,
-}
-
-impl fmt::Debug for Opened {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opened").finish_non_exhaustive()
-    }
 }
 
 /// Binds the sockets and opens Raft, on the caller's runtime. [`crate::Core::start`] does the same on a new thread, and

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads and writes [`Record`]s: versioned values under a key, which Raft replicates.
 
-use std::fmt;
 use std::time::Duration;
 
 use compact_str::CompactString;
@@ -15,28 +14,17 @@ use crate::machine::{Answer, Machine, Record};
 const AGREE_MAX: Duration = Duration::from_secs(5);
 
 /// Why the records cannot be used now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
     /// The cluster's protocol level has no records yet, for example because a member runs an older release.
+    #[error("the cluster is below protocol level 2; upgrade all nodes first")]
     OldMember,
     /// This node has no lease, or the request timed out before it was confirmed and applied here. A write may still take
     /// effect.
+    #[error("this node reaches no majority of the cluster; try again when /readyz answers 200")]
     NoMajority,
 }
-
-impl fmt::Display for RecordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::OldMember => "the cluster is below protocol level 2; upgrade all nodes first",
-            Self::NoMajority => {
-                "this node reaches no majority of the cluster; try again when /readyz answers 200"
-            }
-        })
-    }
-}
-
-impl std::error::Error for RecordError {}
 
 impl Proposer {
     /// A record, as far as this node has applied the log.

@@ -83,19 +83,14 @@ impl fmt::Debug for CoreSettings {
 }
 
 /// What a node uses to prove to other nodes that it belongs to the cluster.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+// the secrets are left out on purpose
+#[debug("Credentials {{ .. }}")]
 pub struct Credentials {
     /// The cluster's secrets. This node uses the first, and accepts all.
     pub secrets: Vec<String>,
     /// Certificates that replace the secrets in TLS handshakes. Gossip's packets are still encrypted with the first secret.
     pub certificates: Option<Identity>,
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // the secrets are left out on purpose
-        f.debug_struct("Credentials").finish_non_exhaustive()
-    }
 }
 
 impl Credentials {
@@ -108,16 +103,9 @@ impl Credentials {
 }
 
 /// Why the cluster thread cannot start, or cannot use new credentials.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct CoreError(pub(super) String);
-
-impl fmt::Display for CoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for CoreError {}
 
 /// What a node may have beside its [`CoreSettings`].
 #[derive(Debug, Default)]

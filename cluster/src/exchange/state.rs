@@ -6,7 +6,6 @@
 //! streams continue without a gap across that change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
@@ -125,6 +124,8 @@ impl State {
 }
 
 /// Passes routes, publishes and acks between this node's shards and the cluster.
+#[derive(derive_more::Debug)]
+#[debug("Exchange {{ shards: {shards:?}, nodes: {nodes:?}, .. }}")]
 pub struct Exchange {
     pub(super) shards: u8,
     /// The number of slots for peers.
@@ -144,15 +145,6 @@ pub struct Exchange {
     pub(super) acked: Notify,
     /// Notified when a peer is found in sync, or is no longer linked.
     pub(super) compared: Notify,
-}
-
-impl fmt::Debug for Exchange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exchange")
-            .field("shards", &self.shards)
-            .field("nodes", &self.nodes)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Exchange {

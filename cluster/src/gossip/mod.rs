@@ -14,7 +14,6 @@
 mod sealed;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex};
@@ -145,6 +144,11 @@ pub enum Event {
 }
 
 /// The settings for [`Gossip::start`].
+#[derive(derive_more::Debug)]
+// the secrets are left out on purpose
+#[debug(
+    "Settings {{ name: {name:?}, bind: {bind:?}, advertise: {advertise:?}, card: {card:?}, .. }}"
+)]
 pub struct Settings {
     /// This node's name.
     pub name: CompactString,
@@ -164,43 +168,17 @@ pub struct Settings {
     pub queue_depth: usize,
 }
 
-impl fmt::Debug for Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // the secrets are left out on purpose
-        f.debug_struct("Settings")
-            .field("name", &self.name)
-            .field("bind", &self.bind)
-            .field("advertise", &self.advertise)
-            .field("card", &self.card)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Why gossip cannot start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipError {
     /// The secret cannot be used.
+    #[error("{0}")]
     Secret(InvalidIdentity),
     /// Gossip cannot listen on this address, for this reason.
+    #[error("gossip cannot listen on {0}: {1}; check --gossip-port and --bind-ip")]
     Address(SocketAddr, String),
 }
-
-impl fmt::Display for GossipError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Secret(error) => error.fmt(f),
-            Self::Address(address, cause) => {
-                write!(
-                    f,
-                    "gossip cannot listen on {address}: {cause}; check --gossip-port and --bind-ip"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for GossipError {}
 
 /// The `HOST:PORT` of a node that could not be joined, and the cause.
 pub type NotJoined = (String, String);
@@ -210,19 +188,13 @@ type Void = VoidDelegate<SmolStr, SocketAddr>;
 type Delegate = CompositeDelegate<SmolStr, SocketAddr, Watch, Watch, Watch, Void, Watch, Void>;
 
 /// This node's running memberlist instance.
+#[derive(derive_more::Debug)]
+#[debug("Gossip {{ address: {address:?}, .. }}")]
 pub struct Gossip {
     list: Memberlist<Transport, Delegate>,
     seal: Seal,
     metadata: Arc<Mutex<NodeMetadata>>,
     address: SocketAddr,
-}
-
-impl fmt::Debug for Gossip {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gossip")
-            .field("address", &self.address)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Gossip {
@@ -410,19 +382,14 @@ fn keys_of(secrets: &[String]) -> Result<Vec<SecretKey>, InvalidIdentity> {
 }
 
 /// Gossip's encryption keys and TLS identity. They can be changed from any thread.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+// the keys are left out on purpose
+#[debug("Seal {{ .. }}")]
 pub struct Seal {
     /// The keys for memberlist's messages.
     keys: Keyring,
     /// The TLS configuration for TCP connections.
     tls: Current,
-}
-
-impl fmt::Debug for Seal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // the keys are left out on purpose
-        f.debug_struct("Seal").finish_non_exhaustive()
-    }
 }
 
 impl Seal {
@@ -512,16 +479,9 @@ impl Watch {
 }
 
 /// The reason for refusing a node, as the error type that memberlist needs.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Stranger(&'static str);
-
-impl fmt::Display for Stranger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for Stranger {}
 
 impl AliveDelegate for Watch {
     type Error = Stranger;

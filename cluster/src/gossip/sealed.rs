@@ -5,7 +5,6 @@
 //! up to 4 GiB for it. TLS keeps unauthenticated callers from getting that far. Handshakes run concurrently, so a slow one
 //! delays no other.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,18 +34,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// This node's TLS configuration, and the callback for refused callers.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Terms {{ .. }}")]
 pub(super) struct TlsSettings {
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
     pub(super) name: ServerName<'static>,
     pub(super) on_stranger: OnStranger,
-}
-
-impl fmt::Debug for TlsSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Terms").finish_non_exhaustive()
-    }
 }
 
 /// The current TLS configuration. A change does not affect established connections.

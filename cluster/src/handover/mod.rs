@@ -31,7 +31,6 @@ mod take;
 mod wills;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -74,6 +73,8 @@ const TIDY_PERIOD: Duration = Duration::from_secs(1);
 const FULL_FOR: Duration = Duration::from_secs(3);
 
 /// The parts of a node that hand-overs need.
+#[derive(derive_more::Debug)]
+#[debug("Holder {{ .. }}")]
 pub struct Holder {
     /// The number of shards.
     pub shards: usize,
@@ -93,12 +94,6 @@ pub struct Holder {
     pub exchange: Arc<Exchange>,
     /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
     pub estates: Option<Arc<dyn OrphanedStores>>,
-}
-
-impl fmt::Debug for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Holder").finish_non_exhaustive()
-    }
 }
 
 /// Runs a node's hand-overs and adoptions on the cluster thread.
@@ -233,31 +228,24 @@ pub(crate) enum Response {
 }
 
 /// Why a hand-over cannot continue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum HandOverError {
+    #[error("the holder no longer has the session")]
     Missing,
+    #[error("an entry has ended the hand-over")]
     Ended,
+    #[error("one of the two nodes is cut off from the cluster")]
     CutOff,
+    #[error("the session's holder cannot be reached")]
     Unreachable,
+    #[error("a node that may have messages for the session cannot be reached")]
     ThirdNode,
+    #[error("this node has no room for the session")]
     NoRoom,
+    #[error("a step took too long")]
     Slow,
+    #[error("the holder's answer cannot be decoded")]
     Unreadable,
-}
-
-impl fmt::Display for HandOverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Missing => "the holder no longer has the session",
-            Self::Ended => "an entry has ended the hand-over",
-            Self::CutOff => "one of the two nodes is cut off from the cluster",
-            Self::Unreachable => "the session's holder cannot be reached",
-            Self::ThirdNode => "a node that may have messages for the session cannot be reached",
-            Self::NoRoom => "this node has no room for the session",
-            Self::Slow => "a step took too long",
-            Self::Unreadable => "the holder's answer cannot be decoded",
-        })
-    }
 }
 
 type Outcome<T> = Result<T, HandOverError>;

@@ -2,7 +2,6 @@
 //! Encodes the tables as a snapshot, and restores them.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use super::output::Output;
 use super::{Machine, State};
@@ -10,27 +9,17 @@ use crate::entry::{NodeId, WillId};
 use crate::level::ProtocolLevel;
 
 /// Why bytes cannot be decoded as a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidSnapshot {
     /// The snapshot has a format version that this release does not know.
+    #[error(
+        "a snapshot of version {0}, this node knows {SNAPSHOT_VERSION}: it needs the release that wrote it"
+    )]
     Version(u8),
+    #[error("a snapshot that cannot be read")]
     Malformed,
 }
-
-impl fmt::Display for InvalidSnapshot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => write!(
-                f,
-                "a snapshot of version {version}, this node knows {SNAPSHOT_VERSION}: it needs the release that wrote it"
-            ),
-            Self::Malformed => f.write_str("a snapshot that cannot be read"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidSnapshot {}
 
 /// A version 4 snapshot holds the protocol level, the tables of version 3, and then the newer tables of that level.
 const SNAPSHOT_VERSION: u8 = 4;

@@ -18,7 +18,6 @@ mod requests;
 mod tests;
 mod wills;
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
@@ -49,6 +48,8 @@ pub trait Mailboxes: Shards {
 }
 
 /// What a [`Member`] needs to know of its node.
+#[derive(derive_more::Debug)]
+#[debug("MemberSettings {{ .. }}")]
 pub struct MemberSettings {
     /// How many shards the node has.
     pub shards: u8,
@@ -82,13 +83,9 @@ pub struct MemberSettings {
     pub stop_broker: fn(),
 }
 
-impl fmt::Debug for MemberSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemberSettings").finish_non_exhaustive()
-    }
-}
-
 /// Serves the shards' requests on the cluster thread, and passes the cluster's events to the shards.
+#[derive(derive_more::Debug)]
+#[debug("Member {{ .. }}")]
 pub struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
@@ -126,12 +123,6 @@ struct Waiting {
     /// The task that waits for the peers' retained messages has been spawned.
     is_comparing: bool,
     ready: Option<mpsc::Sender<()>>,
-}
-
-impl fmt::Debug for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member").finish_non_exhaustive()
-    }
 }
 
 impl Member {

@@ -6,7 +6,6 @@
 //! hand-overs, withdrawn claims, bans) go before new claims.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -30,28 +29,19 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 const UNBATCHED_MAX: usize = 8;
 
 /// Why the proposal of a [`ClientEntry`] gave no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
     /// The entry was still queued at the caller's deadline, although a leader is reachable. The entry will never be applied.
+    #[error("too many proposals wait for the cluster")]
     Overloaded,
     /// The entry was still queued at the caller's deadline, and no leader is reachable. The entry will never be applied.
+    #[error("{}", RaftFailure::NoLeader)]
     NoLeader,
     /// The entry may have reached a leader, and may still be applied.
+    #[error("{0}")]
     InDoubt(RaftFailure),
 }
-
-impl fmt::Display for BatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Overloaded => f.write_str("too many proposals wait for the cluster"),
-            Self::NoLeader => RaftFailure::NoLeader.fmt(f),
-            Self::InDoubt(failure) => failure.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for BatchError {}
 
 /// Gathers this node's client entries. Nothing is proposed unless [`Self::run`] is running.
 #[derive(Debug)]

@@ -3,7 +3,6 @@
 //! can supply a log whose stalls and elections it controls.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,14 +100,6 @@ pub(super) struct Openraft {
     synced: Synced,
     /// [`allow_elections`], [`allow_journal`] and [`maintain`], which end when this is dropped.
     _tasks: JoinSet<()>,
-}
-
-impl fmt::Debug for Openraft {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Openraft")
-            .field("me", &self.me)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Openraft {

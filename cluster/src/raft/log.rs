@@ -32,24 +32,12 @@ type Id = LogId<u64>;
 type Failure = StorageError<u64>;
 
 /// The Raft directory's database cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the raft log {} cannot be opened: {cause}", path.display())]
 pub(crate) struct OpenError {
     path: PathBuf,
     cause: String,
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the raft log {} cannot be opened: {}",
-            self.path.display(),
-            self.cause
-        )
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 /// An operation for the writer thread, which executes them in order.
 struct Op {

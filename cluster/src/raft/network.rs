@@ -7,7 +7,6 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -96,33 +95,22 @@ impl Peers {
 }
 
 /// Why a request to a peer got no usable answer.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
     /// There is no link to the peer.
+    #[error("there is no link to it")]
     NoLink,
     /// The peer did not answer within this time.
+    #[error("no answer within {} ms", .0.as_millis())]
     Silent(Duration),
     /// The link failed, or the request or its answer was too long.
+    #[error("{0}")]
     Link(LinkError),
     /// The peer's answer cannot be decoded.
+    #[error("an answer that cannot be read: is it of another version?")]
     Malformed,
 }
-
-impl fmt::Display for AskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoLink => f.write_str("there is no link to it"),
-            Self::Silent(limit) => write!(f, "no answer within {} ms", limit.as_millis()),
-            Self::Link(error) => error.fmt(f),
-            Self::Malformed => {
-                f.write_str("an answer that cannot be read: is it of another version?")
-            }
-        }
-    }
-}
-
-impl std::error::Error for AskError {}
 
 /// Creates openraft's client for each peer.
 #[derive(Clone, Debug)]
@@ -273,29 +261,15 @@ impl RaftNetwork<Types> for Peer {
 }
 
 /// Why a peer's request cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidQuestion {
     /// The request has a format version that this release does not know.
+    #[error("a request of version {0}, this node knows {VERSION}")]
     Version(u8),
+    #[error("a request that cannot be read")]
     Malformed,
 }
-
-impl fmt::Display for InvalidQuestion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => {
-                write!(
-                    f,
-                    "a request of version {version}, this node knows {VERSION}"
-                )
-            }
-            Self::Malformed => f.write_str("a request that cannot be read"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidQuestion {}
 
 /// The beginning of a request of this kind.
 pub(crate) fn head(kind: u8) -> Vec<u8> {

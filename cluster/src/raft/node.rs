@@ -2,7 +2,6 @@
 //! One node's interface to Raft. Proposals and requests for the commit index are forwarded to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,7 +28,8 @@ const TRY_MAX: Duration = Duration::from_secs(30);
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 
 /// A handle to this node's Raft.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("RaftNode {{ me: {me:?}, .. }}")]
 pub struct RaftNode {
     me: NodeId,
     consensus: Arc<dyn Consensus>,
@@ -38,14 +38,6 @@ pub struct RaftNode {
     /// When `check_quorum` first found that this node leads but has lost its quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
     rounds: Arc<Rounds>,
-}
-
-impl fmt::Debug for RaftNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RaftNode")
-            .field("me", &self.me)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The Raft metrics of one node. An index is 0 while there is no such entry.

@@ -53,14 +53,6 @@ pub(crate) struct StateMachine {
     on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
 }
 
-impl std::fmt::Debug for StateMachine {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StateMachine")
-            .field("me", &self.me)
-            .finish_non_exhaustive()
-    }
-}
-
 impl StateMachine {
     /// Loads the last snapshot of a Raft directory, or starts empty. `on_applied` is called at once for a loaded snapshot,
     /// then on openraft's task after each change of the tables. It must not block.

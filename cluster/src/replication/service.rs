@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The handle through which the rest of the node uses its replicas.
 
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::Bytes;
 use corqtt_port::integrity::Scan;
@@ -28,6 +28,8 @@ use crate::threads::lock;
 const REPORT_MAX: Duration = Duration::from_secs(1);
 
 /// Replicates a node's store to other nodes, and keeps replicas of theirs. See [`crate::Core::start_with_extensions`].
+#[derive(derive_more::Debug)]
+#[debug("Replication {{ .. }}")]
 pub struct Replication {
     stores: Arc<dyn LocalStores>,
     /// `cluster.replicas`, if it is set.
@@ -45,12 +47,6 @@ struct Started {
     main: Arc<dyn MainRaft>,
     views: watch::Sender<Arc<View>>,
     ended: oneshot::Receiver<()>,
-}
-
-impl fmt::Debug for Replication {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replication").finish_non_exhaustive()
-    }
 }
 
 impl Replication {

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a store's owner or adopter commits through the store's group.
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use corqtt_port::simulation::{park, reached};
@@ -22,28 +22,19 @@ use crate::raft::{Proposal, Types};
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Why a commit has not succeeded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
     /// The replica does not lead now, or no majority has answered in time.
+    #[error("no majority of the store's copies answers; /api/v1/cluster/stores names their nodes")]
     NoMajority,
     /// Another leader has written to the store.
+    #[error("another node has written to the store")]
     Deposed,
     /// The log cannot be written. If the disk is full, nothing has changed.
+    #[error("{0}")]
     Log(io::Error),
 }
-
-impl fmt::Display for WriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoMajority => f.write_str("no majority of the store's copies answers; /api/v1/cluster/stores names their nodes"),
-            Self::Deposed => f.write_str("another node has written to the store"),
-            Self::Log(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for WriteError {}
 
 /// An entry in this node's log.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +67,8 @@ pub(super) struct Progress {
 }
 
 /// Appends commits to a replica's log, one at a time. Its calls block.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("LogWriter {{ id: {id:?}, .. }}")]
 pub struct LogWriter {
     id: ReplicaId,
     log: ReplicaLog,
@@ -85,14 +77,6 @@ pub struct LogWriter {
     opened_at: Option<Id>,
     /// The last entry with rows that this writer knows of.
     last_rows: Option<Id>,
-}
-
-impl fmt::Debug for LogWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogWriter")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
 }
 
 impl LogWriter {

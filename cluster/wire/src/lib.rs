@@ -17,7 +17,6 @@ mod compat;
 mod publishes;
 mod sessions;
 
-use std::fmt;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, PublishProperties, QoS, TopicName};
@@ -57,40 +56,30 @@ pub struct StreamHeader {
 }
 
 /// Why bytes from a peer cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidWire {
     /// The bytes have a format version that this release does not know.
+    #[error(
+        "a stream or will of version {0}, this node knows {VERSION} and {WILL_VERSION}: it needs the release of its peers"
+    )]
     Version(u8),
     /// A stream header is malformed.
+    #[error("a stream's header that cannot be read")]
     Header,
     /// The entry at this position of a frame's body, counted from 0, is malformed.
+    #[error("entry {0} of a frame cannot be read")]
     Entry(u32),
     /// A frame has more or fewer entries than it says or an invalid first byte, or a list of digests is cut short.
+    #[error("a frame with more or fewer entries than it says")]
     Count,
     /// A will is malformed.
+    #[error("a will that cannot be read")]
     Will,
     /// A session or its list of subscriptions in a hand-over is malformed.
+    #[error("a session that cannot be read")]
     Session,
 }
-
-impl fmt::Display for InvalidWire {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => write!(
-                f,
-                "a stream or will of version {version}, this node knows {VERSION} and {WILL_VERSION}: it needs the release of its peers"
-            ),
-            Self::Header => f.write_str("a stream's header that cannot be read"),
-            Self::Entry(at) => write!(f, "entry {at} of a frame cannot be read"),
-            Self::Will => f.write_str("a will that cannot be read"),
-            Self::Session => f.write_str("a session that cannot be read"),
-            Self::Count => f.write_str("a frame with more or fewer entries than it says"),
-        }
-    }
-}
-
-impl std::error::Error for InvalidWire {}
 
 impl StreamHeader {
     /// Encodes the header into less than 1 KiB.
