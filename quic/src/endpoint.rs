@@ -154,7 +154,7 @@ impl Endpoint {
         if sent_at.elapsed() >= SILENCE_MAX {
             return Err(LinkError::Ended);
         }
-        Ok(Link::new(connection, answer))
+        Ok(Link { connection, answer })
     }
 
     /// The next caller that dials this node; `None` once the endpoint is closed. Run [`Caller::handshake`] concurrently with
@@ -260,7 +260,7 @@ impl PendingLink {
 /// link to this node's previous process then gets a reset for its next packet and redials, instead of waiting for
 /// [`SILENCE_MAX`].
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
-    let reset = identity.reset().clone();
+    let reset = identity.reset.clone();
     let mut config = EndpointConfig::new(Arc::new(reset.clone()));
     config
         .cid_generator(move || Box::new(ConnectionIds::new(&reset)))
@@ -298,7 +298,8 @@ fn transport() -> Arc<TransportConfig> {
 }
 
 fn server_config(identity: &Identity) -> ServerConfig {
-    let tls = QuicServerConfig::try_from(identity.server()).expect("an identity speaks TLS 1.3");
+    let tls =
+        QuicServerConfig::try_from(identity.server.clone()).expect("an identity speaks TLS 1.3");
     let mut config = ServerConfig::with_crypto(Arc::new(tls));
     config
         .transport_config(transport())
@@ -309,7 +310,8 @@ fn server_config(identity: &Identity) -> ServerConfig {
 }
 
 fn client_config(identity: &Identity) -> ClientConfig {
-    let tls = QuicClientConfig::try_from(identity.client()).expect("an identity speaks TLS 1.3");
+    let tls =
+        QuicClientConfig::try_from(identity.client.clone()).expect("an identity speaks TLS 1.3");
     let mut config = ClientConfig::new(Arc::new(tls));
     config.transport_config(transport());
     config

@@ -45,12 +45,12 @@ const ALPN: &[u8] = b"corqtt-link/1";
 /// The TLS identity that a node presents to its peers, and the identities that it accepts from them.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) client: Arc<ClientConfig>,
     name: ServerName<'static>,
     /// The key for stateless resets (RFC 9000, section 10.3). It is the same after a restart with the same credentials, so
     /// that the new process can end the previous process's links.
-    reset: hmac::Key,
+    pub(crate) reset: hmac::Key,
 }
 
 /// A secret or a certificate cannot be used.
@@ -83,7 +83,7 @@ impl Identity {
     /// When there is no secret, or one is too short.
     pub fn of_secrets<S: AsRef<[u8]>>(secrets: &[S]) -> Result<Self, InvalidIdentity> {
         check_secrets(secrets)?;
-        let seeds = secrets.iter().map(|secret| seed_of(secret.as_ref()));
+        let seeds = secrets.iter().map(|secret| stretch(secret.as_ref(), SALT));
         Self::of_seeds(seeds)
     }
 
@@ -193,18 +193,6 @@ impl Identity {
         (Arc::new(server), Arc::new(client), self.name.clone())
     }
 
-    pub(crate) fn server(&self) -> Arc<ServerConfig> {
-        self.server.clone()
-    }
-
-    pub(crate) fn client(&self) -> Arc<ClientConfig> {
-        self.client.clone()
-    }
-
-    pub(crate) const fn reset(&self) -> &hmac::Key {
-        &self.reset
-    }
-
     pub(crate) fn name(&self) -> String {
         self.name.to_str().into_owned()
     }
@@ -232,12 +220,7 @@ pub fn keys_of_secrets<S: AsRef<[u8]>>(
 ) -> Result<Vec<[u8; 32]>, InvalidIdentity> {
     check_secrets(secrets)?;
     let salt = [SALT, b": ", purpose.as_bytes()].concat();
-    let keys = secrets.iter().map(|secret| {
-        let mut key = [0; 32];
-        let algorithm = ring::pbkdf2::PBKDF2_HMAC_SHA256;
-        ring::pbkdf2::derive(algorithm, ROUNDS, &salt, secret.as_ref(), &mut key);
-        key
-    });
+    let keys = secrets.iter().map(|secret| stretch(secret.as_ref(), &salt));
     Ok(keys.collect())
 }
 
@@ -266,11 +249,11 @@ fn reset_of(key: &[u8]) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, made.as_ref())
 }
 
-/// Derives the seed of a secret's Ed25519 key.
-fn seed_of(secret: &[u8]) -> [u8; SEED_BYTES] {
+/// Derives a key from a secret, a different one for each salt.
+fn stretch(secret: &[u8], salt: &[u8]) -> [u8; SEED_BYTES] {
     let mut seed = [0; SEED_BYTES];
     let algorithm = ring::pbkdf2::PBKDF2_HMAC_SHA256;
-    ring::pbkdf2::derive(algorithm, ROUNDS, SALT, secret, &mut seed);
+    ring::pbkdf2::derive(algorithm, ROUNDS, salt, secret, &mut seed);
     seed
 }
 
@@ -414,7 +397,7 @@ mod tests {
 
     #[test]
     fn the_same_secret_makes_the_same_key_and_another_one_another() {
-        let public = |secret: &[u8]| key_of(&seed_of(secret)).expect("a key").cert[0].clone();
+        let public = |secret: &[u8]| key_of(&stretch(secret, SALT)).expect("a key").cert[0].clone();
         assert_eq!(public(b"0123456789abcdef"), public(b"0123456789abcdef"));
         assert_ne!(public(b"0123456789abcdef"), public(b"0123456789abcdeg"));
         let keys = |secrets: &[&str], purpose| keys_of_secrets(secrets, purpose).expect("keys");

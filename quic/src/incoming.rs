@@ -93,13 +93,8 @@ impl Incoming {
     /// Drops the verdicts (refusals) up to `durable`, which the sender must have received. A verdict may be sent after its
     /// entry is reported done, but never after the entry is reported durable.
     fn forget_verdicts(&mut self, durable: u64) {
-        while self
-            .verdicts
-            .front()
-            .is_some_and(|(entry, _)| *entry <= durable)
-        {
-            self.verdicts.pop_front();
-        }
+        let is_known = |(entry, _): &mut (u64, u8)| *entry <= durable;
+        while self.verdicts.pop_front_if(is_known).is_some() {}
     }
 
     /// Records that all entries up to `done` are handled and those up to `durable` are durable, except for the refused

@@ -132,8 +132,8 @@ impl Drop for CloseOnDrop<'_> {
 /// A link that this node dialled.
 #[derive(Clone, Debug)]
 pub struct Link {
-    connection: Connection,
-    answer: Bytes,
+    pub(crate) connection: Connection,
+    pub(crate) answer: Bytes,
 }
 
 /// A link's round-trip time, and its counters since it was established.
@@ -152,10 +152,6 @@ pub struct LinkMetrics {
 }
 
 impl Link {
-    pub(crate) const fn new(connection: Connection, answer: Bytes) -> Self {
-        Self { connection, answer }
-    }
-
     /// The peer's answer to this node's hello.
     #[must_use]
     pub fn answer(&self) -> &[u8] {
@@ -212,7 +208,7 @@ impl Link {
         send.write_all(&floor.to_le_bytes()).await?;
         send.write_all(&durable.to_le_bytes()).await?;
         write_short(&mut send, header).await?;
-        let received = read_number(&mut recv).await?;
+        let received = u64::from_le_bytes(read_array(&mut recv).await?);
         stream.outgoing().handle_opened(received)?;
         let _close_on_drop = CloseOnDrop(stream);
         tokio::select! {
@@ -346,30 +342,26 @@ impl Begun {
     /// # Errors
     /// When the link or this QUIC stream has ended, or the peer sends invalid data.
     pub async fn read(mut self) -> Result<Arrival, LinkError> {
-        let mut kind = [0];
-        self.recv.read_exact(&mut kind).await?;
-        if kind == [KIND_STREAM] {
-            let floor = read_number(&mut self.recv).await?;
-            let durable = read_number(&mut self.recv).await?;
-            let header = read_short(&mut self.recv, "a stream's header", HEADER_BYTES_MAX).await?;
-            return Ok(Arrival::Stream(Opening {
-                floor,
-                durable,
-                header,
-                begun: self,
-            }));
-        }
-        if let [KIND_REQUEST | KIND_BULK] = kind {
-            let limit = if kind == [KIND_BULK] {
-                BULK_BYTES_MAX
-            } else {
-                REQUEST_BYTES_MAX
-            };
-            let body = read_long(&mut self.recv, "a request", limit).await?;
-            let send = self.send;
-            return Ok(Arrival::Request(Request { body, send }));
-        }
-        Err(LinkError::Unknown(kind[0]))
+        let limit = match read_array(&mut self.recv).await? {
+            [KIND_REQUEST] => REQUEST_BYTES_MAX,
+            [KIND_BULK] => BULK_BYTES_MAX,
+            [KIND_STREAM] => {
+                let floor = u64::from_le_bytes(read_array(&mut self.recv).await?);
+                let durable = u64::from_le_bytes(read_array(&mut self.recv).await?);
+                let header =
+                    read_short(&mut self.recv, "a stream's header", HEADER_BYTES_MAX).await?;
+                return Ok(Arrival::Stream(Opening {
+                    floor,
+                    durable,
+                    header,
+                    begun: self,
+                }));
+            }
+            [kind] => return Err(LinkError::Unknown(kind)),
+        };
+        let body = read_long(&mut self.recv, "a request", limit).await?;
+        let send = self.send;
+        Ok(Arrival::Request(Request { body, send }))
     }
 }
 
@@ -634,9 +626,7 @@ pub(crate) async fn read_short(
     what: &'static str,
     limit: usize,
 ) -> Result<Bytes, LinkError> {
-    let mut length = [0; 2];
-    recv.read_exact(&mut length).await?;
-    let length = usize::from(u16::from_le_bytes(length));
+    let length = usize::from(u16::from_le_bytes(read_array(recv).await?));
     if length > limit {
         return Err(LinkError::TooLong { what, limit });
     }
@@ -645,10 +635,10 @@ pub(crate) async fn read_short(
     Ok(bytes.into())
 }
 
-async fn read_number(recv: &mut RecvStream) -> Result<u64, LinkError> {
-    let mut bytes = [0; 8];
+async fn read_array<const BYTES: usize>(recv: &mut RecvStream) -> Result<[u8; BYTES], LinkError> {
+    let mut bytes = [0; BYTES];
     recv.read_exact(&mut bytes).await?;
-    Ok(u64::from_le_bytes(bytes))
+    Ok(bytes)
 }
 
 /// Writes `bytes` after their length. Without the length, a write that is cancelled halfway would look like a complete one.
@@ -671,9 +661,7 @@ async fn read_long(
     what: &'static str,
     limit: usize,
 ) -> Result<Bytes, LinkError> {
-    let mut length = [0; 4];
-    recv.read_exact(&mut length).await?;
-    let length = u32::from_le_bytes(length) as usize;
+    let length = u32::from_le_bytes(read_array(recv).await?) as usize;
     if length > limit {
         return Err(LinkError::TooLong { what, limit });
     }

@@ -17,7 +17,7 @@ use crate::frame::{CumulativeAck, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame};
 #[derive(Debug)]
 pub struct Outgoing {
     /// The frames with entries that are not yet durable on the peer, ascending.
-    frames: VecDeque<Sent>,
+    frames: VecDeque<Frame>,
     /// How many of `frames` the current link has polled or need not resend.
     written: usize,
     is_open: bool,
@@ -35,19 +35,7 @@ pub struct Outgoing {
     oldest_written_bytes: u64,
 }
 
-#[derive(Debug)]
-struct Sent {
-    first: u64,
-    count: u32,
-    applied: u64,
-    body: Bytes,
-}
-
-impl Sent {
-    fn last(&self) -> u64 {
-        self.first + u64::from(self.count) - 1
-    }
-
+impl Frame {
     fn wire_bytes(&self) -> usize {
         FRAME_HEADER_BYTES + self.body.len()
     }
@@ -123,10 +111,11 @@ impl Outgoing {
             return Err(PushError::TooLong(body.len()));
         }
         let first = self.last + 1;
-        let sent = Sent {
+        let sent = Frame {
             first,
             count,
             applied,
+            kept: self.durable,
             body,
         };
         let wanted = sent.wire_bytes();
@@ -146,11 +135,8 @@ impl Outgoing {
     pub fn frame_after(&self, after: u64) -> Option<Frame> {
         let at = self.frames.partition_point(|sent| sent.last() <= after);
         self.frames.get(at).map(|sent| Frame {
-            first: sent.first,
-            count: sent.count,
-            applied: sent.applied,
             kept: self.durable,
-            body: sent.body.clone(),
+            ..sent.clone()
         })
     }
 
@@ -232,7 +218,7 @@ impl Outgoing {
         // the receiver may have lost a partly durable frame, which is then resent whole and acknowledged again
         self.durable = self.durable.min(received);
         self.done = self.done.min(received);
-        let whole = |sent: &&Sent| sent.last() <= received;
+        let whole = |sent: &&Frame| sent.last() <= received;
         self.written = self.frames.iter().take_while(whole).count();
         self.applied_sent = 0;
         self.is_open = true;
@@ -254,11 +240,8 @@ impl Outgoing {
             self.written += 1;
             self.applied_sent = self.applied_sent.max(sent.applied);
             return Some(Frame {
-                first: sent.first,
-                count: sent.count,
-                applied: sent.applied,
                 kept: self.durable,
-                body: sent.body.clone(),
+                ..sent.clone()
             });
         }
         if self.applied_sent >= self.applied {
@@ -287,11 +270,7 @@ impl Outgoing {
     /// # Errors
     /// When the ack is impossible. The link must then be closed.
     pub fn handle_ack(&mut self, ack: &CumulativeAck) -> Result<(), InvalidAck> {
-        let CumulativeAck {
-            done,
-            kept: durable,
-            ..
-        } = *ack;
+        let (done, durable) = (ack.done, ack.kept);
         if done > self.last || durable > done {
             return Err(InvalidAck::Ahead {
                 upto: done.max(durable),
