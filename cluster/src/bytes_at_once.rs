@@ -7,6 +7,8 @@ pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::
     to.serialize_bytes(bytes)
 }
 
-pub(crate) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u8>, D::Error> {
-    <&[u8]>::deserialize(from).map(<[u8]>::to_vec)
+pub(crate) fn deserialize<'a, D: Deserializer<'a>, T: From<Vec<u8>>>(
+    from: D,
+) -> Result<T, D::Error> {
+    <&[u8]>::deserialize(from).map(|bytes| bytes.to_vec().into())
 }

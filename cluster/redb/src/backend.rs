@@ -14,19 +14,9 @@ use crate::verifier::Verifier;
 pub type AroundWrite = Box<dyn Fn(&dyn Fn() -> io::Result<()>) -> io::Result<()> + Send + Sync>;
 
 pub(crate) struct VerifiedFile {
-    file: FileBackend,
-    verifier: Verifier,
-    around_write: AroundWrite,
-}
-
-impl VerifiedFile {
-    pub(crate) fn new(file: FileBackend, verifier: Verifier, around: Option<AroundWrite>) -> Self {
-        Self {
-            file,
-            verifier,
-            around_write: around.unwrap_or_else(|| Box::new(|write| write())),
-        }
-    }
+    pub(crate) file: FileBackend,
+    pub(crate) verifier: Verifier,
+    pub(crate) around_write: AroundWrite,
 }
 
 impl fmt::Debug for VerifiedFile {

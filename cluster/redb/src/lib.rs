@@ -24,7 +24,7 @@ use redb::{Builder, Database, DatabaseError, StorageError};
 pub use backend::AroundWrite;
 use backend::VerifiedFile;
 pub use salvage::{Salvaged, salvage};
-pub use verifier::Verifier;
+pub use verifier::{Verifier, open_files};
 
 /// A file up to this size is verified whole before it is used, so that damage interrupts no work.
 const VERIFIED_AHEAD_BYTES: u64 = 256 << 20;
@@ -43,7 +43,11 @@ pub fn open(
     let file = options.read(true).write(true).create(true).open(path)?;
     verifier.attach(file.try_clone()?);
     let bytes = file.metadata()?.len();
-    let backend = VerifiedFile::new(FileBackend::new(file)?, verifier.clone(), around_write);
+    let backend = VerifiedFile {
+        file: FileBackend::new(file)?,
+        verifier: verifier.clone(),
+        around_write: around_write.unwrap_or_else(|| Box::new(|write| write())),
+    };
     let database = builder.create_with_backend(backend).map_err(|error| {
         let is_damage = match &error {
             DatabaseError::Storage(StorageError::Io(error)) => matches!(
@@ -63,12 +67,6 @@ pub fn open(
         verifier.verify_all(&mut Scan::default())?;
     }
     Ok(database)
-}
-
-/// The verifiers of the files that this process has open.
-#[must_use]
-pub fn open_files() -> Vec<Verifier> {
-    verifier::attached()
 }
 
 /// Verifies all pages of the open file at `path`, if there is one.

@@ -68,7 +68,9 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn attached() -> Vec<Verifier> {
+/// The verifiers of the files that this process has open.
+#[must_use]
+pub fn open_files() -> Vec<Verifier> {
     let all = lock(&ATTACHED);
     all.iter().filter_map(Weak::upgrade).map(Verifier).collect()
 }

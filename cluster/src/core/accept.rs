@@ -7,25 +7,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use compact_str::CompactString;
 use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, PendingLink};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::admin::Response;
 use super::comparison;
-use super::dial::Heard;
-use super::hello::{Greeting, Hello, TOO_OLD};
-use super::metrics::Statistics;
+use super::hello::{Hello, TOO_OLD};
 use super::requests::{
     ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER,
     REFERENCE, RELEASE, REPLACE, REPLICA, STATISTICS,
 };
 use super::shared::Shared;
-use super::strangers::{Door, Strangers};
+use super::strangers::Door;
 use crate::carrier::Carrier;
 use crate::entry::{Entry, NodeId};
-use crate::level::ProtocolLevel;
 use crate::machine::Machine;
-use crate::raft::{RaftNode, network};
+use crate::raft::network;
 
 /// How many requests and streams of one link are served concurrently; the next one waits. The limit is high because
 /// hand-overs and the shards' streams may wait for Raft, and so must leave room for Raft's requests.
@@ -37,39 +35,28 @@ pub(crate) type Called = (NodeId, SocketAddr);
 /// Accepts and serves incoming links until the endpoint is closed. Dropping the future ends those links.
 pub(crate) async fn accept(
     endpoint: Arc<Endpoint>,
-    greeting: Greeting,
     answers: Answering,
     called: mpsc::Sender<Called>,
 ) {
     let mut links = JoinSet::new();
     while let Some(caller) = endpoint.accept().await {
         while links.try_join_next().is_some() {}
-        let (greeting, answers) = (greeting.clone(), answers.clone());
-        links.spawn(serve(caller, greeting, answers, called.clone()));
+        links.spawn(serve(caller, answers.clone(), called.clone()));
     }
 }
 
-async fn serve(
-    caller: Caller,
-    greeting: Greeting,
-    answers: Answering,
-    called: mpsc::Sender<Called>,
-) {
+async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>) {
     let from = caller.remote();
     let pending = match caller.handshake().await {
         Ok(pending) => pending,
         Err(error) => {
-            if answers
-                .strangers
-                .should_log(from, Door::Links, Instant::now())
-            {
+            if answers.should_log(from) {
                 log::warn!(address:% = from, error:% = error; "a link was refused: the caller does not prove that it knows the cluster's secret");
             }
             return;
         }
     };
-    let level = answers.raft.look(Machine::protocol_level);
-    let Some((hello, arrivals)) = admit(pending, &greeting, level, &answers.strangers).await else {
+    let Some((hello, arrivals)) = admit(pending, &answers).await else {
         return;
     };
     // the receiver is gone when this node shuts down
@@ -77,23 +64,18 @@ async fn serve(
     answer(&hello, &arrivals, answers).await;
 }
 
-async fn admit(
-    pending: PendingLink,
-    greeting: &Greeting,
-    level: ProtocolLevel,
-    strangers: &Strangers,
-) -> Option<(Hello, Arrivals)> {
-    let (own, from) = (greeting.hello(), pending.remote());
-    let should_log = || strangers.should_log(from, Door::Links, Instant::now());
+async fn admit(pending: PendingLink, answers: &Answering) -> Option<(Hello, Arrivals)> {
+    let level = answers.shared.raft.look(Machine::protocol_level);
+    let (own, from) = (answers.shared.hello(), pending.remote());
     let Some(hello) = Hello::decode(pending.hello()) else {
-        if should_log() {
+        if answers.should_log(from) {
             log::warn!(address:% = from; "a link was refused: the peer's hello has an unknown version");
         }
         pending.refuse("a hello of another version");
         return None;
     };
     if let Some(refusal) = own.refusal(&hello, level) {
-        if should_log() {
+        if answers.should_log(from) {
             log::warn!(address:% = from, node = hello.name.as_str(), cause = refusal; "a link was refused");
         }
         pending.refuse(refusal);
@@ -108,7 +90,7 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
     let mut answering = JoinSet::new();
     while let Ok(begun) = arrivals.next().await {
         // the peer linked before the protocol level was raised, and must not become a member now
-        if hello.level < answers.raft.look(Machine::protocol_level) {
+        if hello.level < answers.shared.raft.look(Machine::protocol_level) {
             return arrivals.close(TOO_OLD);
         }
         while answering.try_join_next().is_some() {}
@@ -125,7 +107,7 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
                     }
                 }
                 Ok(Arrival::Stream(opening)) => {
-                    answers.shared.stream_gate().until(peer, true).await;
+                    answers.shared.await_stream_gate(peer, true).await;
                     answers.carrier.receive(peer, opening).await;
                 }
                 Err(_) => {}
@@ -137,73 +119,65 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
 /// Answers the requests of peers, and passes Raft's own on to Raft.
 #[derive(Clone)]
 pub(crate) struct Answering {
-    pub(crate) raft: RaftNode,
-    /// All shards have applied the entries up to this index.
-    pub(crate) applied: watch::Receiver<u64>,
-    /// Updated for each request, which shows that its sender is alive.
-    pub(crate) heard: Heard,
     pub(crate) carrier: Arc<dyn Carrier>,
-    pub(super) statistics: Statistics,
     pub(super) shared: Arc<Shared>,
-    pub(super) strangers: Strangers,
 }
 
 impl Answering {
+    fn should_log(&self, stranger: SocketAddr) -> bool {
+        let strangers = &self.shared.strangers;
+        strangers.should_log(stranger, Door::Links, Instant::now())
+    }
+
     pub(crate) async fn answer(&self, from: NodeId, question: &Bytes) -> Option<Vec<u8>> {
-        self.heard.set(from, Instant::now());
+        let shared = &self.shared;
+        shared.note_heard(from);
         let (kind, rest) = network::split(question).ok()?;
         match kind {
             JOIN => {
                 let name: CompactString = network::read(rest).ok()?;
                 let joined = Entry::Joined { node: from, name };
-                let answer = self.raft.propose(&joined, JOIN_MAX).await;
+                let answer = shared.raft.propose(&joined, JOIN_MAX).await;
                 Some(network::written(&answer))
             }
             REPLACE => {
                 let name: CompactString = network::read(rest).ok()?;
                 Some(network::written(
-                    &self.shared.remove_namesake(from, &name).await?,
+                    &shared.remove_namesake(from, &name).await?,
                 ))
             }
             APPLIED => {
                 let index: u64 = network::read(rest).ok()?;
-                let mut applied = self.applied.clone();
-                let reached = applied.wait_for(|applied| *applied >= index);
                 // the peer itself waits no longer than this
-                let reached = timeout(JOIN_MAX, reached).await.ok()?.is_ok();
+                timeout(JOIN_MAX, shared.await_shards(index)).await.ok()?;
                 // the messages sent so far may have been matched without the routes at `index`, so the peer waits for them
                 // too
-                reached.then(|| network::written(&self.carrier.sent(from)))
+                Some(network::written(&self.carrier.sent(from)))
             }
             MEMBER => {
                 // catch up with the leader first, so that the answer is current
-                let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
-                let mut applied = self.applied.clone();
-                let reached = applied.wait_for(|applied| *applied >= index);
-                timeout(JOIN_MAX, reached).await.ok()?.ok()?;
-                let (voters, learners) = self.raft.members();
+                let index = shared.raft.confirmed_index(JOIN_MAX).await.ok()?;
+                timeout(JOIN_MAX, shared.await_shards(index)).await.ok()?;
+                let (voters, learners) = shared.raft.members();
                 let is_member = voters.contains(&from)
                     || learners.contains(&from)
-                    || self.raft.look(|tables| tables.node(from).is_some());
+                    || shared.raft.look(|tables| tables.node(from).is_some());
                 Some(network::written(&is_member))
             }
             HAND_OVER => {
-                let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
+                let hand_overs = shared.hand_overs.get()?.upgrade()?;
                 hand_overs.respond(from, rest).await
             }
             REPLICA => {
-                self.shared
-                    .replication
-                    .as_ref()?
-                    .answer(question.slice_ref(rest))
-                    .await
+                let replication = shared.replication.as_ref()?;
+                replication.answer(question.slice_ref(rest)).await
             }
-            IS_RUNNING => Some(network::written(&!self.shared.is_stopping())),
-            RELEASE => Some(network::written(&self.shared.release().await)),
-            REFERENCE => Some(network::written(&self.shared.reference())),
+            IS_RUNNING => Some(network::written(&!shared.is_stopping())),
+            RELEASE => Some(network::written(&shared.release().await)),
+            REFERENCE => Some(network::written(&shared.reference())),
             DRAIN => {
                 let is_drained = network::read(rest).ok()?;
-                Some(network::written(&self.shared.set_drained(is_drained).await))
+                Some(network::written(&shared.set_drained(is_drained).await))
             }
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
@@ -214,11 +188,12 @@ impl Answering {
                 Some(network::written(&answer))
             }
             ADMIN => {
-                let response = self.shared.admin.respond(network::read(rest).ok()?).await?;
-                Some(network::written(&response))
+                let request = network::read(rest).ok()?;
+                let response = shared.admin.requests.call(request).await?;
+                Some(network::written(&Response(response)))
             }
-            STATISTICS => Some(network::written(&self.statistics.ask().await?)),
-            _ => self.raft.answer(question).await.ok().flatten(),
+            STATISTICS => Some(network::written(&shared.statistics.ask().await?)),
+            _ => shared.raft.answer(question).await.ok().flatten(),
         }
     }
 }

@@ -178,10 +178,7 @@ impl Announcer {
         self.agreed(index, self.taken);
         self.shared.may_repair.send_replace(true);
         // no lease before the shards have applied this node's own rows
-        let mut applied = self.shared.shards_applied.subscribe();
-        if applied.wait_for(|applied| *applied >= index).await.is_err() {
-            return EndCause::Stopped;
-        }
+        self.shared.await_shards(index).await;
         if *self.died.borrow() == incarnation {
             self.confirmations = waiting;
             return EndCause::Dead;
@@ -200,13 +197,8 @@ impl Announcer {
             self.gather(&mut waiting, &mut pace).await;
             let count = fitting(&waiting);
             let deltas: Vec<Delta> = waiting.drain(..count).collect();
-            let confirmations = || {
-                deltas
-                    .iter()
-                    .chain(&waiting)
-                    .filter(|delta| is_confirmation(delta))
-            };
-            let unconfirmed: Vec<Delta> = confirmations().cloned().collect();
+            let all = deltas.iter().chain(&waiting);
+            let unconfirmed = all.filter(|of| is_confirmation(of)).cloned().collect();
             let rows = Rows::Deltas { first, deltas };
             match self.propose(rows).await {
                 Ok(index) => self.agreed(index, self.taken - waiting.len() as u64),
@@ -251,11 +243,7 @@ impl Announcer {
     async fn catch_up(&self) -> Result<(), EndCause> {
         loop {
             let index = self.shared.await_confirmed_index().await;
-            let mut applied = self.shared.shards_applied.subscribe();
-            applied
-                .wait_for(|applied| *applied >= index)
-                .await
-                .map_err(|_| EndCause::Stopped)?;
+            self.shared.await_shards(index).await;
             let was_ready = self.shared.is_store_ready();
             self.shared.await_store().await.map_err(EndCause::NoStore)?;
             if was_ready {
@@ -283,24 +271,16 @@ impl Announcer {
             }
             let mut applied = self.shared.applied.clone();
             applied.mark_unchanged();
-            let received = {
-                let next = pin!(self.deltas.recv());
-                tokio::select! {
-                    received = next => Some(received),
-                    // these channels close when Raft has stopped
-                    Ok(()) = self.died.changed() => None,
-                    Ok(()) = applied.changed() => None,
-                }
-            };
-            match received {
-                Some(Some(pushed)) => {
-                    let deltas = self.take(pushed);
+            tokio::select! {
+                received = self.deltas.recv() => {
+                    let deltas = self.take(received.ok_or(EndCause::Stopped)?);
                     if !deltas.is_empty() {
                         return Ok(deltas);
                     }
                 }
-                Some(None) => return Err(EndCause::Stopped),
-                None => {}
+                // these channels close when Raft has stopped
+                Ok(()) = self.died.changed() => {}
+                Ok(()) = applied.changed() => {}
             }
         }
     }

@@ -3,23 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_quic::{CumulativeAck, Endpoint, Link, LinkError, SILENCE_MAX};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison;
-use super::hello::{Greeting, Hello};
-use super::metrics::LinkTotals;
-use super::stream_gate::StreamGate;
+use super::hello::Hello;
+use super::shared::Shared;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
 use crate::machine::Machine;
-use crate::raft::{Peers, RaftNode};
 use crate::threads::lock;
 use crate::tick::{TICK, next_tick};
 
@@ -40,15 +38,8 @@ const WATCH_PERIOD: Duration = TICK.saturating_mul(2);
 #[derive(Clone)]
 pub(crate) struct Dialler {
     pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) greeting: Greeting,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) heard: Heard,
-    pub(super) totals: LinkTotals,
-    pub(crate) raft: RaftNode,
+    pub(super) shared: Arc<Shared>,
     pub(crate) carrier: Arc<dyn Carrier>,
-    pub(super) gate: StreamGate,
-    /// This node begins its own comparisons of retained messages only once this is true.
-    pub(super) may_repair: watch::Receiver<bool>,
 }
 
 /// The links that this node dials.
@@ -63,20 +54,6 @@ struct Dialled {
     task: AbortHandle,
     /// Notified when the peer dials this node.
     called: Arc<Notify>,
-}
-
-/// When each peer last showed a sign of life.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Heard(Arc<Mutex<BTreeMap<NodeId, Instant>>>);
-
-impl Heard {
-    pub(crate) fn set(&self, peer: NodeId, at: Instant) {
-        lock(&self.0).insert(peer, at);
-    }
-
-    pub(crate) fn at(&self, peer: NodeId) -> Option<Instant> {
-        lock(&self.0).get(&peer).copied()
-    }
 }
 
 impl Dialling {
@@ -127,7 +104,7 @@ impl Dialling {
     pub(crate) fn forget(&mut self, peer: NodeId) {
         if let Some(dialled) = self.dialled.remove(&peer) {
             dialled.task.abort();
-            let peers = &self.dialler.peers;
+            let peers = &self.dialler.shared.peers;
             if let Some(link) = peers.link(peer) {
                 link.close("the peer is no longer dialled");
                 peers.remove(peer);
@@ -137,12 +114,13 @@ impl Dialling {
 }
 
 async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<Notify>) {
+    let shared = &dialler.shared;
     let mut pause = REDIAL;
     let mut is_logged = false;
     let mut name = None;
     loop {
-        let hello = dialler.greeting.hello();
-        let level = dialler.raft.look(Machine::protocol_level);
+        let hello = shared.hello();
+        let level = shared.raft.look(Machine::protocol_level);
         let restart = async {
             tokio::time::sleep(DIAL_RESTART_AFTER).await;
             called.notified().await;
@@ -156,23 +134,23 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
                 name = Hello::decode(link.answer()).map(|answer| answer.name);
                 log::info!(node = name.as_deref(), address:% = address; "link to a peer is up");
                 pause = REDIAL;
-                dialler.peers.set(peer, link.clone());
-                dialler.totals.begun(peer, link.clone());
+                shared.peers.set(peer, link.clone());
+                shared.totals.begun(peer, link.clone());
                 let _linked = Linked(&dialler, peer);
                 let cause = tokio::select! {
                     biased;
                     cause = link.closed() => cause,
-                    never = exchange(&dialler, hello.node, peer, &link) => match never {},
-                    () = await_silence(&dialler.heard, peer, &link) => {
+                    never = exchange(&dialler, peer, &link) => match never {},
+                    () = await_silence(shared, peer, &link) => {
                         link.close("the link has been silent for too long");
                         link.closed().await
                     }
                 };
-                dialler.peers.remove(peer);
+                shared.peers.remove(peer);
                 // after a peer has stopped on purpose, failed dials are not logged
                 is_logged = cause.is_peer_stopping();
                 if is_logged {
-                    dialler.heard.set(peer, Instant::now());
+                    shared.note_heard(peer);
                     log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
                 } else {
                     log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
@@ -190,16 +168,11 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
 }
 
 /// Runs the streams and comparisons of a link whenever both nodes may use their stores.
-async fn exchange(
-    dialler: &Dialler,
-    me: NodeId,
-    peer: NodeId,
-    link: &Link,
-) -> std::convert::Infallible {
+async fn exchange(dialler: &Dialler, peer: NodeId, link: &Link) -> std::convert::Infallible {
     loop {
-        dialler.gate.until(peer, true).await;
+        dialler.shared.await_stream_gate(peer, true).await;
         // dropping this set at the end of the link aborts the stream tasks
-        let mut carrying = carry(&dialler.carrier, me, peer, link);
+        let mut carrying = carry(&dialler.carrier, dialler.shared.me, peer, link);
         let watch_stalls = async {
             loop {
                 next_tick(WATCH_PERIOD).await;
@@ -208,9 +181,9 @@ async fn exchange(
         };
         tokio::select! {
             biased;
-            never = compare(dialler, me, peer) => match never {},
+            never = compare(dialler, peer) => match never {},
             () = watch_stalls => {}
-            () = dialler.gate.until(peer, false) => {}
+            () = dialler.shared.await_stream_gate(peer, false) => {}
         }
         carrying.shutdown().await;
         dialler.carrier.lost(peer);
@@ -239,7 +212,7 @@ struct Linked<'a>(&'a Dialler, NodeId);
 
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
-        self.0.totals.ended(self.1);
+        self.0.shared.totals.ended(self.1);
         self.0.carrier.lost(self.1);
     }
 }
@@ -247,13 +220,13 @@ impl Drop for Linked<'_> {
 /// Returns when the link has received nothing for [`SILENCE_MAX`]. QUIC's own idle timeout is at least three round trips.
 /// After a network outage or a paused process its estimate of the round trip is seconds long, so QUIC would be slow to
 /// notice a killed peer.
-async fn await_silence(heard: &Heard, peer: NodeId, link: &Link) {
+async fn await_silence(shared: &Shared, peer: NodeId, link: &Link) {
     let (mut received, mut heard_at) = (0, Instant::now());
     loop {
         let (bytes, now) = (link.metrics().received_bytes, Instant::now());
         if bytes != received {
             (received, heard_at) = (bytes, now);
-            heard.set(peer, now);
+            lock(&shared.heard).insert(peer, now);
         } else if now.saturating_duration_since(heard_at) >= SILENCE_MAX {
             return;
         }
@@ -263,19 +236,17 @@ async fn await_silence(heard: &Heard, peer: NodeId, link: &Link) {
 
 /// Repeatedly compares retained messages with a peer, to find what the peer lacks. The first rounds come quickly, because a
 /// message published while the link comes up may be missed, and a starting node waits for the result.
-async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::Infallible {
+async fn compare(dialler: &Dialler, peer: NodeId) -> std::convert::Infallible {
+    let shared = &dialler.shared;
     // the wait cannot fail: the channel's sender outlives this task
-    let _ = dialler.may_repair.clone().wait_for(|may| *may).await;
+    let _ = shared.may_repair.subscribe().wait_for(|may| *may).await;
     let mut pause = COMPARE_SOON;
     // the quick rounds are limited, because a peer with lower limits for retained messages never gets in sync
     let mut soon = COMPARED_SOON;
     loop {
-        match comparison::differing(&dialler.peers, peer, &*dialler.carrier).await {
+        match comparison::differing(&shared.peers, peer, &*dialler.carrier).await {
             Ok((at, answer)) => {
-                let members = dialler.raft.look(|tables| {
-                    let others = tables.nodes().filter(|row| row.node != me);
-                    others.map(|row| row.node).collect::<Vec<_>>()
-                });
+                let members = shared.others();
                 if dialler.carrier.compared(peer, at, &answer, &members) {
                     soon = 0;
                 }

@@ -44,14 +44,8 @@ impl Shared {
     ) {
         let mut dialling = Dialling::new(Dialler {
             endpoint,
-            greeting: self.greeting.clone(),
-            peers: self.peers.clone(),
-            heard: self.heard.clone(),
-            totals: self.totals.clone(),
-            raft: self.raft.clone(),
+            shared: self.clone(),
             carrier: self.carrier(),
-            gate: self.stream_gate(),
-            may_repair: self.may_repair.subscribe(),
         });
         let began = Instant::now();
         let mut looks = interval(TEND_PERIOD);
@@ -62,7 +56,7 @@ impl Shared {
             let event = tokio::select! {
                 event = events.recv() => event,
                 Some((node, links)) = called.recv() => {
-                    self.heard.set(node, Instant::now());
+                    self.note_heard(node);
                     dialling.called(node, links);
                     continue;
                 }
@@ -92,15 +86,14 @@ impl Shared {
                         gossip: address,
                         is_alive: true,
                     };
-                    let former = self.replaced(&name, node);
-                    for node in former {
+                    for node in self.replaced(&name, node) {
                         dialling.forget(node);
                     }
                     let before = lock(&self.seen).insert(node, seen);
                     if !before.is_some_and(|before| before.is_alive) {
                         log::info!(node = name.as_str(), address:% = address; "notify join");
                     }
-                    self.heard.set(node, Instant::now());
+                    self.note_heard(node);
                     dialling.dial(node, links);
                 }
                 // unless the node has stopped on purpose, its link stays: perhaps only gossip fails to reach it
@@ -159,7 +152,7 @@ impl Shared {
     pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
         let back_until = (!self.is_new()).then(|| Instant::now() + BACK_WITHIN);
         let cache = PeerCache::read(&self.settings.directory);
-        let mut orders = self.admin.joins();
+        let mut orders = self.admin.joins.open();
         loop {
             let is_back = self.raft.leader().is_none() || Some(Instant::now()) < back_until;
             let seeds = self.settings.seeds.iter().cloned();
@@ -194,11 +187,7 @@ impl Shared {
 
     /// Updates the cache from gossip. Returns whether the cache has changed.
     fn has_moved(&self, cache: &mut PeerCache) -> bool {
-        let others = |tables: &Machine| {
-            let others = tables.nodes().filter(|row| row.node != self.me);
-            others.map(|row| row.node).collect::<BTreeSet<_>>()
-        };
-        let members = self.raft.look(others);
+        let members = BTreeSet::from_iter(self.others());
         let seen = lock(&self.seen);
         let alive = seen.iter().filter(|(_, seen)| seen.is_alive);
         cache.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
@@ -229,7 +218,7 @@ impl Shared {
         let Some(cluster) = self.await_tables(Machine::cluster).await else {
             return;
         };
-        self.greeting.set_cluster(cluster);
+        lock(&self.hello).cluster = Some(cluster);
         if let Err(error) = run_blocking(move || lock(&local_node).set_cluster(cluster)).await {
             log::error!(error:% = error; "the raft directory cannot be written: the next start does not know its cluster");
         }

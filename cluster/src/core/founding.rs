@@ -50,9 +50,7 @@ impl Shared {
 
     /// Whether a live node with a lower id would also found a cluster if it finds none. That node goes first.
     pub(super) fn sees_earlier_founder(&self) -> bool {
-        let is_earlier =
-            |seen: &Seen| seen.is_alive && seen.metadata.founds && seen.metadata.node < self.me;
-        lock(&self.seen).values().any(is_earlier)
+        !self.alive(|of| of.founds && of.node < self.me).is_empty()
     }
 
     /// Whether this node, or any node that it has seen alive or dead, has a cluster id.
@@ -62,7 +60,7 @@ impl Shared {
             seen.metadata.cluster.is_some()
                 || matches!(cluster_of(&self.peers, *node), Some(Some(_)))
         };
-        self.greeting.hello().cluster.is_some() || seen.iter().any(names_one)
+        self.hello().cluster.is_some() || seen.iter().any(names_one)
     }
 
     /// The node at one of a seed's addresses, if that is this node, or is alive and has answered that it has no cluster.

@@ -2,7 +2,7 @@
 //! The handle through which the broker proposes entries and reads the cluster's state, from any thread.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -31,8 +31,6 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 #[debug("Proposer {{ .. }}")]
 pub struct Proposer {
     pub(super) pushed: mpsc::UnboundedSender<Pushed>,
-    /// How many deltas have been pushed, which is the last delta's ticket.
-    pub(super) tickets: Arc<Mutex<u64>>,
     pub(super) shared: Arc<Shared>,
     pub(super) runtime: Handle,
 }
@@ -42,7 +40,7 @@ impl Proposer {
     /// number that [`crate::CoreEvent::Settled`] refers to.
     pub fn push(&self, deltas: Vec<Delta>) -> u64 {
         // the lock is held while sending, so that the queue is in ticket order
-        let mut tickets = lock(&self.tickets);
+        let mut tickets = lock(&self.shared.tickets);
         *tickets += deltas.len() as u64;
         let queued_bytes = &self.shared.queued_bytes;
         queued_bytes.fetch_add(held_bytes(&deltas), Ordering::Relaxed);
@@ -126,6 +124,11 @@ impl Proposer {
         &self.shared.peers
     }
 
+    /// All members but this node.
+    pub(crate) fn others(&self) -> Vec<NodeId> {
+        self.shared.others()
+    }
+
     /// Registers the service that answers the peers' hand-over requests.
     pub(crate) fn answer_with(&self, hand_overs: Weak<dyn HandOverService>) {
         let _ = self.shared.hand_overs.set(hand_overs);
@@ -162,8 +165,7 @@ impl Proposer {
 
     /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.
     pub async fn applied_here(&self, index: u64) -> bool {
-        let mut applied = self.shared.applied.clone();
-        applied.wait_for(|applied| *applied >= index).await.is_ok()
+        self.shared.await_applied(index).await
     }
 
     /// Counts the persistent sessions that `node` holds, which would be lost with its store.
@@ -237,7 +239,7 @@ impl Proposer {
     /// The admin API's requests from peers. Only the first caller gets any.
     #[must_use]
     pub fn admin_requests(&self) -> mpsc::Receiver<AdminRequest> {
-        self.shared.admin.requests()
+        self.shared.admin.requests.open()
     }
 
     /// Sends a request to a peer's admin API. `None`: the peer runs a release without one.
@@ -262,7 +264,7 @@ impl Proposer {
 
     /// Joins the node at a gossip address, `HOST:PORT`. The result is the cause of a failure, or `None`.
     pub async fn join_gossip(&self, address: String) -> Option<String> {
-        match self.shared.admin.join(address).await {
+        match self.shared.admin.joins.call(address).await {
             Some(mut failures) => failures.pop().map(|(_, cause)| cause),
             None => Some("gossip is busy".to_owned()),
         }
@@ -270,13 +272,13 @@ impl Proposer {
 
     /// Records that an operator wants this node to leave its cluster for good when it stops.
     pub fn order_leave(&self) {
-        self.shared.admin.order_leave();
+        self.shared.admin.is_to_leave.store(true, Ordering::SeqCst);
     }
 
     /// Whether [`Self::order_leave`] was called.
     #[must_use]
     pub fn is_to_leave(&self) -> bool {
-        self.shared.admin.is_to_leave()
+        self.shared.admin.is_to_leave.load(Ordering::SeqCst)
     }
 
     /// Fetches a peer's encoded statistics.
@@ -284,6 +286,8 @@ impl Proposer {
     /// # Errors
     /// There is no link to the peer, or no usable answer arrives within `limit`.
     pub async fn statistics_of(&self, peer: NodeId, limit: Duration) -> Result<Vec<u8>, AskError> {
-        requests::ask_statistics(&self.shared.peers, peer, limit).await
+        self.peers()
+            .ask(peer, requests::STATISTICS, &(), limit)
+            .await
     }
 }

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex};
 
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
 use crate::raft::Peers;
-use crate::threads::lock;
 
 /// The format version of a hello. It keeps nodes from linking that could not read each other's entries or streams.
 const VERSION: u8 = 2;
@@ -53,24 +51,6 @@ impl Hello {
             _ if other.level < level => Some(TOO_OLD),
             _ => None,
         }
-    }
-}
-
-/// This node's current hello, shared by all link tasks.
-#[derive(Clone, Debug)]
-pub(crate) struct Greeting(Arc<Mutex<Hello>>);
-
-impl Greeting {
-    pub(crate) fn new(hello: Hello) -> Self {
-        Self(Arc::new(Mutex::new(hello)))
-    }
-
-    pub(crate) fn hello(&self) -> Hello {
-        lock(&self.0).clone()
-    }
-
-    pub(crate) fn set_cluster(&self, cluster: NonZeroU64) {
-        lock(&self.0).cluster = Some(cluster);
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::announce::{Announcer, Exclusion};
 use super::local_node;
-use super::requests;
+use super::requests::{JOIN, JOIN_MAX};
 use super::settings::Bootstrap;
 use super::shared::{RETRY, TRY_MAX};
 use crate::entry::Entry;
@@ -27,18 +27,18 @@ impl Announcer {
         let shared = &self.shared;
         let mut is_founder = false;
         if shared.is_new() {
-            let founds = match shared.settings.bootstrap {
+            is_founder = match shared.settings.bootstrap {
                 Bootstrap::Force => true,
                 Bootstrap::IfNone => self.is_to_found().await,
                 Bootstrap::No => false,
             };
-            if founds && !shared.settings.timeouts.are_possible() {
+            if is_founder && !shared.settings.timeouts.are_possible() {
                 return Err(
                     "dead-node-timeout is shorter than three leases; raise it, or shorten the lease"
                         .to_owned().into(),
                 );
             }
-            if founds {
+            if is_founder {
                 shared
                     .raft
                     .found()
@@ -47,7 +47,6 @@ impl Announcer {
                 shared.begin_at_supported_level().await;
                 shared.begin_with_replicas().await;
             }
-            is_founder = founds;
         } else if shared.settings.bootstrap == Bootstrap::Force {
             let directory = shared.settings.directory.display();
             log::warn!(
@@ -90,9 +89,7 @@ impl Announcer {
                     }
                     _ => {
                         // the `Joined` entry is committed; wait until Raft has replicated it to this node
-                        let mut applied = shared.applied.clone();
-                        let reached = applied.wait_for(|applied| *applied >= index);
-                        let _ = timeout(TRY_MAX, reached).await;
+                        let _ = timeout(TRY_MAX, shared.await_applied(index)).await;
                     }
                 },
                 Err(_) => sleep(RETRY).await,
@@ -138,17 +135,10 @@ impl Announcer {
             cluster,
             timeouts: shared.settings.timeouts,
         };
-        loop {
-            match shared.raft.propose(&founded, TRY_MAX).await {
-                Ok(agreed) => {
-                    if agreed.answer == Answer::Done {
-                        log::warn!(cluster:% = format_args!("{cluster:016x}"); "cluster founded: --raft-bootstrap created a new cluster; if this node belongs to an existing one, stop it, delete its raft-dir, drop that flag and name seeds with --members");
-                    }
-                    return Ok(());
-                }
-                Err(_) => sleep(RETRY).await,
-            }
+        if shared.insist(&founded).await.answer == Answer::Done {
+            log::warn!(cluster:% = format_args!("{cluster:016x}"); "cluster founded: --raft-bootstrap created a new cluster; if this node belongs to an existing one, stop it, delete its raft-dir, drop that flag and name seeds with --members");
         }
+        Ok(())
     }
 
     async fn ask_to_join(&self) -> Result<Agreed, RaftFailure> {
@@ -163,7 +153,8 @@ impl Announcer {
         }
         let mut answer = Err(RaftFailure::NoLeader);
         for member in shared.seen_in_cluster() {
-            answer = requests::ask_to_join(&shared.peers, member, name).await;
+            let asked = shared.peers.ask(member, JOIN, name, JOIN_MAX).await;
+            answer = asked.unwrap_or(Err(RaftFailure::NoLeader));
             if answer.is_ok() {
                 break;
             }

@@ -68,8 +68,7 @@ impl Shared {
     /// announced any rows counts after `dead-node-timeout` of silence, and one whose store has replicas after its adoption.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
-        let timeouts = self.raft.look(|tables| tables.timeouts());
-        let dead_node = timeouts.unwrap_or(self.settings.timeouts).dead_node;
+        let dead_node = self.timeouts().dead_node;
         let is_dead = |row: &NodeRow| match row.boot {
             // a node that is heard again is not dead, although its row says so until it has caught up
             Some(_) => {
@@ -100,11 +99,8 @@ impl Shared {
         if *self.applied.borrow() < index {
             return Ok(());
         }
-        let (rows, timeouts) = self.raft.look(|tables| {
-            let rows: Vec<NodeRow> = tables.nodes().collect();
-            (rows, tables.timeouts())
-        });
-        let timeouts = timeouts.unwrap_or(self.settings.timeouts);
+        let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
+        let timeouts = self.timeouts();
         let (voters, learners) = self.raft.members();
         let is_row = |node: &NodeId| rows.iter().any(|row| row.node == *node);
         for row in &rows {
@@ -114,21 +110,15 @@ impl Shared {
                 return self.raft.add_learner(row.node).await;
             }
         }
-        let gone: Vec<NodeId> = learners
-            .iter()
-            .copied()
-            .filter(|node| !is_row(node))
-            .collect();
+        let mut gone = learners;
+        gone.retain(|node| !is_row(node));
         if !gone.is_empty() {
             return self.raft.remove_learners(&gone).await;
         }
         // unless it is leaving, this node keeps its vote without a member row, because a founder votes before it has one
         let is_own = |node: &NodeId| *node == self.me && !self.leaves.load(Ordering::Relaxed);
-        let staying: Vec<NodeId> = voters
-            .iter()
-            .copied()
-            .filter(|node| is_row(node) || is_own(node))
-            .collect();
+        let mut staying = voters.clone();
+        staying.retain(|node| is_row(node) || is_own(node));
         if staying.len() < voters.len() {
             return self.raft.set_voters(&staying, false).await;
         }
@@ -221,11 +211,8 @@ impl Shared {
 
     /// Whether the members that this node hears can adopt the store of `node`, so that its clients are to wait for that.
     fn is_adoptable(&self, node: NodeId, rows: &[NodeRow]) -> bool {
-        let heard = rows
-            .iter()
-            .map(|row| row.node)
-            .filter(|node| *node == self.me || self.is_heard(*node));
-        let heard: BTreeSet<NodeId> = heard.collect();
+        let mut heard = BTreeSet::from_iter(rows.iter().map(|row| row.node));
+        heard.retain(|node| *node == self.me || self.is_heard(*node));
         self.raft
             .look(|tables| tables.is_adoptable(node, |other| heard.contains(&other)))
     }

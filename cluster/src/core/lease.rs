@@ -17,7 +17,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::event::CoreEvent;
 use super::handle::Proposer;
-use super::requests;
+use super::requests::{APPLIED, JOIN_MAX};
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use crate::entry::NodeId;
 use crate::lease::Lease;
@@ -86,11 +86,7 @@ impl Shared {
 
     /// How long after a commit no member can hold a lease from before it.
     fn settle_time(&self) -> Duration {
-        let timeouts = self.raft.look(Machine::timeouts);
-        timeouts
-            .unwrap_or(self.settings.timeouts)
-            .lease
-            .mul_f64(LEASES_TO_SETTLE)
+        self.timeouts().lease.mul_f64(LEASES_TO_SETTLE)
     }
 
     /// Reports each change as settled once this node's shards have applied it, and every other live member has confirmed it
@@ -122,14 +118,7 @@ impl Shared {
                     }
                 };
                 waiting.retain(|change| change.index > settled.index);
-                let mut own = self.shards_applied.subscribe();
-                if own
-                    .wait_for(|applied| *applied >= settled.index)
-                    .await
-                    .is_err()
-                {
-                    return;
-                }
+                self.await_shards(settled.index).await;
                 self.emit(CoreEvent::Settled(settled.ticket));
             }
         }
@@ -138,11 +127,7 @@ impl Shared {
     /// Waits until each other live member has applied an index, or has died.
     async fn ask_members(&self, index: u64) {
         // apply the entry here first, so that every node that joined before it is asked too
-        let _ = self
-            .applied
-            .clone()
-            .wait_for(|applied| *applied >= index)
-            .await;
+        self.await_applied(index).await;
         let others: Vec<NodeId> = self.raft.look(|tables| {
             let others = tables
                 .nodes()
@@ -151,7 +136,8 @@ impl Shared {
         });
         let confirms = |node| async move {
             loop {
-                if let Some(sent) = requests::ask_applied(&self.peers, node, index).await {
+                // the answer has the number of the last entry of each of the member's streams to this node
+                if let Ok(sent) = self.peers.ask(node, APPLIED, &index, JOIN_MAX).await {
                     // also wait for the member's earlier messages, so that a new subscription misses no retained message
                     return self.carrier().received(node, sent).await;
                 }

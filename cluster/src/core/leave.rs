@@ -8,7 +8,7 @@ use corqtt_port::kernel::boottime_ns;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::requests;
+use super::requests::{JOIN_MAX, MEMBER};
 use super::shared::{RETRY, Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::machine::Answer;
@@ -32,11 +32,7 @@ impl Shared {
                 self.settings.name
             ));
         }
-        let is_other = |node: &NodeId| *node != self.me;
-        if !self
-            .raft
-            .look(|tables| tables.nodes().any(|row| is_other(&row.node)))
-        {
+        if self.others().is_empty() {
             return Err("there is no other one".to_owned());
         }
         let needy = self.raft.look(|tables| {
@@ -124,14 +120,10 @@ impl Shared {
 
     /// Whether any live peer answers, from up-to-date tables, that this node is not a member.
     pub(super) async fn was_removed(&self) -> bool {
-        let seen: Vec<NodeId> = lock(&self.seen)
+        let ask = |node| self.peers.ask(node, MEMBER, &(), JOIN_MAX);
+        let answers = join_all(self.alive(|_| true).into_iter().map(ask)).await;
+        answers
             .iter()
-            .filter(|(_, seen)| seen.is_alive)
-            .map(|(node, _)| *node)
-            .collect();
-        let asking = seen
-            .into_iter()
-            .map(|node| requests::ask_membership(&self.peers, node));
-        join_all(asking).await.contains(&Some(false))
+            .any(|is_member| matches!(is_member, Ok(false)))
     }
 }

@@ -73,7 +73,7 @@ impl Proposer {
 
     /// Waits until this node's tables have the deltas that were pushed so far, and thus each admitted connection.
     async fn await_own_deltas(&self) {
-        let ticket = *lock(&self.tickets);
+        let ticket = *lock(&self.shared.tickets);
         let mut announced = self.shared.announced.subscribe();
         let last = announced
             .wait_for(|last| last.is_some_and(|last| last.ticket >= ticket))

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::shared::Shared;
 use crate::entry::NodeId;
-use crate::threads::lock;
 use crate::tick::next_tick;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
@@ -58,11 +57,7 @@ impl Shared {
         let mut streaks: BTreeMap<NodeId, Streak> = BTreeMap::new();
         loop {
             next_tick(LOOK_PERIOD).await;
-            let alive: Vec<NodeId> = lock(&self.seen)
-                .iter()
-                .filter(|(node, seen)| seen.is_alive && **node != self.me)
-                .map(|(node, _)| *node)
-                .collect();
+            let alive = self.alive(|of| of.node != self.me);
             streaks.retain(|node, _| alive.contains(node));
             for peer in alive {
                 self.look_at_link(peer, streaks.entry(peer).or_default());
@@ -71,7 +66,7 @@ impl Shared {
     }
 
     fn look_at_link(&self, peer: NodeId, streak: &mut Streak) {
-        let timeout = self.raft.timing().timeout();
+        let timeout = self.raft.timing.timeout();
         let link = self.peers.link(peer);
         let path = link.map(|link| (link.metrics().round_trip, link.datagram_bytes()));
         let symptom = match path {

@@ -80,21 +80,14 @@ impl LocalNode {
     fn write(&self, incarnation: Incarnation, cluster: Option<NonZeroU64>) -> io::Result<()> {
         let cluster = cluster.map_or(0, NonZeroU64::get);
         let line = format!("{:016x} {} {cluster:016x}\n", self.node.0, incarnation.0);
-        let path = self.directory.join("node");
-        atomic_file::replace(
-            &path,
-            &[line.as_bytes()],
-            Ownership::Process,
-            Durability::Synced,
-        )?;
+        let replace = |name, text: &str, durability| {
+            let path = self.directory.join(name);
+            atomic_file::replace(&path, &[text.as_bytes()], Ownership::Process, durability)
+        };
+        replace("node", &line, Durability::Synced)?;
         // a copy that is older, torn or missing proves nothing
         let copy = with_checksum(&format!(r#"{{"format":1,"node":"{}"}}"#, line.trim_end()));
-        atomic_file::replace(
-            &self.directory.join(COPY),
-            &[copy.as_bytes()],
-            Ownership::Process,
-            Durability::Unsynced,
-        )
+        replace(COPY, &copy, Durability::Unsynced)
     }
 }
 

@@ -3,7 +3,7 @@
 //! for nothing else.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use compact_str::CompactString;
@@ -62,8 +62,8 @@ pub struct PeerMetrics {
 }
 
 /// The totals of the links to each peer, including closed links.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LinkTotals(Arc<Mutex<BTreeMap<NodeId, Links>>>);
+#[derive(Debug, Default)]
+pub(super) struct LinkTotals(Mutex<BTreeMap<NodeId, Links>>);
 
 #[derive(Debug, Default)]
 struct Links {
@@ -119,8 +119,8 @@ fn sum(over: LinkMetrics, last: LinkMetrics) -> LinkMetrics {
 pub type StatisticsAsked = oneshot::Sender<Vec<u8>>;
 
 /// Passes the peers' requests for statistics to the broker.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Statistics(Arc<OnceLock<mpsc::Sender<StatisticsAsked>>>);
+#[derive(Debug, Default)]
+pub(super) struct Statistics(OnceLock<mpsc::Sender<StatisticsAsked>>);
 
 impl Statistics {
     /// The peers' requests. Only the first caller gets any.

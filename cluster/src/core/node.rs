@@ -3,7 +3,6 @@
 //!
 //! The simulation runs this code on its own runtime, without a cluster thread.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -18,14 +17,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::accept::{self, Answering};
 use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
-use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
 use super::handle::Proposer;
-use super::hello::{Greeting, Hello};
+use super::hello::Hello;
 use super::local_node::LocalNode;
 use super::metrics::{LinkTotals, Statistics};
 use super::recovery;
-use super::settings::{Bootstrap, CoreError, CoreExtensions, CoreSettings};
+use super::settings::{Bootstrap, CoreError, CoreExtensions, CoreSettings, failed};
 use super::shared::{Shared, ToSettle};
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
@@ -74,11 +72,9 @@ pub struct Opened {
     events: mpsc::Receiver<Event>,
     local_node: LocalNode,
     died: watch::Receiver<Incarnation>,
-    strangers: Strangers,
     provide: Provide,
     pushed: mpsc::UnboundedSender<Pushed>,
     deltas: mpsc::UnboundedReceiver<Pushed>,
-    tickets: Arc<Mutex<u64>>,
 }
 
 /// Binds the sockets and opens Raft, on the caller's runtime. [`crate::Core::start`] does the same on a new thread, and
@@ -110,22 +106,14 @@ pub async fn begin_with(
     carrier: Arc<dyn Carrier>,
     surroundings: &dyn Surroundings,
 ) -> Result<Opened, CoreError> {
-    let CoreExtensions {
-        join_policy,
-        roster,
-        replication,
-        ..
-    } = extensions;
     let on_event: OnEvent = Box::new(on_event);
-    let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
-    recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
-    let local_node = LocalNode::begin(&settings.directory).map_err(|error| failed(&error))?;
+    recovery::resume(&settings.directory).map_err(failed)?;
+    let local_node = LocalNode::begin(&settings.directory).map_err(failed)?;
     if local_node.cluster.is_none() && super::damage::has_files_aside(&settings.directory) {
         settings.bootstrap = Bootstrap::No;
     }
     let me = local_node.node;
-    let identity = settings.credentials.identity();
-    let identity = identity.map_err(|error| failed(&error))?;
+    let identity = settings.credentials.identity().map_err(failed)?;
     let identity = identity.of_node(me.0.get());
     let endpoint = surroundings.endpoint(&settings, &identity)?;
     let peers = Arc::new(Peers::default());
@@ -150,7 +138,7 @@ pub async fn begin_with(
         .raft(me, &settings.directory, peers.clone(), Box::new(on_applied))
         .await?;
     let cluster = raft.look(|tables| tables.cluster()).or(local_node.cluster);
-    let bound = endpoint.address().map_err(|error| failed(&error))?;
+    let bound = endpoint.address().map_err(failed)?;
     let metadata = NodeMetadata {
         cluster,
         node: me,
@@ -179,7 +167,7 @@ pub async fn begin_with(
     });
     let (gossip, events) = gossiping.await?;
     log::info!(node = settings.name.as_str(), gossip:% = gossip.address(), links:% = links; "local member");
-    let greeting = Greeting::new(Hello {
+    let hello = Mutex::new(Hello {
         node: me,
         name: settings.name.clone(),
         cluster,
@@ -188,19 +176,20 @@ pub async fn begin_with(
     });
     let shared = Arc::new(Shared {
         settings,
-        join_policy,
-        may_repair: watch::Sender::new(roster.is_none()),
-        roster,
-        replication,
+        join_policy: extensions.join_policy,
+        may_repair: watch::Sender::new(extensions.roster.is_none()),
+        roster: extensions.roster,
+        replication: extensions.replication,
         me,
         batcher: Batcher::new(raft.clone()),
         raft,
         peers,
-        greeting,
-        heard: Heard::default(),
+        hello,
+        heard: Mutex::default(),
         totals: LinkTotals::default(),
         statistics: Statistics::default(),
         admin: Admin::default(),
+        strangers,
         hand_overs: OnceLock::new(),
         reception: watch::Sender::default(),
         seen: Mutex::default(),
@@ -215,6 +204,7 @@ pub async fn begin_with(
         shards_applied: watch::Sender::new(0),
         announced: watch::Sender::new(None),
         queued_bytes: AtomicUsize::new(0),
+        tickets: Mutex::new(0),
     });
     log::info!("cluster node created");
     let (pushed, deltas) = mpsc::unbounded_channel();
@@ -226,11 +216,9 @@ pub async fn begin_with(
         events,
         local_node,
         died,
-        strangers,
         provide: Box::new(rows),
         pushed,
         deltas,
-        tickets: Arc::default(),
     })
 }
 
@@ -252,7 +240,6 @@ impl Opened {
     pub fn proposer(&self) -> Proposer {
         Proposer {
             pushed: self.pushed.clone(),
-            tickets: self.tickets.clone(),
             shared: self.shared.clone(),
             runtime: Handle::current(),
         }
@@ -275,11 +262,9 @@ impl Opened {
             events,
             local_node,
             died,
-            strangers,
             provide,
             pushed,
             deltas,
-            tickets,
         } = self;
         // only proposers push deltas, and they have their own senders
         drop(pushed);
@@ -288,20 +273,11 @@ impl Opened {
         let mut announced = to_settle.clone();
         let (calling, called) = mpsc::channel(CALLED_MAX);
         let mut tasks = JoinSet::new();
-        tasks.spawn(accept::accept(
-            endpoint.clone(),
-            shared.greeting.clone(),
-            Answering {
-                raft: shared.raft.clone(),
-                applied: shared.shards_applied.subscribe(),
-                heard: shared.heard.clone(),
-                carrier: carrier.clone(),
-                statistics: shared.statistics.clone(),
-                shared: shared.clone(),
-                strangers,
-            },
-            calling,
-        ));
+        let answers = Answering {
+            carrier: carrier.clone(),
+            shared: shared.clone(),
+        };
+        tasks.spawn(accept::accept(endpoint.clone(), answers, calling));
         tasks.spawn(shared.clone().hear(events, called, endpoint.clone()));
         tasks.spawn(shared.clone().tend(gossip.clone()));
         tasks.spawn(shared.clone().remember());
@@ -339,7 +315,7 @@ impl Opened {
         if is_led() && !announcing.is_finished() {
             // announce the last deltas first, or other nodes would publish this node's already published wills again
             sleep(LAST_DELTAS_WAIT).await;
-            let last = *lock(&tickets);
+            let last = *lock(&shared.tickets);
             let is_announced = |announced: &Option<ToSettle>| {
                 announced.as_ref().map_or(0, |announced| announced.ticket) >= last
             };

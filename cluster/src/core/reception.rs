@@ -110,15 +110,11 @@ impl Shared {
 
     /// Tells the broker to redirect its clients to the peers that answer within `limit` that they accept clients.
     async fn direct(&self, limit: Duration) {
-        let others: Vec<_> = self.raft.look(|tables| {
-            let others = tables.nodes().filter(|row| row.node != self.me);
-            others.map(|row| row.node).collect()
-        });
         let ask = |peer| {
             self.peers
                 .ask::<Option<String>>(peer, REFERENCE, &(), limit)
         };
-        let answers = join_all(others.into_iter().map(ask)).await;
+        let answers = join_all(self.others().into_iter().map(ask)).await;
         // read only now, because the node may have been undrained during the wait
         let departure = self.reception.borrow().departure;
         let references = answers.into_iter().flatten().flatten().map(Arc::from);

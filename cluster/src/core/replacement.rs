@@ -55,9 +55,8 @@ impl Shared {
     /// or has never announced its rows. `None`: Raft has failed or timed out, as without a majority.
     pub(super) async fn remove_namesake(&self, from: NodeId, name: &str) -> Option<Namesake> {
         let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
-        let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|applied| *applied >= index);
-        timeout(JOIN_MAX, reached).await.ok()?.ok()?;
+        let is_current = timeout(JOIN_MAX, self.await_applied(index)).await.ok()?;
+        is_current.then_some(())?;
         let found = self.raft.look(|tables| {
             let mut rows = tables.nodes();
             rows.find(|row| row.name == name && row.node != from)

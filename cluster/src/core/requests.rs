@@ -6,11 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact_str::CompactString;
 use futures_util::future::BoxFuture;
 
 use crate::entry::NodeId;
-use crate::raft::{Agreed, AskError, Peers, RaftFailure};
 
 /// The time limit for a join request, and for several other requests to a peer.
 pub(super) const JOIN_MAX: Duration = Duration::from_secs(5);
@@ -52,34 +50,4 @@ pub(crate) trait HandOverService: Send + Sync {
 
     /// See [`super::Proposer::await_bridge_order`].
     fn hold_bridge(self: Arc<Self>) -> BoxFuture<'static, ()>;
-}
-
-/// Waits until a member's shards have applied `index`. Returns, for each of the member's streams to this node, the number of
-/// its last entry by then. `None` if the request fails.
-pub(crate) async fn ask_applied(peers: &Peers, member: NodeId, index: u64) -> Option<Vec<u64>> {
-    peers.ask(member, APPLIED, &index, JOIN_MAX).await.ok()
-}
-
-/// Fetches a peer's encoded statistics.
-pub(crate) async fn ask_statistics(
-    peers: &Peers,
-    peer: NodeId,
-    limit: Duration,
-) -> Result<Vec<u8>, AskError> {
-    peers.ask(peer, STATISTICS, &(), limit).await
-}
-
-/// Asks `member` whether this node is still a member; `None` if the request fails.
-pub(crate) async fn ask_membership(peers: &Peers, member: NodeId) -> Option<bool> {
-    peers.ask(member, MEMBER, &(), JOIN_MAX).await.ok()
-}
-
-/// Asks `member` to propose this node's `Joined` entry.
-pub(crate) async fn ask_to_join(
-    peers: &Peers,
-    member: NodeId,
-    name: &CompactString,
-) -> Result<Agreed, RaftFailure> {
-    let asked = peers.ask(member, JOIN, name, JOIN_MAX).await;
-    asked.unwrap_or(Err(RaftFailure::NoLeader))
 }

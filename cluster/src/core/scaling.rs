@@ -67,12 +67,8 @@ impl Shared {
                 sleep(RETRY).await;
             }
         };
-        let has_majority = || {
-            let (reached, voters) = self.status().voters_reached();
-            reached > voters / 2
-        };
         let hopeless = async {
-            while has_majority() || self.is_scaled_away() {
+            while self.status().has_majority() || self.is_scaled_away() {
                 sleep(RETRY).await;
             }
         };
@@ -92,8 +88,7 @@ impl Shared {
             boot: incarnation,
         };
         let index = self.raft.propose(&dead, Duration::MAX).await.ok()?.index;
-        let mut applied = self.applied.clone();
-        applied.wait_for(|applied| *applied >= index).await.ok()?;
+        self.await_applied(index).await.then_some(())?;
         // `Adopted` tells the others that no session or message can come from this node's store any more
         let emptied = Entry::Adopted {
             node,

@@ -37,7 +37,11 @@ pub struct JoinPolicy {
 }
 
 /// The settings of the cluster thread.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+// the secrets are left out on purpose
+#[debug(
+    "CoreSettings {{ name: {name:?}, directory: {directory:?}, gossip: {gossip:?}, links: {links:?}, seeds: {seeds:?}, bootstrap: {bootstrap:?}, .. }}"
+)]
 pub struct CoreSettings {
     /// This node's name, which must be unique among the members.
     pub name: CompactString,
@@ -68,20 +72,6 @@ pub struct CoreSettings {
     pub holder_timeout: Duration,
 }
 
-impl fmt::Debug for CoreSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // the secrets are left out on purpose
-        f.debug_struct("CoreSettings")
-            .field("name", &self.name)
-            .field("directory", &self.directory)
-            .field("gossip", &self.gossip)
-            .field("links", &self.links)
-            .field("seeds", &self.seeds)
-            .field("bootstrap", &self.bootstrap)
-            .finish_non_exhaustive()
-    }
-}
-
 /// What a node uses to prove to other nodes that it belongs to the cluster.
 #[derive(Clone, derive_more::Debug)]
 // the secrets are left out on purpose
@@ -106,6 +96,10 @@ impl Credentials {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CoreError(pub(super) String);
+
+pub(super) fn failed(error: impl fmt::Display) -> CoreError {
+    CoreError(error.to_string())
+}
 
 /// What a node may have beside its [`CoreSettings`].
 #[derive(Debug, Default)]

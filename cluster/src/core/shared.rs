@@ -12,24 +12,23 @@ use std::time::Duration;
 use compact_str::CompactString;
 use corqtt_port::departure::Departure;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::admin::Admin;
-use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent};
-use super::hello::Greeting;
+use super::hello::Hello;
 use super::metrics::{LinkTotals, Statistics};
 use super::not_ready::JoinFailures;
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
-use super::stream_gate::StreamGate;
+use super::strangers::Strangers;
 use crate::carrier::Carrier;
-use crate::entry::NodeId;
+use crate::entry::{Entry, NodeId, Timeouts};
 use crate::gossip::NodeMetadata;
 use crate::lease::Lease;
 use crate::machine::Machine;
-use crate::raft::{Batcher, Peers, RaftNode};
+use crate::raft::{Agreed, Batcher, Peers, RaftNode};
 use crate::replication::Replication;
 use crate::threads::lock;
 
@@ -64,11 +63,14 @@ pub(super) struct Shared {
     pub(super) raft: RaftNode,
     pub(super) batcher: Batcher,
     pub(super) peers: Arc<Peers>,
-    pub(super) greeting: Greeting,
-    pub(super) heard: Heard,
+    /// What this node says on a new link. The cluster id is filled in once it is known.
+    pub(super) hello: Mutex<Hello>,
+    /// When each peer last showed a sign of life.
+    pub(super) heard: Mutex<BTreeMap<NodeId, Instant>>,
     pub(super) totals: LinkTotals,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,
+    pub(super) strangers: Strangers,
     /// The service that answers the peers' hand-over requests.
     pub(super) hand_overs: OnceLock<Weak<dyn HandOverService>>,
     pub(super) reception: watch::Sender<Reception>,
@@ -95,6 +97,8 @@ pub(super) struct Shared {
     pub(super) announced: watch::Sender<Option<ToSettle>>,
     /// The estimated memory of the deltas (changes of this node's rows) that wait in the announcer's queue.
     pub(super) queued_bytes: AtomicUsize,
+    /// How many deltas have been pushed, which is the last delta's ticket.
+    pub(super) tickets: Mutex<u64>,
 }
 
 /// How a node with a roster ends its incarnation.
@@ -128,11 +132,58 @@ impl Shared {
         self.raft.look(|tables| tables.sessions_held_by(node))
     }
 
-    pub(super) fn stream_gate(&self) -> StreamGate {
-        StreamGate {
-            raft: self.raft.clone(),
-            readiness: self.replication.as_ref().map(|of| of.readiness()),
+    pub(super) fn hello(&self) -> Hello {
+        lock(&self.hello).clone()
+    }
+
+    pub(super) fn note_heard(&self, node: NodeId) {
+        lock(&self.heard).insert(node, Instant::now());
+    }
+
+    /// Waits until the tables have applied `index`. False if Raft ends first.
+    pub(super) async fn await_applied(&self, index: u64) -> bool {
+        let mut applied = self.applied.clone();
+        applied.wait_for(|applied| *applied >= index).await.is_ok()
+    }
+
+    /// Waits until all shards have applied `index`.
+    pub(super) async fn await_shards(&self, index: u64) {
+        let mut applied = self.shards_applied.subscribe();
+        // the wait cannot fail: `self` has the sender
+        let _ = applied.wait_for(|applied| *applied >= index).await;
+    }
+
+    /// Repeats a proposal until it is committed.
+    pub(super) async fn insist(&self, entry: &Entry) -> Agreed {
+        loop {
+            match self.raft.propose(entry, TRY_MAX).await {
+                Ok(agreed) => return agreed,
+                Err(_) => sleep(RETRY).await,
+            }
         }
+    }
+
+    /// The cluster's timeouts, or this node's settings until the tables have them.
+    pub(super) fn timeouts(&self) -> Timeouts {
+        let timeouts = self.raft.look(Machine::timeouts);
+        timeouts.unwrap_or(self.settings.timeouts)
+    }
+
+    /// The members other than this node.
+    pub(super) fn others(&self) -> Vec<NodeId> {
+        self.raft.look(|tables| {
+            let all = tables.nodes().map(|row| row.node);
+            all.filter(|node| *node != self.me).collect()
+        })
+    }
+
+    /// The nodes that gossip shows alive, and whose metadata `is_wanted`.
+    pub(super) fn alive(&self, is_wanted: impl Fn(&NodeMetadata) -> bool) -> Vec<NodeId> {
+        let seen = lock(&self.seen);
+        let alive = seen
+            .iter()
+            .filter(|(_, of)| of.is_alive && is_wanted(&of.metadata));
+        alive.map(|(node, _)| *node).collect()
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -170,17 +221,12 @@ impl Shared {
 
     /// Whether gossip shows a live node that belongs to a cluster.
     pub(super) fn sees_cluster(&self) -> bool {
-        let is_of_cluster = |seen: &Seen| seen.is_alive && seen.metadata.cluster.is_some();
-        lock(&self.seen).values().any(is_of_cluster)
+        !self.seen_in_cluster().is_empty()
     }
 
     /// The nodes that gossip shows alive and with a cluster id.
     pub(super) fn seen_in_cluster(&self) -> Vec<NodeId> {
-        lock(&self.seen)
-            .iter()
-            .filter(|(_, seen)| seen.is_alive && seen.metadata.cluster.is_some())
-            .map(|(node, _)| *node)
-            .collect()
+        self.alive(|metadata| metadata.cluster.is_some())
     }
 
     pub(super) fn name_of(&self, node: NodeId) -> CompactString {
@@ -207,7 +253,9 @@ impl Shared {
         if self.is_heard(node) {
             return Duration::ZERO;
         }
-        let last = self.heard.at(node).map_or(since, |at| at.max(since));
+        let last = lock(&self.heard)
+            .get(&node)
+            .map_or(since, |at| since.max(*at));
         now.saturating_duration_since(last)
     }
 }

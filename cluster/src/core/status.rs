@@ -11,7 +11,7 @@ use corqtt_port::kernel::boottime_ns;
 use super::metrics::{CoreMetrics, PeerMetrics};
 use super::not_ready::{AWAITS_PEERS, FOUNDING, NO_CLUSTER, NO_MAJORITY, WRONG_SECRET};
 use super::settings::Bootstrap;
-use super::shared::{Seen, Shared};
+use super::shared::Shared;
 use crate::entry::NodeId;
 use crate::gossip::Tags;
 use crate::machine::NodeRow;
@@ -92,6 +92,11 @@ impl CoreStatus {
         (voters.clone().filter(is_reached).count(), voters.count())
     }
 
+    pub(crate) fn has_majority(&self) -> bool {
+        let (reached, voters) = self.voters_reached();
+        reached > voters / 2
+    }
+
     /// Whether this node holds a lease now. Reads the clock.
     #[must_use]
     pub fn is_current(&self) -> bool {
@@ -158,13 +163,11 @@ impl Shared {
         if self.working_leader().is_some() {
             return None;
         }
-        let is_founder = |seen: &Seen| seen.is_alive && seen.metadata.founds;
         Some(if !self.with_other_secret().is_empty() {
             WRONG_SECRET
         } else if !self.is_new() || self.sees_cluster() {
             NO_MAJORITY
-        } else if self.settings.bootstrap != Bootstrap::No
-            || lock(&self.seen).values().any(is_founder)
+        } else if self.settings.bootstrap != Bootstrap::No || !self.alive(|of| of.founds).is_empty()
         {
             FOUNDING
         } else if self.join_policy.needs_majority {

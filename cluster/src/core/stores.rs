@@ -128,12 +128,7 @@ impl Shared {
         self.await_tables(|tables| tables.node(self.me)).await;
         // the tables of a restarted node are older than those that it has acted on
         let index = self.await_confirmed_index().await;
-        drop(
-            self.applied
-                .clone()
-                .wait_for(|applied| *applied >= index)
-                .await,
-        );
+        self.await_applied(index).await;
         let (began, mut dead, mut unlinked) = (Instant::now(), Since::default(), Since::default());
         let version = |tables: &Machine| (tables.latest_record_version(), tables.last_death());
         let (mut last, mut changed_at, mut shown_at) = (None, began, began);
@@ -214,7 +209,7 @@ impl Shared {
                 placement
                     .replicas
                     .get(&placement.leader)
-                    .filter(|of| of.role == Role::Lost || replication.is_own_damaged())?;
+                    .filter(|of| of.role == Role::Lost || replication.is_own_damaged)?;
                 let boot = tables.node(self.me).filter(|row| !row.is_dead)?.boot?;
                 Some(Entry::NodeDead {
                     node: self.me,
@@ -232,23 +227,15 @@ impl Shared {
     /// Sets `cluster.replicas` for a cluster that this node founds.
     pub(super) async fn begin_with_replicas(&self) {
         if let Some(replication) = &self.replication {
-            let replicas = replication
-                .configured_replicas()
-                .unwrap_or(DEFAULT_REPLICAS);
+            let replicas = replication.replicas.unwrap_or(DEFAULT_REPLICAS);
             let entry = self.raft.look(|tables| tables.replicas_entry(replicas));
-            while self.raft.propose(&entry, TRY_MAX).await.is_err() {
-                sleep(RETRY).await;
-            }
+            self.insist(&entry).await;
         }
     }
 
     /// Makes the leader's `cluster.replicas` the cluster's, if the key is set.
     pub(super) async fn apply_replicas(&self) -> Result<(), RaftFailure> {
-        let Some(replicas) = self
-            .replication
-            .as_ref()
-            .and_then(|of| of.configured_replicas())
-        else {
+        let Some(replicas) = self.replication.as_ref().and_then(|of| of.replicas) else {
             return Ok(());
         };
         let entry = self.raft.look(|tables| {

@@ -3,24 +3,15 @@
 //!
 //! What such a node sends may be stale or uncommitted, and what it is sent belongs to its adopter.
 
-use tokio::sync::watch;
-
+use super::shared::Shared;
 use crate::entry::NodeId;
-use crate::raft::RaftNode;
 use crate::replication::Readiness;
 use crate::tick::{TICK, next_tick};
 
-#[derive(Clone)]
-pub(super) struct StreamGate {
-    pub(super) raft: RaftNode,
-    /// `None` without an embedded store.
-    pub(super) readiness: Option<watch::Receiver<Readiness>>,
-}
-
-impl StreamGate {
+impl Shared {
     /// Waits until messages may be exchanged with `peer`, or with `is_open` false until they may not.
-    pub(super) async fn until(&self, peer: NodeId, is_open: bool) {
-        let Some(mut readiness) = self.readiness.clone() else {
+    pub(super) async fn await_stream_gate(&self, peer: NodeId, is_open: bool) {
+        let Some(mut readiness) = self.replication.as_ref().map(|of| of.readiness()) else {
             return if !is_open {
                 std::future::pending().await
             };

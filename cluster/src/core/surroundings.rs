@@ -10,7 +10,7 @@ use corqtt_quic::{Endpoint, Identity, InvalidIdentity};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::settings::{CoreError, CoreSettings};
+use super::settings::{CoreError, CoreSettings, failed};
 use crate::entry::NodeId;
 use crate::gossip::{Event, Gossip, NodeMetadata, NotJoined, Settings as GossipSettings};
 use crate::raft::{Applied, Peers, RaftNode, RaftTiming};
@@ -70,10 +70,6 @@ pub(super) struct Real(pub(super) RaftTiming);
 /// The receive buffer of the links' socket. The kernel's default of 208 KiB is less than a peer's shard may send in one turn,
 /// and QUIC takes each dropped datagram for congestion.
 const LINKS_BUFFER_BYTES: usize = 4 << 20;
-
-fn failed(error: impl std::fmt::Display) -> CoreError {
-    CoreError(error.to_string())
-}
 
 impl Surroundings for Real {
     fn endpoint(

@@ -4,14 +4,13 @@
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 
-use corqtt_quic::InvalidIdentity;
 use tokio::sync::oneshot;
 
 use super::event::{CoreEvent, OwnRows};
 use super::handle::Proposer;
 use super::node::{Ends, StopMode, begin_with};
 use super::roster::Roster;
-use super::settings::{CoreError, CoreExtensions, CoreSettings, Credentials, JoinPolicy};
+use super::settings::{CoreError, CoreExtensions, CoreSettings, Credentials, JoinPolicy, failed};
 use super::surroundings::Real;
 use crate::carrier::Carrier;
 use crate::raft::RaftTiming;
@@ -53,14 +52,8 @@ impl Core {
         on_event: impl FnMut(CoreEvent) + Send + 'static,
         carrier: Arc<dyn Carrier>,
     ) -> Result<Self, CoreError> {
-        Self::start_with_policy(
-            settings,
-            timing,
-            JoinPolicy::default(),
-            rows,
-            on_event,
-            carrier,
-        )
+        let policy = JoinPolicy::default();
+        Self::start_with_policy(settings, timing, policy, rows, on_event, carrier)
     }
 
     /// As [`Self::start_with`], with another policy for joining than the default.
@@ -118,32 +111,27 @@ impl Core {
                 .enable_all()
                 .max_blocking_threads(4)
                 .build();
-            match runtime {
-                Ok(runtime) => {
-                    runtime.block_on(async {
-                        start_ticker();
-                        let real = Real(extensions.timing);
-                        let begin =
-                            begin_with(settings, extensions, rows, on_event, carrier, &real);
-                        match begin.await {
-                            Ok(node) => {
-                                let ends = node.ends();
-                                if begun.send(Ok((node.proposer(), ends))).is_ok() {
-                                    node.run(stopped).await;
-                                }
-                            }
-                            Err(error) => drop(begun.send(Err(error))),
-                        }
-                    });
-                    // do not wait for blocking tasks, which may be stuck on the disk or on name resolution
-                    runtime.shutdown_background();
-                }
+            let runtime = match runtime {
+                Ok(runtime) => runtime,
                 Err(error) => {
-                    let _ = begun.send(Err(CoreError(format!(
-                        "cannot create the runtime of the cluster thread: {error}"
-                    ))));
+                    let cause = format!("cannot create the runtime of the cluster thread: {error}");
+                    return drop(begun.send(Err(CoreError(cause))));
                 }
-            }
+            };
+            runtime.block_on(async {
+                start_ticker();
+                let real = Real(extensions.timing);
+                match begin_with(settings, extensions, rows, on_event, carrier, &real).await {
+                    Ok(node) => {
+                        if begun.send(Ok((node.proposer(), node.ends()))).is_ok() {
+                            node.run(stopped).await;
+                        }
+                    }
+                    Err(error) => drop(begun.send(Err(error))),
+                }
+            });
+            // do not wait for blocking tasks, which may be stuck on the disk or on name resolution
+            runtime.shutdown_background();
         };
         let thread = corqtt_port::threads::spawn("cluster", run)
             .map_err(|error| CoreError(format!("cannot start the cluster thread: {error}")))?;
@@ -177,7 +165,6 @@ impl Core {
     /// # Errors
     /// The credentials cannot be used. The previous ones stay in effect.
     pub fn change_credentials(&self, credentials: &Credentials) -> Result<(), CoreError> {
-        let failed = |error: InvalidIdentity| CoreError(error.to_string());
         let identity = credentials.identity().map_err(failed)?;
         if let Some(gossip) = self.ends.gossip.upgrade() {
             let changed = gossip.change_seal(&identity, &credentials.secrets);

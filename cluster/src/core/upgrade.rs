@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A founder sets the cluster's protocol level, and the leader raises it; see [`crate::level`].
 
-use tokio::time::sleep;
-
 use super::hello::level_of;
-use super::shared::{RETRY, Shared, TRY_MAX};
+use super::shared::{Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, NodeRow};
@@ -22,9 +20,7 @@ impl Shared {
     /// client gets every guarantee.
     pub(super) async fn begin_at_supported_level(&self) {
         let level = Entry::ProtocolLevel(ProtocolLevel::SUPPORTED);
-        while self.raft.propose(&level, TRY_MAX).await.is_err() {
-            sleep(RETRY).await;
-        }
+        self.insist(&level).await;
     }
 
     /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so the level

@@ -53,10 +53,7 @@ impl Carrier for ExchangeCarrier {
     fn marked(&self, peer: NodeId, stream: usize, ack: &corqtt_quic::CumulativeAck) {
         let exchange = &self.0;
         let mut state = exchange.state();
-        let Some(slot) = state.slots.get(&peer).copied() else {
-            return;
-        };
-        let Some(node) = &mut state.nodes[usize::from(slot)] else {
+        let Some((slot, node)) = state.slot_mut(peer) else {
             return;
         };
         let before = node.before[stream];
@@ -136,24 +133,17 @@ impl Carrier for ExchangeCarrier {
 
     fn sent(&self, peer: NodeId) -> Vec<u64> {
         let state = self.0.state();
-        let slot = state.slots.get(&peer).copied().map(usize::from);
-        let node = slot.and_then(|slot| state.nodes[slot].as_ref());
-        let streams = node.iter().flat_map(|node| &node.streams);
+        let streams = state.node(peer).into_iter().flat_map(|node| &node.streams);
         streams.map(|stream| stream.outgoing().last()).collect()
     }
 
     fn numbers(&self, peer: NodeId) -> StreamMetrics {
-        let streams = {
-            let state = self.0.state();
-            let slot = state.slots.get(&peer).copied().map(usize::from);
-            let node = slot.and_then(|slot| state.nodes[slot].as_ref());
-            node.map(|node| node.streams.clone()).unwrap_or_default()
-        };
+        let streams = self.0.state().node(peer).map(|node| node.streams.clone());
         let mut metrics = StreamMetrics {
             outbox: self.0.replica.backlogs().of(peer.0.get()),
             ..StreamMetrics::default()
         };
-        for stream in streams {
+        for stream in streams.unwrap_or_default() {
             let outgoing = stream.outgoing();
             metrics.entries += outgoing.last();
             metrics.unhandled += outgoing.outstanding();

@@ -133,13 +133,8 @@ impl<S: Copy + PartialEq> Merge<S> {
             }
         }
         (self.done, self.durable) = (done, durable);
-        while self
-            .parts
-            .front()
-            .is_some_and(|part| part.last() <= durable)
-        {
-            self.parts.pop_front();
-        }
+        let is_durable = |part: &mut Part<S>| part.last() <= durable;
+        while self.parts.pop_front_if(is_durable).is_some() {}
         all
     }
 }

@@ -44,7 +44,7 @@ pub(super) enum Origin {
 }
 
 /// The merged stream from one peer to one shard of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Inbound {
     pub(super) merge: Merge<Origin>,
     /// How many items from the tables (route changes and barriers) the stream has carried.
@@ -115,9 +115,18 @@ pub(super) struct State {
 }
 
 impl State {
+    pub(super) fn node(&self, peer: NodeId) -> Option<&Node> {
+        self.nodes[usize::from(*self.slots.get(&peer)?)].as_ref()
+    }
+
+    /// The peer's slot, and what is in it.
+    pub(super) fn slot_mut(&mut self, peer: NodeId) -> Option<(u8, &mut Node)> {
+        let slot = *self.slots.get(&peer)?;
+        Some((slot, self.nodes[usize::from(slot)].as_mut()?))
+    }
+
     pub(super) fn set_link(&mut self, peer: NodeId, link: LinkState) {
-        let slot = self.slots.get(&peer).copied().map(usize::from);
-        if let Some(node) = slot.and_then(|slot| self.nodes[slot].as_mut()) {
+        if let Some((_, node)) = self.slot_mut(peer) {
             node.link = link;
         }
     }
@@ -214,12 +223,7 @@ impl Exchange {
         let (inbound, last) = match state.nodes[free].take() {
             Some(former) => (former.inbound, former.last),
             None => {
-                let inbound = of_shards().map(|_| Inbound {
-                    merge: Merge::new(),
-                    of_tables: 0,
-                    applying: VecDeque::new(),
-                    held_acks: HeldAcks::default(),
-                });
+                let inbound = of_shards().map(|_| Inbound::default());
                 (inbound.collect(), vec![0; usize::from(self.shards)])
             }
         };
@@ -245,10 +249,7 @@ impl Exchange {
 
     /// Marks a peer as removed: acknowledges everything that the shards have sent it, and lets its slot be reused.
     pub(super) fn remove(&self, state: &mut State, peer: NodeId) {
-        let Some(slot) = state.slots.get(&peer).copied() else {
-            return;
-        };
-        let Some(node) = &mut state.nodes[usize::from(slot)] else {
+        let Some((slot, node)) = state.slot_mut(peer) else {
             return;
         };
         if !std::mem::replace(&mut node.is_removed, true) {

@@ -12,7 +12,7 @@ use corqtt_topics::ShardId;
 use corqtt_wire::{StreamHeader, ZERO_COPY_BYTES_MIN, encode_publishes};
 
 use super::source::{NotReceived, Source};
-use super::state::{Exchange, Node, Origin, State, all_done, applied};
+use super::state::{Exchange, Node, Origin, all_done, applied};
 use crate::entry::NodeId;
 
 /// A peer's stream is not read while the receiving shard has this many of the peer's items that are not durable.
@@ -52,35 +52,27 @@ impl Exchange {
         let mut state = self.state();
         let slot = stream_id.0.checked_sub(self.shards + 1).map(usize::from);
         let shard = usize::from(ack.from.0);
-        let State {
-            nodes,
-            sources,
-            applying,
-            ..
-        } = &mut *state;
-        let node = slot.and_then(|slot| nodes.get_mut(slot)?.as_mut());
+        let state = &mut *state;
+        let node = slot.and_then(|slot| state.nodes.get_mut(slot)?.as_mut());
         if let Some(inbound) = node.and_then(|node| node.inbound.get_mut(shard)) {
             for acked in inbound.merge.handle_ack(ack.upto, ack.kept, &ack.refused) {
                 match acked.source {
                     Origin::Tables => {
                         while let Some((_, index)) = inbound
                             .applying
-                            .front()
-                            .copied()
-                            .filter(|(number, _)| *number <= acked.done)
+                            .pop_front_if(|(number, _)| *number <= acked.done)
                         {
-                            inbound.applying.pop_front();
-                            if let Some(left) = applying.get_mut(&index) {
+                            if let Some(left) = state.applying.get_mut(&index) {
                                 *left -= 1;
                                 if *left == 0 {
-                                    applying.remove(&index);
+                                    state.applying.remove(&index);
                                 }
                             }
                         }
                     }
                     Origin::Adopter | Origin::Rerouted => {}
                     Origin::Stream(at) => {
-                        sources[at].handle_ack(acked.done, acked.kept, &acked.refused);
+                        state.sources[at].handle_ack(acked.done, acked.kept, &acked.refused);
                     }
                 }
             }
@@ -89,7 +81,7 @@ impl Exchange {
             }
         }
         self.acked.notify_waiters();
-        applied(&state)
+        applied(state)
     }
 
     /// Returns when each of a peer's streams is durable on this node up to the entry number that `sent` gives for it.
@@ -221,12 +213,8 @@ impl Exchange {
         loop {
             // register before the check, or an ack in between would be missed
             let acked = self.acked.notified();
-            let outstanding = {
-                let state = self.state();
-                let slot = state.slots.get(&peer).copied();
-                let node = slot.and_then(|slot| state.nodes[usize::from(slot)].as_ref());
-                node.map(|node| node.inbound[usize::from(shard.0)].merge.outstanding())
-            };
+            let of_shard = |node: &Node| node.inbound[usize::from(shard.0)].merge.outstanding();
+            let outstanding = self.state().node(peer).map(of_shard);
             match outstanding {
                 None => return false,
                 Some(outstanding) if outstanding < OUTSTANDING_MAX => return true,
@@ -249,8 +237,7 @@ impl Exchange {
             self.blank_fenced_wills(peer, &mut batch);
         }
         let mut state = self.state();
-        let slot = *state.slots.get(&peer)?;
-        let node = state.nodes[usize::from(slot)].as_mut()?;
+        let (slot, node) = state.slot_mut(peer)?;
         let inbound = &mut node.inbound[usize::from(shard.0)];
         if has_labels {
             self.intake.blank_repeats(&mut batch);

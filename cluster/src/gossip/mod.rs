@@ -101,10 +101,7 @@ impl NodeMetadata {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => postcard::from_bytes(rest).ok(),
-            _ => None,
-        }
+        postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()
     }
 }
 
@@ -203,27 +200,18 @@ impl Gossip {
     /// # Errors
     /// There is no secret, one is too short, or the address cannot be used.
     pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<Event>), GossipError> {
-        let Settings {
-            name,
-            bind,
-            advertise,
-            card: metadata,
-            identity,
-            secrets,
-            on_stranger,
-            queue_depth,
-        } = settings;
-        let keys = keys_of(&secrets).map_err(GossipError::Secret)?;
-        let (server, client, tls_name) = identity.over_tcp(ALPN);
+        let (name, bind) = (settings.name, settings.bind);
+        let keys = keys_of(&settings.secrets).map_err(GossipError::Secret)?;
+        let (server, client, tls_name) = settings.identity.over_tcp(ALPN);
         let tls = TlsSettings {
             server,
             client,
             name: tls_name,
-            on_stranger,
+            on_stranger: settings.on_stranger,
         };
-        let tls = Current::new(tls);
+        let tls = Arc::new(Mutex::new(tls));
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let metadata = Arc::new(Mutex::new(metadata));
+        let metadata = Arc::new(Mutex::new(settings.card));
         let watch = Watch {
             own: SmolStr::new(&name),
             metadata: metadata.clone(),
@@ -237,7 +225,7 @@ impl Gossip {
         let mut transport =
             NetTransportOptions::with_stream_layer_options(SmolStr::new(&name), tls.clone());
         transport.add_bind_address(bind);
-        let transport = transport.maybe_advertise_address(advertise);
+        let transport = transport.maybe_advertise_address(settings.advertise);
         let mut keys = keys.into_iter();
         let label = Label::try_from(LABEL).expect("the label is short");
         // without both `gossip_verify_*` options, memberlist accepts or sends unencrypted messages
@@ -247,7 +235,7 @@ impl Gossip {
             // Never forget dead nodes. memberlist 0.8.5 may leave a wrong position in its index when `reset_nodes` removes a
             // node from its list, and then panics at the next message about the node that had that position.
             .with_gossip_to_the_dead_time(Duration::MAX)
-            .with_handoff_queue_depth(queue_depth)
+            .with_handoff_queue_depth(settings.queue_depth)
             .maybe_encryption_algo(Some(EncryptionAlgorithm::NoPadding))
             .with_gossip_verify_incoming(true)
             .with_gossip_verify_outgoing(true)
@@ -258,15 +246,13 @@ impl Gossip {
             .map_err(|error| GossipError::Address(bind, error.to_string()))?;
         let address = *list.advertise_address();
         let keys = list.keyring().expect("it was given keys").clone();
-        Ok((
-            Self {
-                list,
-                seal: Seal { keys, tls },
-                metadata,
-                address,
-            },
-            events,
-        ))
+        let gossip = Self {
+            list,
+            seal: Seal { keys, tls },
+            metadata,
+            address,
+        };
+        Ok((gossip, events))
     }
 
     /// The gossip address that this node advertises.
@@ -412,10 +398,8 @@ impl Seal {
                 .remove(old.as_ref())
                 .expect("an old key is not the primary key");
         }
-        let (server, client, name) = identity.over_tcp(ALPN);
-        self.tls.change(|tls| {
-            (tls.server, tls.client, tls.name) = (server, client, name);
-        });
+        let mut tls = lock(&self.tls);
+        (tls.server, tls.client, tls.name) = identity.over_tcp(ALPN);
         Ok(())
     }
 }
@@ -431,10 +415,6 @@ struct Watch {
 type Node = Arc<NodeState<SmolStr, SocketAddr>>;
 
 impl Watch {
-    fn metadata(&self) -> NodeMetadata {
-        lock(&self.metadata).clone()
-    }
-
     async fn emit(&self, event: Event) {
         // the receiver is gone when this node shuts down
         let _ = self.events.send(event).await;
@@ -465,10 +445,10 @@ impl Watch {
 
     /// Why a node must be refused; `None` if it may join.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
-        let own = self.metadata();
+        let own = lock(&self.metadata).cluster;
         match NodeMetadata::decode(node.meta()) {
             None => Some("its gossip metadata has a format that this release cannot read"),
-            Some(metadata) => match (own.cluster, metadata.cluster) {
+            Some(metadata) => match (own, metadata.cluster) {
                 (Some(own), Some(other)) if own != other => Some(
                     "it is of another cluster; stop whichever node is to join the other (after corqtt cluster recover: the one that was not recovered), remove its raft directory, start it without --raft-bootstrap and with --members",
                 ),
@@ -492,18 +472,16 @@ impl AliveDelegate for Watch {
         if *node.id() == self.own {
             return Ok(());
         }
-        match self.refusal(&node) {
-            None => Ok(()),
-            Some(cause) => {
-                self.emit(Event::Refused {
-                    name: node.id().as_str().into(),
-                    address: *node.address(),
-                    cause,
-                })
-                .await;
-                Err(Stranger(cause))
-            }
-        }
+        let Some(cause) = self.refusal(&node) else {
+            return Ok(());
+        };
+        self.emit(Event::Refused {
+            name: node.id().as_str().into(),
+            address: *node.address(),
+            cause,
+        })
+        .await;
+        Err(Stranger(cause))
     }
 }
 
@@ -544,7 +522,7 @@ impl EventDelegate for Watch {
 
 impl NodeDelegate for Watch {
     async fn node_meta(&self, _limit: usize) -> Meta {
-        self.metadata().encode()
+        lock(&self.metadata).encode()
     }
 }
 

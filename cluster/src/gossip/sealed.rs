@@ -43,26 +43,11 @@ pub(super) struct TlsSettings {
     pub(super) on_stranger: OnStranger,
 }
 
-/// The current TLS configuration. A change does not affect established connections.
-#[derive(Clone, Debug)]
-pub(super) struct Current(Arc<std::sync::Mutex<TlsSettings>>);
-
-impl Current {
-    pub(super) fn new(tls: TlsSettings) -> Self {
-        Self(Arc::new(std::sync::Mutex::new(tls)))
-    }
-
-    pub(super) fn change(&self, change: impl FnOnce(&mut TlsSettings)) {
-        change(&mut lock(&self.0));
-    }
-
-    fn tls(&self) -> TlsSettings {
-        lock(&self.0).clone()
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Sealed(Current);
+
+/// The current TLS configuration. A change does not affect established connections.
+pub(super) type Current = Arc<std::sync::Mutex<TlsSettings>>;
 
 impl StreamLayer for Sealed {
     type Runtime = TokioRuntime;
@@ -78,7 +63,7 @@ impl StreamLayer for Sealed {
         let connecting = async {
             let stream = TcpStream::connect(address).await?;
             let local = stream.local_addr()?;
-            let tls = self.0.tls();
+            let tls = lock(&self.0).clone();
             let connector = TlsConnector::from(tls.client);
             let stream = connector.connect(tls.name, stream).await?;
             Ok(SealedStream::new(stream.into(), local, address))
@@ -120,7 +105,7 @@ async fn accept(
             continue;
         };
         let slot = slots.take(from.ip());
-        let tls = current.tls();
+        let tls = lock(&current).clone();
         let handshake = TlsAcceptor::from(tls.server).accept(stream);
         let (sender, on_stranger) = (sender.clone(), tls.on_stranger);
         tokio::spawn(async move {
@@ -201,39 +186,6 @@ impl<R: AsyncRead + Unpin + Send> Peeked<R> {
         count
     }
 
-    async fn read_some(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        match self.take(into) {
-            0 => self.reader.read(into).await,
-            count => Ok(count),
-        }
-    }
-
-    async fn read_all(&mut self, into: &mut [u8]) -> io::Result<()> {
-        let count = self.take(into);
-        self.reader.read_exact(&mut into[count..]).await?;
-        Ok(())
-    }
-
-    /// Peeks. Reads from the stream once, and only if no peeked bytes are buffered.
-    async fn look(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.ahead.is_empty() {
-            self.read_ahead(into.len()).await?;
-        }
-        let count = self.ahead.len().min(into.len());
-        into[..count].copy_from_slice(&self.ahead[..count]);
-        Ok(count)
-    }
-
-    async fn look_all(&mut self, into: &mut [u8]) -> io::Result<()> {
-        while self.ahead.len() < into.len() {
-            if self.read_ahead(into.len() - self.ahead.len()).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        into.copy_from_slice(&self.ahead[..into.len()]);
-        Ok(())
-    }
-
     async fn read_ahead(&mut self, count_max: usize) -> io::Result<usize> {
         let old = self.ahead.len();
         self.ahead.resize(old + count_max, 0);
@@ -245,19 +197,36 @@ impl<R: AsyncRead + Unpin + Send> Peeked<R> {
 
 impl<R: AsyncRead + Unpin + Send + Sync> ProtoReader for Peeked<R> {
     async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.read_some(into).await
+        match self.take(into) {
+            0 => self.reader.read(into).await,
+            count => Ok(count),
+        }
     }
 
     async fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.read_all(into).await
+        let count = self.take(into);
+        self.reader.read_exact(&mut into[count..]).await?;
+        Ok(())
     }
 
+    /// Reads from the stream once, and only if no peeked bytes are buffered.
     async fn peek(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.look(into).await
+        if self.ahead.is_empty() {
+            self.read_ahead(into.len()).await?;
+        }
+        let count = self.ahead.len().min(into.len());
+        into[..count].copy_from_slice(&self.ahead[..count]);
+        Ok(count)
     }
 
     async fn peek_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.look_all(into).await
+        while self.ahead.len() < into.len() {
+            if self.read_ahead(into.len() - self.ahead.len()).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        into.copy_from_slice(&self.ahead[..into.len()]);
+        Ok(())
     }
 }
 
@@ -312,19 +281,19 @@ impl Connection for SealedStream {
     }
 
     async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.stream.read_some(into).await
+        self.stream.read(into).await
     }
 
     async fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.stream.read_all(into).await
+        self.stream.read_exact(into).await
     }
 
     async fn peek(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.stream.look(into).await
+        self.stream.peek(into).await
     }
 
     async fn peek_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.stream.look_all(into).await
+        self.stream.peek_exact(into).await
     }
 
     async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {

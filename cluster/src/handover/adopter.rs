@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::pages::Received;
 use super::take::groups_of;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
+use crate::core::Proposer;
 use crate::entry::{Entry, NodeId, Stage};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, NodeRow};
@@ -107,11 +108,7 @@ impl HandOvers {
     /// Answers an adopter's [`Question::Waiting`] with a round's worth of clients at most.
     pub(super) fn waiting_for(&self, dead: NodeId) -> Vec<CompactString> {
         self.proposer.look(|tables| {
-            let is_held = |client_id: &str| {
-                tables
-                    .client(client_id)
-                    .is_some_and(|row| row.holder() == Some(dead))
-            };
+            let is_held = |client_id: &str| tables.holder_of(client_id) == Some(dead);
             self.pages.waiting(is_held, ROUND_SESSIONS)
         })
     }
@@ -128,18 +125,13 @@ impl HandOvers {
         if shard >= self.holder.shards {
             return Response::Done;
         }
+        let ask = Ask::Parcels {
+            peer,
+            kept: receipt,
+            below,
+        };
         loop {
-            if let Reply::Parcels(entries) = self
-                .ask_shard(
-                    shard,
-                    Ask::Parcels {
-                        peer,
-                        kept: receipt,
-                        below,
-                    },
-                )
-                .await
-            {
+            if let Reply::Parcels(entries) = self.ask_shard(shard, ask.clone()).await {
                 let last = entries.last().map(|entry| entry.id.to_bytes());
                 return Response::OutboxPage(Packed::new(&entries, self.holder.calendar), last);
             }
@@ -174,6 +166,7 @@ impl HandOvers {
 /// The adoption of one dead node's store by this node.
 pub(super) struct Adopter {
     node: Arc<HandOvers>,
+    proposer: Proposer,
     dead: NodeId,
     died_at: u64,
     name: CompactString,
@@ -212,6 +205,7 @@ impl Adopter {
         store: Box<dyn OrphanedStore>,
     ) -> Self {
         Self {
+            proposer: node.proposer.clone(),
             node,
             dead: dead.node,
             died_at,
@@ -225,8 +219,8 @@ impl Adopter {
     }
 
     pub(super) async fn run(&self) {
-        let (name, proposer) = (self.name.as_str(), &self.node.proposer);
-        let sessions = proposer.sessions_held_by(self.dead);
+        let name = self.name.as_str();
+        let sessions = self.proposer.sessions_held_by(self.dead);
         reached("an adoption begins");
         log::warn!(node = name, sessions = sessions; "this node adopts the sessions of a dead one");
         loop {
@@ -279,7 +273,7 @@ impl Adopter {
     }
 
     fn goes_on(&self) -> bool {
-        let died_at = self.node.proposer.look(|tables| tables.died_at(self.dead));
+        let died_at = self.node.died_at(self.dead);
         self.node.is_adopter_of(self.dead)
             && died_at == Some(self.died_at)
             && !self.has_failed.load(Ordering::Relaxed)
@@ -293,11 +287,9 @@ impl Adopter {
         self.deliver().await;
         // long outboxes come first too, because the shadows hold new messages in memory while the rest is collected; that
         // later collection reports any failure
-        let _ = self
-            .collect(self.node.proposer.look(Machine::applied))
-            .await;
+        let _ = self.collect(self.proposer.look(Machine::applied)).await;
         let long = self.long_queues().await?;
-        let mut held = self.node.proposer.look(|tables| tables.held_by(node));
+        let mut held = self.proposer.look(|tables| tables.held_by(node));
         while !held.is_empty() {
             self.note_waiting().await;
             // the sessions of waiting clients first, and short queues before long ones
@@ -331,7 +323,7 @@ impl Adopter {
     /// messages again.
     async fn release(&self) -> Outcome<()> {
         let mut released = self.released.lock().await;
-        let mut ended = self.node.proposer.look(|tables| tables.ended_of(self.dead));
+        let mut ended = self.proposer.look(|tables| tables.ended_of(self.dead));
         ended.retain(|(client_id, ..)| !released.contains(client_id));
         for some in ended.chunks(ROUND_SESSIONS) {
             let sessions: Vec<_> = some
@@ -346,7 +338,7 @@ impl Adopter {
     }
 
     fn may_ask_adopters(&self) -> bool {
-        self.node.proposer.protocol_level() >= ProtocolLevel::REPLICAS
+        self.proposer.protocol_level() >= ProtocolLevel::REPLICAS
     }
 
     /// Counts the dead node's clients that wait at other nodes as waiting here.
@@ -446,12 +438,8 @@ impl Adopter {
         self.node.no_death_since(death)?;
         let long = &self.long_queues().await?;
         let finish = |shadow: Shadow| async move {
-            let Shadow {
-                client_id,
-                began,
-                groups,
-                mut received,
-            } = shadow;
+            let (client_id, began, mut received) =
+                (shadow.client_id, shadow.began, shadow.received);
             if long.contains(client_id.as_str()) {
                 self.copy_pages(&client_id, began, &mut received).await?;
             }
@@ -463,8 +451,9 @@ impl Adopter {
                     calendar.now_ms(),
                 ))
             });
+            let copy = copy.await?;
             self.node
-                .adopt(&client_id, began, cut, (&copy.await?, received), &groups)
+                .adopt(&client_id, began, cut, (&copy, received), &shadow.groups)
                 .await?;
             self.node
                 .propose(&client_id, began, Stage::Moved)
@@ -486,9 +475,7 @@ impl Adopter {
         is_long: bool,
     ) -> Outcome<(Shadow, Vec<Filter>)> {
         let own = self.node.freeze(&client_id).await?;
-        if own.from != self.dead
-            || self.node.proposer.look(|tables| tables.died_at(self.dead)) != Some(self.died_at)
-        {
+        if own.from != self.dead || self.node.died_at(self.dead) != Some(self.died_at) {
             return Err(HandOverError::Ended);
         }
         let of = client_id.clone();
@@ -521,37 +508,28 @@ impl Adopter {
         let (dead, awaited) = (self.dead, self.node.awaited());
         let mut outcome = Ok(());
         let mut unsettled = 0;
-        for member in awaited.iter().copied().chain([self.node.proposer.me()]) {
+        for member in awaited.iter().copied().chain([self.proposer.me()]) {
             outcome = outcome.and(self.collect_from(member, below, &mut unsettled).await);
         }
         // also without new pages, since late messages may have waited for the end of a hand-over
         self.settle().await?;
         outcome?;
-        Ok(self
-            .node
-            .senders()
-            .iter()
-            .all(|node| *node == dead || awaited.contains(node)))
+        let is_heard = |node: &NodeId| *node == dead || awaited.contains(node);
+        Ok(self.node.senders().iter().all(is_heard))
     }
 
     /// Collects from all members, and from the adopters of the dead ones. No session is left here, so whatever those adopters
     /// forward later is for other nodes.
     async fn collect_last(&self) -> Outcome<()> {
-        let (to, index) = (self.dead, self.node.proposer.look(Machine::applied));
+        let (to, index) = (self.dead, self.proposer.look(Machine::applied));
         let awaited = self.node.awaited();
         if self.collect(index).await? {
             return Ok(());
         }
-        for dead in self
-            .node
-            .senders()
-            .into_iter()
-            .filter(|node| *node != to && !awaited.contains(node))
-        {
-            let adopter = self
-                .node
-                .proposer
-                .look(|tables| tables.adopter_if_dead(dead));
+        let mut absent = self.node.senders();
+        absent.retain(|node| *node != to && !awaited.contains(node));
+        for dead in absent {
+            let adopter = self.proposer.look(|tables| tables.adopter_if_dead(dead));
             let adopter = adopter
                 .filter(|_| self.may_ask_adopters())
                 .ok_or(HandOverError::ThirdNode)?;
@@ -566,7 +544,7 @@ impl Adopter {
     /// Answers another adopter's [`Question::Delivered`]. It is boxed because it may ask this node in turn.
     pub(super) fn deliver_all_to(&self, to: NodeId, index: u64) -> BoxFuture<'_, Outcome<()>> {
         Box::pin(async move {
-            self.node.proposer.applied_here(index).await;
+            self.proposer.applied_here(index).await;
             self.settle().await?;
             self.deliver_to(to).await
         })
@@ -614,19 +592,15 @@ impl Adopter {
     /// outboxes are empty.
     pub(super) async fn deliver(&self) -> bool {
         let mut are_empty = true;
-        for member in self
-            .node
-            .members()
-            .into_iter()
-            .chain([self.node.proposer.me()])
-        {
+        let others = self.proposer.others().into_iter();
+        for member in others.chain([self.proposer.me()]) {
             are_empty &= self.deliver_to(member).await.is_ok();
         }
         are_empty
     }
 
     async fn deliver_to(&self, to: NodeId) -> Outcome<()> {
-        let adopter = self.node.proposer.look(|tables| tables.adopter_if_dead(to));
+        let adopter = self.proposer.look(|tables| tables.adopter_if_dead(to));
         let _turn = self.delivering.lock().await;
         let mut page = Vec::new();
         loop {
@@ -637,7 +611,7 @@ impl Adopter {
                 return Ok(());
             }
             // what is forwarded to all members has no session on one whose adoption is finalised
-            if page.iter().all(|entry| entry.only.is_some()) && self.node.proposer.is_adopted(to) {
+            if page.iter().all(|entry| entry.only.is_some()) && self.proposer.is_adopted(to) {
                 continue;
             }
             let (dead, entries) = (self.dead, Packed::new(&page, self.calendar));
@@ -656,13 +630,13 @@ impl Adopter {
             died_at,
             is_wound_up: is_finalised,
         };
-        let proposing = self.node.proposer.propose(&adopted, STEP_MAX);
+        let proposing = self.proposer.propose(&adopted, STEP_MAX);
         self.node.await_done(proposing).await
     }
 
     /// Sends a request to a member, which may be this node itself.
     async fn ask(&self, member: NodeId, question: Question) -> Outcome<Response> {
-        if member == self.node.proposer.me() {
+        if member == self.proposer.me() {
             self.node.answer(member, question).await
         } else {
             self.node.ask_peer(member, &question).await
@@ -675,8 +649,8 @@ impl Adopter {
     ) -> Outcome<T> {
         // this node's adoptions use one blocking thread at a time, because Raft needs the others
         let _turn = self.node.store_turn.lock().await;
-        let targets = self.node.proposer.look(|tables| ForwardTargets {
-            heir: self.node.proposer.me().0.get(),
+        let targets = self.proposer.look(|tables| ForwardTargets {
+            heir: self.proposer.me().0.get(),
             members: tables
                 .nodes()
                 .filter(|row| row.node != self.dead)

@@ -63,7 +63,7 @@ impl HandOvers {
 
     pub(super) async fn watch_silence(self: Arc<Self>) {
         loop {
-            let members = self.members();
+            let members = self.proposer.others();
             lock(&self.bypass.heard).retain(|node, _| members.contains(node));
             for node in members {
                 self.silence(node);
@@ -156,21 +156,20 @@ impl HandOvers {
             return self.await_arrival(members, cut).await;
         }
         let hear = |&node: &NodeId| async move {
+            let passed = async {
+                while self.await_floor_of(node, cut).await.is_err() {
+                    sleep(LOOK_PERIOD).await;
+                }
+            };
             tokio::select! {
                 biased;
-                () = self.await_floor_patiently(node, cut) => Ok(Some(node)),
+                () = passed => Ok(Some(node)),
                 bypassed = self.bypass_when_absent(node, running, cut, before_cut) => bypassed.map(|()| None),
             }
         };
         let heard = try_join_all(members.iter().map(hear)).await?;
         let heard: Vec<NodeId> = heard.into_iter().flatten().collect();
         self.await_arrival(&heard, cut).await
-    }
-
-    async fn await_floor_patiently(&self, node: NodeId, index: u64) {
-        while self.await_floor_of(node, index).await.is_err() {
-            sleep(LOOK_PERIOD).await;
-        }
     }
 
     async fn bypass_when_absent(
@@ -181,7 +180,7 @@ impl HandOvers {
         before_cut: Moment,
     ) -> Outcome<()> {
         while !self.is_absent(node).await {
-            if self.proposer.look(|tables| tables.died_at(node).is_some()) {
+            if self.died_at(node).is_some() {
                 return Ok(());
             }
             sleep(LOOK_PERIOD).await;

@@ -145,10 +145,8 @@ impl HandOvers {
         })?;
         awaited.sort_unstable();
         awaited.dedup();
-        let running = self.proposer.look(|tables| tables.move_of(client_id));
-        let running = running
-            .filter(|of| of.began == began)
-            .ok_or(HandOverError::Ended)?;
+        let running = self.move_begun_at(client_id, began);
+        let running = running.ok_or(HandOverError::Ended)?;
         let is_whole = self
             .await_arrival_or_bypass(&awaited, running, cut, frozen_at)
             .await?;

@@ -60,6 +60,10 @@ impl Horizon {
         lock(&self.arrived).clone()
     }
 
+    fn of<T>(&self, node: NodeId, read: impl FnOnce(&Peer) -> Option<T>) -> Option<T> {
+        lock(&self.peers).get(&node).and_then(read)
+    }
+
     pub(super) fn note_full(&self, is_full: bool) {
         if self.was_full.swap(is_full, Ordering::Relaxed) && !is_full {
             self.excuse_lags();
@@ -82,17 +86,15 @@ impl HandOvers {
     /// that are dead, joining or recorded as down, or have been unreachable or lagging for `holder-timeout`; their messages
     /// are forwarded late.
     pub(super) fn awaited(&self) -> Vec<NodeId> {
-        let mut members = self.members();
+        let mut members = self.proposer.others();
         self.proposer.look(|tables| {
             members.retain(|node| {
                 !tables.is_down(*node) && tables.node(*node).is_some_and(|row| row.is_live)
             });
         });
         members.retain(|node| {
-            let lags_for = lock(&self.horizon.peers)
-                .get(node)
-                .map_or(Duration::ZERO, Peer::lags_for);
-            self.unlinked_for(*node).max(lags_for) < self.holder.holder_timeout
+            let lags_for = self.horizon.of(*node, |peer| Some(peer.lags_for()));
+            self.unlinked_for(*node).max(lags_for.unwrap_or_default()) < self.holder.holder_timeout
         });
         members
     }
@@ -113,12 +115,10 @@ impl HandOvers {
 
     /// The other members from which messages may still come: all but those whose adoption is finalised.
     pub(super) fn senders(&self) -> Vec<NodeId> {
-        let mut members = self.members();
+        let mut members = self.proposer.others();
         members.retain(|node| {
-            let reported = lock(&self.horizon.peers)
-                .get(node)
-                .and_then(|peer| peer.finalised);
-            reported.is_none() || reported != self.proposer.look(|tables| tables.died_at(*node))
+            let reported = self.horizon.of(*node, |peer| peer.finalised);
+            reported.is_none() || reported != self.died_at(*node)
         });
         members
     }
@@ -141,16 +141,14 @@ impl HandOvers {
 
     /// How long there has been no link to a member, accurate to about a second.
     pub(super) fn unlinked_for(&self, node: NodeId) -> Duration {
-        let since = lock(&self.horizon.peers)
-            .get(&node)
-            .and_then(|peer| peer.unlinked_since);
+        let since = self.horizon.of(node, |peer| peer.unlinked_since);
         since
             .filter(|_| !self.is_linked(node))
             .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(super) fn watch_links(&self) {
-        let members = self.members();
+        let members = self.proposer.others();
         let mut peers = lock(&self.horizon.peers);
         peers.retain(|node, _| members.contains(node));
         for node in members {
@@ -188,11 +186,10 @@ impl HandOvers {
             .filter_map(|peer| Some(peer.lags?.1))
             .max();
         let wanted = wanted.max(lagged.unwrap_or(0));
-        let died_at = |node: &NodeId| self.proposer.look(|tables| tables.died_at(*node));
         let mut members = self.senders();
         let stored_below = |node: &NodeId| self.stored_below(*node);
         let from = members.iter().filter_map(stored_below).max().unwrap_or(0);
-        members.retain(|node| died_at(node).is_none());
+        members.retain(|node| self.died_at(*node).is_none());
         let arrived = self.horizon.arrived();
         if wanted == 0 || arrived.start <= from && wanted <= arrived.end {
             return;

@@ -13,7 +13,7 @@ use crate::threads::lock;
 impl HandOvers {
     /// Asserts that this node may take `step` in the hand-over that began at `began`.
     pub(super) fn assert_may_step(&self, client_id: &str, began: u64, step: &Step) {
-        let Some(running) = self.hand_over_begun_at(client_id, began) else {
+        let Some(running) = self.move_begun_at(client_id, began) else {
             return;
         };
         match step {
@@ -33,7 +33,7 @@ impl HandOvers {
 
     /// Called before this node proposes a stage. Either node may abort a hand-over, but only the new holder advances it.
     pub(super) fn assert_may_propose(&self, client_id: &str, began: u64, stage: Stage) {
-        if let Some(running) = self.hand_over_begun_at(client_id, began)
+        if let Some(running) = self.move_begun_at(client_id, began)
             && stage != Stage::Void
         {
             self.assert_drives(client_id, running);
@@ -50,10 +50,5 @@ impl HandOvers {
             lock(&self.taking).contains(client_id),
             "no task has reserved the hand-over of {client_id}"
         );
-    }
-
-    fn hand_over_begun_at(&self, client_id: &str, began: u64) -> Option<Move> {
-        let running = self.proposer.look(|tables| tables.move_of(client_id));
-        running.filter(|running| running.began == began)
     }
 }

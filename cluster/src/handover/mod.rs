@@ -308,7 +308,7 @@ impl HandOvers {
     /// records that are no longer needed. Call it only when this node has caught up with the log. The request is sent at
     /// once; the future yields what the shards still have.
     pub fn tidy(&self) -> impl Future<Output = Left> + use<> {
-        let members = self.members();
+        let members = self.proposer.others();
         let mut full = lock(&self.full);
         full.retain(|_, reported_at| reported_at.elapsed() < FULL_FOR);
         let replies = self.ask_shards(&Ask::Tidy {
@@ -372,11 +372,9 @@ impl HandOvers {
                     self.take_outbox_page(dead, to, entries).await
                 }
                 Question::Waiting { dead } => Ok(Response::Clients(self.waiting_for(dead))),
-                Question::Delivered { dead, to, index } => self
-                    .adopter(dead)?
-                    .deliver_all_to(to, index)
-                    .await
-                    .map(|()| Response::Done),
+                Question::Delivered { dead, to, index } => {
+                    done(self.adopter(dead)?.deliver_all_to(to, index).await)
+                }
                 Question::Pause => {
                     lock(&self.full).insert(peer, Instant::now());
                     if self.has_current_tables() {
@@ -385,25 +383,19 @@ impl HandOvers {
                     Ok(Response::Done)
                 }
                 Question::Wills { client_id, index } => self.confirm_wills(&client_id, index).await,
-                Question::Silent { node } => self
-                    .is_silent(node)
-                    .then_some(Response::Done)
-                    .ok_or(HandOverError::ThirdNode),
-                Question::SilentFor { node, time } => (self.silence(node) >= time)
-                    .then_some(Response::Done)
-                    .ok_or(HandOverError::ThirdNode),
-                Question::Arrived { from, index } => self
-                    .await_arrival(&[from], index)
-                    .await
-                    .map(|_| Response::Done),
-                Question::Reissue { node, index } => self
-                    .reissue_wills(node, index)
-                    .await
-                    .map(|()| Response::Done),
+                Question::Silent { node } if self.is_silent(node) => Ok(Response::Done),
+                Question::SilentFor { node, time } if self.silence(node) >= time => {
+                    Ok(Response::Done)
+                }
+                Question::Silent { .. } | Question::SilentFor { .. } => {
+                    Err(HandOverError::ThirdNode)
+                }
+                Question::Arrived { from, index } => done(self.await_arrival(&[from], index).await),
+                Question::Reissue { node, index } => done(self.reissue_wills(node, index).await),
                 Question::Take { .. } if self.proposer.is_stopping() => Err(HandOverError::NoRoom),
                 Question::Take { client_id } => {
                     let _permit = self.background_permits.acquire().await;
-                    self.take(&client_id).await.map(|()| Response::Done)
+                    done(self.take(&client_id).await)
                 }
             }
         };
@@ -435,7 +427,7 @@ impl HandOvers {
                 self.forwarding_until.store(left.until, Ordering::Relaxed);
                 self.horizon.note_full(left.is_full);
                 if left.is_full {
-                    let members = self.members().into_iter();
+                    let members = self.proposer.others().into_iter();
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
                     // failures are ignored: a peer that cannot be reached sends no messages either
                     let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
@@ -473,12 +465,11 @@ impl HandOvers {
         let this = self.clone();
         self.proposer.spawn(async move {
             this.proposer
-                .await_tables(|tables| !runs(tables, &client_id, began))
+                .await_tables(|tables| tables.move_begun_at(&client_id, began).is_none())
                 .await;
             lock(&this.giving).remove(&(began, client_id.clone()));
             this.discard_pages(&client_id, began);
-            let (row, _) = this.proposer.client(&client_id);
-            if row.is_some_and(|row| row.holder() == Some(this.proposer.me())) {
+            if this.holds(&client_id) {
                 this.ask_step(&client_id, began, Step::Thaw).await;
             }
         });
@@ -524,6 +515,19 @@ impl HandOvers {
         .await
     }
 
+    fn move_begun_at(&self, client_id: &str, began: u64) -> Option<Move> {
+        self.proposer
+            .look(|tables| tables.move_begun_at(client_id, began))
+    }
+
+    fn holds(&self, client_id: &str) -> bool {
+        self.proposer.look(|tables| tables.holder_of(client_id)) == Some(self.proposer.me())
+    }
+
+    fn died_at(&self, node: NodeId) -> Option<u64> {
+        self.proposer.look(|tables| tables.died_at(node))
+    }
+
     fn has_batches(&self) -> bool {
         self.proposer.protocol_level() >= ProtocolLevel::BATCHES
     }
@@ -539,7 +543,7 @@ impl HandOvers {
     /// Has the client's shard take a step of a running hand-over. Entries are applied on this same thread, so the shard gets
     /// the step before any notice of the hand-over's end.
     async fn step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
-        if !self.proposer.look(|tables| runs(tables, client_id, began)) {
+        if self.move_begun_at(client_id, began).is_none() {
             return Err(HandOverError::Ended);
         }
         if cfg!(debug_assertions) {
@@ -605,24 +609,10 @@ impl HandOvers {
     fn is_linked(&self, peer: NodeId) -> bool {
         self.proposer.peers().link(peer).is_some()
     }
-
-    /// All members but this node.
-    fn members(&self) -> Vec<NodeId> {
-        let me = self.proposer.me();
-        self.proposer.look(|tables| {
-            tables
-                .nodes()
-                .map(|row| row.node)
-                .filter(|node| *node != me)
-                .collect()
-        })
-    }
 }
 
-fn runs(tables: &Machine, client_id: &str, began: u64) -> bool {
-    tables
-        .move_of(client_id)
-        .is_some_and(|of| of.began == began)
+fn done<T>(outcome: Outcome<T>) -> Outcome<Response> {
+    outcome.map(|_| Response::Done)
 }
 
 async fn in_time<T>(step: impl Future<Output = Outcome<T>>) -> Outcome<T> {

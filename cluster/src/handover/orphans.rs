@@ -34,18 +34,12 @@ impl HandOvers {
         let began = Instant::now();
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
-            let is_away = |node: &NodeId| {
-                !self.is_linked(*node)
-                    || self.proposer.look(|tables| tables.died_at(*node).is_some())
-            };
-            let is_calm = !self.members().iter().any(is_away);
+            let is_away = |node: &NodeId| !self.is_linked(*node) || self.died_at(*node).is_some();
+            let is_calm = !self.proposer.others().iter().any(is_away);
             next_tick(if is_calm { TICK } else { LOOK_PERIOD }).await;
             watched.retain(|_, task| !task.is_finished());
-            for node in self
-                .members()
-                .into_iter()
-                .filter(|node| self.is_adopter_of(*node))
-            {
+            let others = self.proposer.others().into_iter();
+            for node in others.filter(|node| self.is_adopter_of(*node)) {
                 let run_adoption = || tokio::spawn(self.clone().run_adoption(node, began));
                 watched.entry(node).or_insert_with(run_adoption);
             }
@@ -96,8 +90,7 @@ impl HandOvers {
     }
 
     async fn open_replica(&self, dead: NodeId, name: CompactString) -> io::Result<Orphan> {
-        let died_at = self.proposer.look(|tables| tables.died_at(dead));
-        match (self.proposer.replication().cloned(), died_at) {
+        match (self.proposer.replication().cloned(), self.died_at(dead)) {
             (Some(replication), Some(died_at)) if self.holder.lease.is_current() => Ok(Some((
                 run_blocking(move || replication.adopt(dead, &name)).await?,
                 died_at,
@@ -159,9 +152,7 @@ impl HandOvers {
             }
             period = long;
         };
-        Ok(Some((
-            run_blocking(move || stores.open(&name)).await?,
-            died_at,
-        )))
+        let store = run_blocking(move || stores.open(&name)).await?;
+        Ok(Some((store, died_at)))
     }
 }

@@ -20,7 +20,7 @@ use corqtt_wire::{decode_page, encode_page};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{HandOverError, HandOvers, Outcome, Question, Response, in_time, runs};
+use super::{HandOverError, HandOvers, Outcome, Question, Response, in_time};
 use crate::entry::{NodeId, Stage};
 use crate::threads::lock;
 
@@ -174,7 +174,7 @@ impl HandOvers {
     }
 
     async fn move_step(&self, client_id: &str, began: u64, step: MoveStep) -> Outcome<MoveReply> {
-        if !self.proposer.look(|tables| runs(tables, client_id, began)) {
+        if self.move_begun_at(client_id, began).is_none() {
             return Err(HandOverError::Ended);
         }
         let replied = self.send_step(client_id, began, step);

@@ -38,7 +38,7 @@ impl HandOvers {
         let hopeless = async {
             while (self.holder.lease.is_current()
                 || self.proposer.expects_lease(&self.holder.lease))
-                && !self.lacks_majority()
+                && self.proposer.status().has_majority()
                 && !self.takers(&unfit).is_empty()
             {
                 sleep(PERIOD).await;
@@ -64,8 +64,8 @@ impl HandOvers {
                     unblocked_at = Instant::now();
                 }
                 let can_go_on = unblocked_at.elapsed() < ABSENT_MAX
-                    && !self.lacks_majority()
-                    && !self.running(&self.members()).await.is_empty();
+                    && self.proposer.status().has_majority()
+                    && !self.running(&self.proposer.others()).await.is_empty();
                 if !can_go_on && !self.proposer.is_scaled_away() {
                     return;
                 }
@@ -84,11 +84,6 @@ impl HandOvers {
             && self.proposer.sessions_held_by(self.proposer.me()) == 0
     }
 
-    fn lacks_majority(&self) -> bool {
-        let (reached, voters) = self.proposer.status().voters_reached();
-        reached <= voters / 2
-    }
-
     fn takers(&self, unfit: &Mutex<BTreeSet<NodeId>>) -> Vec<NodeId> {
         let mut peers = self.awaited();
         peers.retain(|peer| {
@@ -105,11 +100,7 @@ impl HandOvers {
             let give = |(turn, client_id): (usize, CompactString)| async move {
                 let takers = self.takers(unfit);
                 if let Some(&peer) = takers.get(turn % takers.len().max(1))
-                    && self
-                        .proposer
-                        .client(&client_id)
-                        .0
-                        .is_some_and(|row| row.holder() == Some(me))
+                    && self.holds(&client_id)
                     && let Err(cause) = self.ask_peer(peer, &Question::Take { client_id }).await
                     && cause != HandOverError::Ended
                 {
@@ -122,11 +113,7 @@ impl HandOvers {
             sleep(PERIOD).await;
             // a session counts as moved only when the store has deleted it, which also removes its routes
             self.proposer.look(|tables| {
-                let is_held = |client_id: &str| {
-                    tables
-                        .client(client_id)
-                        .is_some_and(|row| row.holder() == Some(me))
-                };
+                let is_held = |client_id: &str| tables.holder_of(client_id) == Some(me);
                 clients.retain(|client_id| is_held(client_id) || tables.is_moving(client_id, me));
             });
         }

@@ -11,7 +11,7 @@ use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Received;
-use super::{AT_ONCE, HandOverError, HandOvers, Outcome, Question, Response, in_time, runs};
+use super::{AT_ONCE, HandOverError, HandOvers, Outcome, Question, Response, STEP_MAX};
 use crate::entry::ClientEntry;
 use crate::entry::{NodeId, Stage};
 use crate::machine::{Machine, Move};
@@ -60,7 +60,7 @@ impl HandOvers {
     /// counts as away if it was silent for half of the time `waited`, since its link outlasts it.
     fn is_adoption_due(&self, client_id: &str, waited: Duration) -> bool {
         let found = self.proposer.look(|tables| {
-            let holder = tables.client(client_id)?.holder()?;
+            let holder = tables.holder_of(client_id)?;
             let is_adoptable = self.is_adoptable(tables, holder) && !tables.is_down(holder);
             Some((holder, tables.timeouts()?)).filter(|_| is_adoptable)
         });
@@ -74,7 +74,7 @@ impl HandOvers {
     /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.
     fn awaits_adoption(&self, client_id: &str) -> bool {
         let awaits = |tables: &Machine| {
-            let holder = tables.node(tables.client(client_id)?.holder()?)?;
+            let holder = tables.node(tables.holder_of(client_id)?)?;
             let node = holder.node;
             let is_away = node != self.proposer.me() && (!holder.is_live || !self.is_linked(node));
             Some(is_away && self.is_adoptable(tables, node) && !tables.is_down(node))
@@ -100,7 +100,7 @@ impl HandOvers {
         }
         let holder = self
             .proposer
-            .look(|tables| tables.node(tables.client(client_id)?.holder()?));
+            .look(|tables| tables.node(tables.holder_of(client_id)?));
         let Some(holder) = holder.filter(|holder| holder.node != me) else {
             return Ok(());
         };
@@ -221,13 +221,10 @@ impl HandOvers {
         let is_member = |tables: &Machine| {
             let mut groups = groups.iter();
             groups.all(|group| tables.has_offline_member(me, group))
-                || !runs(tables, client_id, began)
+                || tables.move_begun_at(client_id, began).is_none()
         };
-        in_time(async {
-            self.proposer.await_tables(is_member).await;
-            Ok(())
-        })
-        .await
+        let waited = timeout(STEP_MAX, self.proposer.await_tables(is_member)).await;
+        waited.map_err(|_| HandOverError::Slow)
     }
 
     /// Sends `question` and reads all pages of the answer. Also returns whether the session has a stored range.

@@ -63,14 +63,12 @@ impl Machine {
     /// already running.
     fn begin_series(&mut self, node: NodeId, incarnation: Incarnation) -> Result<bool, Refusal> {
         let row = self.state.nodes.get(&node).ok_or(Refusal::NoMember)?;
-        if row.incarnation == Some(incarnation) && !row.is_dead {
+        if self.is_running(node, incarnation) {
             return Ok(false);
         }
         if row.incarnation.is_some_and(|known| known >= incarnation) || self.is_led_elsewhere(node)
         {
-            return Err(Refusal::OtherBoot {
-                current: row.incarnation,
-            });
+            return Err(row.other_boot());
         }
         if row.incarnation.is_some() && !row.is_dead {
             self.end_incarnation(node);

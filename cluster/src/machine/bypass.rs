@@ -27,7 +27,7 @@ pub(super) struct Bypasses {
     /// Fenced wills that became due, the oldest first.
     reissued: VecDeque<Fence>,
     /// The index of the last entry that made a live member's will due.
-    last_reissue: u64,
+    pub(super) last_reissue: u64,
 }
 
 /// Invalidates the copies of the will `name` that `node` matched below the log index `below`.
@@ -39,10 +39,6 @@ struct Fence {
 }
 
 impl Bypasses {
-    pub(super) const fn last_reissue(&self) -> u64 {
-        self.last_reissue
-    }
-
     /// Drops the bypasses of a node that was removed from the cluster.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.indexes.retain(|(bypassed, _), _| *bypassed != node);

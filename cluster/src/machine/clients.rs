@@ -65,12 +65,8 @@ impl Machine {
     /// Counts the persistent sessions that `node` holds. Scans all clients.
     #[must_use]
     pub fn sessions_held_by(&self, node: NodeId) -> usize {
-        let is_held = |row: &ClientRow| row.holder() == Some(node);
-        self.state
-            .clients
-            .iter()
-            .filter(|(_, row)| is_held(row))
-            .count()
+        let rows = self.state.clients.iter();
+        rows.filter(|(_, row)| row.holder() == Some(node)).count()
     }
 
     /// The owner of a client id, if it has one.
@@ -256,7 +252,7 @@ impl Machine {
         fate: Fate,
     ) {
         debug_assert_ne!(
-            self.client(&client_id).and_then(ClientRow::holder),
+            self.holder_of(&client_id),
             Some(holder),
             "the holder is to delete the current session of {client_id}"
         );
@@ -331,9 +327,7 @@ impl Machine {
     ) -> Result<Verdict, Refusal> {
         let row = self.current(claim.node, claim.boot)?;
         if row.part.is_some() {
-            return Err(Refusal::OtherBoot {
-                current: row.incarnation,
-            });
+            return Err(row.other_boot());
         }
         if claim.answered > row.answered {
             row.answered = claim.answered;

@@ -33,7 +33,7 @@ use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::entry::{ClientEntry, Entry, NodeId, Timeouts};
+use crate::entry::{Entry, NodeId, Timeouts};
 use crate::level::ProtocolLevel;
 use bypass::Bypasses;
 pub use clients::{ClientRow, Kind};
@@ -149,18 +149,19 @@ impl Machine {
     pub fn apply(&mut self, index: u64, entry: Entry) -> Answer {
         debug_assert!(index > self.state.applied, "each entry once, in order");
         self.state.applied = index;
-        let answer = self.execute(index, entry);
+        let answer = self.execute(index, entry).unwrap_or_else(Answer::Refused);
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
         answer
     }
 
-    fn execute(&mut self, index: u64, entry: Entry) -> Answer {
+    fn execute(&mut self, index: u64, entry: Entry) -> Result<Answer, Refusal> {
         let done = match entry {
             Entry::Batch(entries) => {
-                let execute = |entry: ClientEntry| self.execute(index, entry.into());
-                return Answer::Batch(entries.into_iter().map(execute).collect());
+                let outcomes = entries.into_iter().map(|of| self.execute(index, of.into()));
+                let answers = outcomes.map(|of| of.unwrap_or_else(Answer::Refused));
+                return Ok(Answer::Batch(answers.collect()));
             }
             Entry::ProtocolLevel(level) => {
                 self.state.protocol_level = level.max(self.state.protocol_level);
@@ -187,22 +188,15 @@ impl Machine {
                 boot: incarnation,
                 rows,
             } => self.rows(index, node, incarnation, rows),
-            Entry::Claim(claim) => match self.claim(index, claim, None) {
-                Ok(verdict) => return Answer::Claim(verdict),
-                Err(refusal) => Err(refusal),
-            },
-            Entry::ClaimWithWill { claim, name } => match self.claim(index, claim, Some(name)) {
-                Ok(verdict) => return Answer::Claim(verdict),
-                Err(refusal) => Err(refusal),
-            },
+            Entry::Claim(claim) => return self.claim(index, claim, None).map(Answer::Claim),
+            Entry::ClaimWithWill { claim, name } => {
+                return self.claim(index, claim, Some(name)).map(Answer::Claim);
+            }
             Entry::Unclaimed {
                 node,
                 boot: incarnation,
                 number,
-            } => match self.unclaimed(node, incarnation, number) {
-                Ok(verdict) => return Answer::Claim(verdict),
-                Err(refusal) => Err(refusal),
-            },
+            } => return self.unclaimed(node, incarnation, number).map(Answer::Claim),
             Entry::Freeze {
                 client_id,
                 node,
@@ -227,10 +221,7 @@ impl Machine {
                 node,
                 boot: incarnation,
             } => {
-                let known = self.state.nodes.get(&node);
-                if known
-                    .is_some_and(|known| known.incarnation == Some(incarnation) && !known.is_dead)
-                {
+                if self.is_running(node, incarnation) {
                     if node == self.me {
                         self.outputs.push(Output::Died { boot: incarnation });
                     }
@@ -242,9 +233,7 @@ impl Machine {
                 node,
                 boot: incarnation,
             } => match self.state.nodes.get(&node) {
-                Some(known) if known.incarnation != incarnation => Err(Refusal::OtherBoot {
-                    current: known.incarnation,
-                }),
+                Some(known) if known.incarnation != incarnation => Err(known.other_boot()),
                 _ => {
                     self.remove(node);
                     Ok(())
@@ -267,10 +256,7 @@ impl Machine {
                 Ok(())
             }
         };
-        match done {
-            Ok(()) => Answer::Done,
-            Err(refusal) => Answer::Refused(refusal),
-        }
+        done.map(|()| Answer::Done)
     }
 
     fn found(&mut self, cluster: NonZeroU64, timeouts: Timeouts) -> Result<(), Refusal> {

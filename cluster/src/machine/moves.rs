@@ -26,10 +26,27 @@ pub(crate) struct Move {
     shared_upto: u64,
 }
 
+impl Move {
+    /// What becomes of the copy that does not go on.
+    const fn fate(&self) -> Fate {
+        Fate::Copied(self.shared_upto)
+    }
+}
+
 impl Machine {
     /// The running hand-over of a client's session, if there is one.
     pub(crate) fn move_of(&self, client_id: &str) -> Option<Move> {
         self.state.moves.get(client_id).copied()
+    }
+
+    /// The client's hand-over that began at the index `began`, while it runs.
+    pub(crate) fn move_begun_at(&self, client_id: &str, began: u64) -> Option<Move> {
+        self.move_of(client_id).filter(|of| of.began == began)
+    }
+
+    /// The node that holds the client's persistent session.
+    pub(crate) fn holder_of(&self, client_id: &str) -> Option<NodeId> {
+        self.client(client_id)?.holder()
     }
 
     /// All running hand-overs, by client id.
@@ -43,13 +60,7 @@ impl Machine {
         node: NodeId,
     ) -> impl Iterator<Item = (CompactString, u64, handover::Fate)> {
         let moves = self.moves().filter(move |(_, of)| of.to == node);
-        moves.map(|(client_id, of)| {
-            (
-                client_id.clone(),
-                of.began,
-                Fate::Copied(of.shared_upto).into(),
-            )
-        })
+        moves.map(|(client_id, of)| (client_id.clone(), of.began, of.fate().into()))
     }
 
     /// Whether a hand-over of the session to `to` has to wait: another one is running, or `to` has yet to delete an earlier
@@ -80,7 +91,7 @@ impl Machine {
     /// has.
     pub(crate) fn last_death(&self) -> u64 {
         let deaths = self.state.nodes.values().map(|row| row.died_at);
-        deaths.fold(self.state.bypasses.last_reissue(), u64::max)
+        deaths.fold(self.state.bypasses.last_reissue, u64::max)
     }
 
     /// Whether any due will is about to be published: it has no delay, and is not deferred until a redirected client has had
@@ -135,8 +146,7 @@ impl Machine {
     ) -> Result<(), Refusal> {
         self.current(to, incarnation)?;
         let is_live = |node: &NodeId| self.state.nodes.get(node).is_some_and(|row| row.is_live());
-        let holder = self.client(&client_id).and_then(ClientRow::holder);
-        let from = holder.filter(|from| {
+        let from = self.holder_of(&client_id).filter(|from| {
             *from != to && (is_live(from) || self.died_at(*from).is_some()) && is_live(&to)
         });
         let from = from
@@ -166,19 +176,13 @@ impl Machine {
         let running = running
             .filter(|running| running.began == began)
             .ok_or(Refusal::NoHandOver)?;
-        let Move {
-            from,
-            to,
-            incarnation,
-            shared_upto,
-            ..
-        } = *running;
+        let before = *running;
         debug_assert_eq!(
             self.state
                 .clients
                 .get(&client_id)
                 .and_then(ClientRow::holder),
-            Some(from),
+            Some(before.from),
             "the holder of {client_id} has changed during its hand-over"
         );
         match stage {
@@ -193,12 +197,12 @@ impl Machine {
                 self.state.moves.remove(&client_id);
                 if let Some(mut row) = self.state.clients.remove(&client_id) {
                     if let Kind::Kept { holder, .. } = &mut row.kind {
-                        *holder = to;
+                        *holder = before.to;
                     }
-                    (row.connected, row.epoch, row.incarnation) = (None, index, incarnation);
+                    (row.connected, row.epoch, row.incarnation) = (None, index, before.incarnation);
                     self.state.clients.insert(client_id.clone(), row);
                 }
-                self.end_held(from, client_id, index, Fate::Copied(shared_upto));
+                self.end_held(before.from, client_id, index, before.fate());
             }
         }
         Ok(())
@@ -212,9 +216,7 @@ impl Machine {
     ) -> Result<(), Refusal> {
         let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
         if row.incarnation != Some(incarnation) {
-            return Err(Refusal::OtherBoot {
-                current: row.incarnation,
-            });
+            return Err(row.other_boot());
         }
         row.is_down = is_down;
         // the hand-overs from a dead node are run by its adopter, and go on
@@ -243,12 +245,7 @@ impl Machine {
     /// Aborts the hand-over of a client's session, if one is running. The new holder must then delete its copy.
     pub(super) fn abort_hand_over(&mut self, client_id: &str) {
         if let Some((client_id, void)) = self.state.moves.remove_entry(client_id) {
-            self.end_held(
-                void.to,
-                client_id,
-                void.began,
-                Fate::Copied(void.shared_upto),
-            );
+            self.end_held(void.to, client_id, void.began, void.fate());
         }
     }
 

@@ -61,6 +61,13 @@ impl Node {
         self.incarnation.is_some() && self.part.is_none() && !self.is_dead
     }
 
+    /// The refusal of an entry that names another incarnation.
+    pub(super) const fn other_boot(&self) -> Refusal {
+        Refusal::OtherBoot {
+            current: self.incarnation,
+        }
+    }
+
     fn row(&self, id: NodeId) -> NodeRow {
         NodeRow {
             node: id,
@@ -112,9 +119,7 @@ impl Machine {
     ) -> Result<&mut Node, Refusal> {
         let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
         if row.incarnation != Some(incarnation) || row.is_dead {
-            return Err(Refusal::OtherBoot {
-                current: row.incarnation,
-            });
+            return Err(row.other_boot());
         }
         Ok(row)
     }
@@ -147,13 +152,8 @@ impl Machine {
         }
         let is_here = |row: &ClientRow| row.connected.is_some_and(|(at, _)| at == node);
         for client_id in self.state.clients.names(is_here) {
-            if let Some(connection) = self
-                .state
-                .clients
-                .get(&client_id)
-                .and_then(|row| row.connected)
-            {
-                self.disconnected(node, &client_id, connection.1);
+            if let Some((_, connection)) = self.client(&client_id).and_then(|row| row.connected) {
+                self.disconnected(node, &client_id, connection);
             }
         }
         self.outputs.push(Output::Members);

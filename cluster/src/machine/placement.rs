@@ -92,6 +92,17 @@ impl Placement {
         self.leading_node().is_some_and(|node| node != owner)
     }
 
+    /// Whether the replica is listed, and is not lost.
+    pub(crate) fn keeps(&self, id: ReplicaId) -> bool {
+        self.replicas
+            .get(&id)
+            .is_some_and(|of| of.role != Role::Lost)
+    }
+
+    pub(crate) fn set(&mut self, id: ReplicaId, node: NodeId, role: Role) {
+        self.replicas.insert(id, Replica { node, role });
+    }
+
     /// Whether the replica is named, and may write.
     pub(crate) const fn is_writer(&self, id: ReplicaId) -> bool {
         self.leader == id && self.writer == id

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 #[derive(Clone, Debug)]
 pub(crate) struct Table<V> {
     rows: HashMap<CompactString, V, RandomState>,
-    digest: u64,
+    pub(super) digest: u64,
 }
 
 impl<V> Default for Table<V> {
@@ -77,10 +77,6 @@ impl<V: Hash> Table<V> {
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
-
-    pub(crate) const fn digest(&self) -> u64 {
-        self.digest
-    }
 }
 
 impl<V: Serialize> Serialize for Table<V> {
@@ -111,7 +107,7 @@ pub struct TableMetrics {
 pub(super) fn metrics<V: Hash>(table: &Table<V>) -> TableMetrics {
     TableMetrics {
         rows: table.len(),
-        digest: table.digest(),
+        digest: table.digest,
     }
 }
 
@@ -136,13 +132,13 @@ mod tests {
         other.insert("c".into(), 9);
         other.insert("b".into(), 2);
         other.insert("a".into(), 3);
-        assert_ne!(one.digest(), other.digest());
+        assert_ne!(one.digest, other.digest);
         assert_eq!(other.remove("c"), Some(9));
-        assert_eq!(one.digest(), other.digest());
+        assert_eq!(one.digest, other.digest);
         other.insert("b".into(), 4);
-        assert_ne!(one.digest(), other.digest());
+        assert_ne!(one.digest, other.digest);
         other.remove("a");
         other.remove("b");
-        assert_eq!(other.digest(), 0);
+        assert_eq!(other.digest, 0);
     }
 }

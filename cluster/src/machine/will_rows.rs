@@ -29,7 +29,7 @@ impl Machine {
     pub fn will_metrics(&self) -> TableMetrics {
         let due = TableMetrics {
             rows: self.state.due.iter().map(|(_, wills)| wills.len()).sum(),
-            digest: self.state.due.digest(),
+            digest: self.state.due.digest,
         };
         sum([metrics(&self.state.wills), due].into_iter())
     }

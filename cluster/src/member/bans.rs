@@ -6,12 +6,12 @@
 use corqtt_port::claims::FromCluster;
 
 use super::Member;
-use crate::core::Proposer;
 use crate::entry::ClientEntry;
 
 impl Member {
     /// Proposes a ban, or its lifting. When a node applies the entry, it informs the shard that owns the client id.
-    pub(super) async fn ban(&self, proposer: &Proposer, client_id: &str, banned: bool) {
+    pub(super) async fn ban(&self, client_id: &str, banned: bool) {
+        let proposer = self.proposer();
         let entry = ClientEntry::Ban {
             client_id: client_id.into(),
             is_banned: banned,

@@ -12,7 +12,6 @@ use corqtt_port::kernel::wall_ms;
 use tokio::time::{Instant, sleep};
 
 use super::{Member, RETRY};
-use crate::core::Proposer;
 use crate::entry::{Claim, ClientEntry, Delta};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, Kind, Verdict};
@@ -24,27 +23,21 @@ use crate::threads::lock;
 const WAIT_PERIOD: Duration = Duration::from_millis(50);
 
 impl Member {
-    pub(super) fn claim(
-        self: &Arc<Self>,
-        proposer: &Proposer,
-        asked: claims::Claim,
-        has_will: bool,
-    ) {
+    pub(super) fn claim(self: &Arc<Self>, asked: claims::Claim, has_will: bool) {
+        let proposer = self.proposer();
         let (row, applied) = proposer.client(&asked.client_id);
-        if !self.has_to_wait(proposer, &asked, row.as_ref(), has_will) {
-            return self.decide(proposer, asked, (row, applied), has_will);
+        if !self.has_to_wait(&asked, row.as_ref(), has_will) {
+            return self.decide(asked, (row, applied), has_will);
         }
-        let (member, asking) = (self.clone(), proposer.clone());
+        let member = self.clone();
         proposer.spawn(async move {
             let until = Instant::now() + member.queued_max();
-            let row = || asking.client(&asked.client_id).0;
-            while member.has_to_wait(&asking, &asked, row().as_ref(), has_will)
-                && Instant::now() < until
-            {
+            let row = || member.proposer().client(&asked.client_id).0;
+            while member.has_to_wait(&asked, row().as_ref(), has_will) && Instant::now() < until {
                 // an open claim of the client cannot end while this node is cut off
                 if lock(&member.clients).is_claimed(&asked.client_id)
                     && !member.lease.is_current()
-                    && !member.may_elect(&asking)
+                    && !member.may_elect()
                 {
                     return member.answer(&asked, claims::Verdict::Unknown);
                 }
@@ -57,13 +50,8 @@ impl Member {
     /// Whether a claim would be refused now for a temporary reason: an earlier claim of its client is open, another user's
     /// clean session has just ended here, or the claim needs a lease that has lapsed so recently that an election may be
     /// under way.
-    fn has_to_wait(
-        &self,
-        proposer: &Proposer,
-        asked: &claims::Claim,
-        row: Option<&ClientRow>,
-        has_will: bool,
-    ) -> bool {
+    fn has_to_wait(&self, asked: &claims::Claim, row: Option<&ClientRow>, has_will: bool) -> bool {
+        let proposer = self.proposer();
         let needs_lease = has_will || !asked.clean_start || asked.expiry_secs > 0 || row.is_some();
         // the shard itself refuses a client id that another user is connected with, so such a row is about to be removed
         let is_ending = row.is_some_and(|row| {
@@ -79,11 +67,11 @@ impl Member {
 
     fn decide(
         self: &Arc<Self>,
-        proposer: &Proposer,
         asked: claims::Claim,
         (row, applied): (Option<ClientRow>, u64),
         has_will: bool,
     ) {
+        let proposer = self.proposer();
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
@@ -98,7 +86,7 @@ impl Member {
             expiry_secs: asked.expiry_secs,
         };
         let (me, now_ms) = (proposer.me(), wall_ms());
-        let needs_claim = self.wills_need_claim(proposer, &asked.client_id, has_will);
+        let needs_claim = self.wills_need_claim(&asked.client_id, has_will);
         let decision = lock(&self.clients).decide_admission(
             me,
             request,
@@ -114,35 +102,30 @@ impl Member {
                     number,
                     clean_start,
                 };
-                self.send_earlier_wills(proposer, &asked, number);
+                self.send_earlier_wills(&asked, number);
                 self.answer(&asked, granted);
             }
             ConnectDecision::Nowhere if self.lease.is_current() => {
                 self.answer(&asked, claims::Verdict::Unknown);
             }
             ConnectDecision::Claim(claim) if self.lease.is_current() => {
-                let (member, asking) = (self.clone(), proposer.clone());
-                proposer.spawn(async move { member.agree(&asking, &asked, claim, has_will).await });
+                let member = self.clone();
+                proposer.spawn(async move { member.agree(&asked, claim, has_will).await });
             }
             without_lease => {
                 if let ConnectDecision::Claim(claim) = without_lease {
                     lock(&self.clients).answered(proposer.me(), &claim, None);
                 }
-                let (member, asking) = (self.clone(), proposer.clone());
-                proposer.spawn(async move { member.await_election(&asking, &asked).await });
+                let member = self.clone();
+                proposer.spawn(async move { member.await_election(&asked).await });
             }
         }
     }
 
     /// Proposes a claim and answers the shard.
-    async fn agree(
-        &self,
-        proposer: &Proposer,
-        asked: &claims::Claim,
-        claim: Claim,
-        has_will: bool,
-    ) {
-        let entry = self.claim_entry(proposer, claim.clone(), has_will);
+    async fn agree(&self, asked: &claims::Claim, claim: Claim, has_will: bool) {
+        let proposer = self.proposer();
+        let entry = self.claim_entry(claim.clone(), has_will);
         // A claim that is sent gets all of `claim_max`, however long it was queued. With one deadline for both waits, every
         // claim of a long queue would be sent just before that deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
@@ -152,12 +135,12 @@ impl Member {
                 lock(&self.clients).answered(proposer.me(), &claim, None);
                 return match unsent {
                     BatchError::Overloaded => self.answer(asked, claims::Verdict::Behind),
-                    _ => self.await_election(proposer, asked).await,
+                    _ => self.await_election(asked).await,
                 };
             }
             Err(error) => {
                 log::debug!(client = &*asked.client_id, error:% = error; "the claim of a client id was not committed in time");
-                match self.withdraw(proposer, asked, &claim).await {
+                match self.withdraw(asked, &claim).await {
                     Some(agreed) => agreed,
                     None => return,
                 }
@@ -168,19 +151,20 @@ impl Member {
         if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
             && proposer.applied_here(agreed.index).await
         {
-            self.await_earlier_wills(proposer, &claim, agreed.index, has_will)
+            self.await_earlier_wills(&claim, agreed.index, has_will)
                 .await;
-            self.send_earlier_wills(proposer, asked, claim.connection);
+            self.send_earlier_wills(asked, claim.connection);
         }
-        if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
+        if proposer.applied_here(agreed.index).await {
+            let verdict = self.claim_agreed(&claim, &agreed.answer);
             self.answer(asked, self.after_hand_over(asked, verdict).await);
         }
     }
 
     /// Answers a claim that cannot be made now. While an election can succeed, the claim waits for a lease and is repeated.
     /// A node that is cut off refuses it, so that the client can try another node.
-    async fn await_election(&self, proposer: &Proposer, asked: &claims::Claim) {
-        if !self.may_elect(proposer) {
+    async fn await_election(&self, asked: &claims::Claim) {
+        if !self.may_elect() {
             return self.answer(asked, claims::Verdict::Unknown);
         }
         let until = Instant::now() + self.queued_max();
@@ -193,9 +177,10 @@ impl Member {
 
     /// Whether an election can succeed, as far as this node can tell. The link to a dead peer outlasts that peer by many
     /// seconds, so only peers that are heard count.
-    fn may_elect(&self, proposer: &Proposer) -> bool {
+    fn may_elect(&self) -> bool {
         let hand_overs = self.hand_overs.get();
-        proposer.reaches_majority(|node| hand_overs.is_none_or(|of| !of.is_silent(node)))
+        self.proposer()
+            .reaches_majority(|node| hand_overs.is_none_or(|of| !of.is_silent(node)))
     }
 
     /// How long an entry may wait for its turn in a batch. This plus `claim_max` stays below `connect-timeout`.
@@ -224,12 +209,7 @@ impl Member {
     /// Withdraws a claim that was sent and got no verdict, so that it is not granted later when its client is elsewhere.
     /// Returns the claim's verdict, or `None` if the incarnation ends first. The client is refused meanwhile if this node is
     /// cut off; the shard then gives a granted client id back.
-    async fn withdraw(
-        &self,
-        proposer: &Proposer,
-        asked: &claims::Claim,
-        claim: &Claim,
-    ) -> Option<Agreed> {
+    async fn withdraw(&self, asked: &claims::Claim, claim: &Claim) -> Option<Agreed> {
         let entry = ClientEntry::Unclaimed {
             node: claim.node,
             boot: claim.boot,
@@ -237,11 +217,13 @@ impl Member {
         };
         let mut is_refused = false;
         while lock(&self.clients).incarnation() == Some(claim.boot) {
-            if !is_refused && !self.may_elect(proposer) {
+            if !is_refused && !self.may_elect() {
                 is_refused = true;
                 self.answer(asked, claims::Verdict::Unknown);
             }
-            let proposing = proposer.propose_batched(entry.clone(), self.claim_max, self.claim_max);
+            let proposing =
+                self.proposer()
+                    .propose_batched(entry.clone(), self.claim_max, self.claim_max);
             if let Ok(agreed) = proposing.await {
                 return Some(agreed);
             }
@@ -251,19 +233,9 @@ impl Member {
         None
     }
 
-    /// Waits until this node has applied a claim, and returns the verdict for the shard. `None` if Raft has stopped.
-    async fn verdict(
-        &self,
-        proposer: &Proposer,
-        claim: &Claim,
-        agreed: &Agreed,
-    ) -> Option<claims::Verdict> {
-        let is_applied = proposer.applied_here(agreed.index).await;
-        is_applied.then(|| self.claim_agreed(proposer, claim, &agreed.answer))
-    }
-
     /// Closes a claim that this node has applied, and translates the answer into a verdict for the shard.
-    fn claim_agreed(&self, proposer: &Proposer, claim: &Claim, answer: &Answer) -> claims::Verdict {
+    fn claim_agreed(&self, claim: &Claim, answer: &Answer) -> claims::Verdict {
+        let proposer = self.proposer();
         let (row, _) = proposer.client(&claim.client_id);
         let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
         if !lives && matches!(answer, Answer::Claim(Verdict::Granted { .. })) {

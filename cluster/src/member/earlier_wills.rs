@@ -22,12 +22,8 @@ const UNLIKELY_WAIT: Duration = Duration::from_millis(250);
 impl Member {
     /// Whether wills force a clean CONNECT through a claim: the CONNECT has a will, which the client's next node must find,
     /// or an earlier will may still come from another node. False without a lease, because nothing can be claimed then.
-    pub(super) fn wills_need_claim(
-        &self,
-        proposer: &Proposer,
-        client_id: &str,
-        has_will: bool,
-    ) -> bool {
+    pub(super) fn wills_need_claim(&self, client_id: &str, has_will: bool) -> bool {
+        let proposer = self.proposer();
         let is_elsewhere = |tables: &Machine| {
             let pending = tables.pending_wills(client_id).into_iter();
             let mut publishers = pending
@@ -42,13 +38,8 @@ impl Member {
     /// Waits for the earlier wills of a client whose claim was granted at `index`. The wait for a silent node lasts until
     /// that node's lease has run out, but `claim_max` at most, and only `UNLIKELY_WAIT` if the node probably has no will on
     /// the way. A will that the node retains later gets an older timestamp than anything the new connection retains.
-    pub(super) async fn await_earlier_wills(
-        &self,
-        proposer: &Proposer,
-        claim: &Claim,
-        index: u64,
-        has_will: bool,
-    ) {
+    pub(super) async fn await_earlier_wills(&self, claim: &Claim, index: u64, has_will: bool) {
+        let proposer = self.proposer();
         let client_id = claim.client_id.as_str();
         let Some(hand_overs) = self
             .hand_overs
@@ -127,13 +118,8 @@ impl Member {
 
     /// Builds the log entry for a claim. If the protocol level allows, the entry carries the id of the connection's will, so
     /// that the client's next node knows the will even if this node never announces it.
-    pub(super) fn claim_entry(
-        &self,
-        proposer: &Proposer,
-        claim: Claim,
-        has_will: bool,
-    ) -> ClientEntry {
-        if has_will && proposer.look(Machine::orders_wills) {
+    pub(super) fn claim_entry(&self, claim: Claim, has_will: bool) -> ClientEntry {
+        if has_will && self.proposer().look(Machine::orders_wills) {
             let name = self.replica.will_id(claim.connection);
             ClientEntry::ClaimWithWill { claim, name }
         } else {
@@ -142,12 +128,8 @@ impl Member {
     }
 
     /// Tells the shard which wills must not follow the CONNACK of connection `number`.
-    pub(super) fn send_earlier_wills(
-        &self,
-        proposer: &Proposer,
-        asked: &claims::Claim,
-        number: u64,
-    ) {
+    pub(super) fn send_earlier_wills(&self, asked: &claims::Claim, number: u64) {
+        let proposer = self.proposer();
         if !proposer.look(Machine::orders_wills) {
             return;
         }
@@ -174,13 +156,8 @@ impl Member {
     }
 
     /// Announces that a shard has published a will, matched at the log index `index`, and has committed the results.
-    pub(super) fn announce_published(
-        &self,
-        proposer: &Proposer,
-        client_id: &str,
-        name: u64,
-        index: u64,
-    ) {
+    pub(super) fn announce_published(&self, client_id: &str, name: u64, index: u64) {
+        let proposer = self.proposer();
         if proposer.look(Machine::orders_wills) {
             proposer.push(vec![Delta::WillPublished {
                 client_id: client_id.into(),

@@ -66,7 +66,7 @@ impl Member {
             }
             CoreEvent::Out(why) => {
                 log::error!("the broker stops, because this node is not in the cluster: {why}");
-                lock(&self.waiting).ready = None;
+                *lock(&self.ready) = None;
                 self.exclusion.get_or_init(|| why);
                 (self.stop_broker)();
             }
@@ -85,10 +85,7 @@ impl Member {
                 if lock(&self.clients).incarnation() == Some(*incarnation) {
                     // the client's new node waits for the will only as long as this node's lease lasts
                     if !self.lease.is_current() {
-                        self.notify_owner(client_id, |client_id| FromCluster::WillTooLate {
-                            client_id,
-                            number,
-                        });
+                        self.drop_late_will(client_id, number);
                     }
                     self.notify_owner(client_id, |client_id| FromCluster::Taken {
                         client_id,
@@ -124,11 +121,7 @@ impl Member {
                 client_id,
                 connection,
             } if lock(&self.clients).incarnation().is_some() => {
-                let number = *connection;
-                self.notify_owner(client_id, |client_id| FromCluster::WillTooLate {
-                    client_id,
-                    number,
-                });
+                self.drop_late_will(client_id, *connection);
             }
             Output::WillsSuperseded { names } => {
                 self.replica
@@ -159,6 +152,11 @@ impl Member {
         self.hand_overs
             .get()
             .is_some_and(|hand_overs| hand_overs.is_catching_up())
+    }
+
+    fn drop_late_will(&self, client_id: &str, number: u64) {
+        let too_late = |client_id| FromCluster::WillTooLate { client_id, number };
+        self.notify_owner(client_id, too_late);
     }
 
     fn end_session(&self, client_id: &str, epoch: u64, fate: Fate) {

@@ -111,18 +111,13 @@ pub struct Member {
     /// Sessions whose clients began new sessions elsewhere, each with the index of that claim. The shards are told only once
     /// this node has a lease, because the queued messages must be forwarded by current routes.
     stranded: Mutex<Vec<(Box<str>, u64)>>,
-    waiting: Mutex<Waiting>,
+    /// The task that waits for the peers' retained messages has been spawned.
+    is_comparing: AtomicBool,
+    ready: Mutex<Option<mpsc::Sender<()>>>,
     /// The reason from [`CoreEvent::Out`].
     exclusion: OnceLock<String>,
     /// This node is announcing the end of its own incarnation, so being declared dead is no error.
     is_stopping: AtomicBool,
-}
-
-#[derive(Default)]
-struct Waiting {
-    /// The task that waits for the peers' retained messages has been spawned.
-    is_comparing: bool,
-    ready: Option<mpsc::Sender<()>>,
 }
 
 impl Member {
@@ -149,10 +144,6 @@ impl Member {
             }
         }
         exchange.intake().guard(settings.lease.clone());
-        let waiting = Waiting {
-            ready: Some(settings.ready),
-            ..Waiting::default()
-        };
         Arc::new(Self {
             exchange,
             clients: Arc::new(Mutex::new(clients)),
@@ -173,7 +164,8 @@ impl Member {
             minority_start: settings.minority_start,
             stop_broker: settings.stop_broker,
             stranded: Mutex::default(),
-            waiting: Mutex::new(waiting),
+            is_comparing: AtomicBool::default(),
+            ready: Mutex::new(Some(settings.ready)),
             exclusion: OnceLock::new(),
             is_stopping: AtomicBool::default(),
         })
@@ -263,6 +255,11 @@ impl Member {
         if let Some(proposer) = self.proposer.get() {
             proposer.applied(index);
         }
+    }
+
+    fn proposer(&self) -> &Proposer {
+        let proposer = self.proposer.get();
+        proposer.expect("requests and due wills are ignored until `attend`")
     }
 }
 

@@ -4,6 +4,7 @@
 //! The broker is told at most once that clients may connect.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 impl Member {
     /// Called whenever the lease is extended. The first call spawns [`Self::open`].
     pub(super) fn may_open(self: &Arc<Self>) {
-        if !std::mem::replace(&mut lock(&self.waiting).is_comparing, true) {
+        if !self.is_comparing.swap(true, Ordering::Relaxed) {
             tokio::spawn(self.clone().open());
         }
     }
@@ -28,9 +29,9 @@ impl Member {
     /// If this node has no lease after `CUT_OFF_AFTER`, accepts clients anyway, but only with clean sessions.
     pub(super) async fn open_cut_off(self: Arc<Self>) {
         tokio::time::sleep(CUT_OFF_AFTER).await;
-        let mut waiting = lock(&self.waiting);
+        let mut ready = lock(&self.ready);
         if !self.lease.is_current()
-            && let Some(ready) = waiting.ready.take()
+            && let Some(ready) = ready.take()
         {
             log::warn!(
                 "this node starts without its cluster, as minority-start says: only clean sessions are let in, and QoS 1 and 2 wait"
@@ -49,7 +50,7 @@ impl Member {
                 "accepting clients although retained messages of other nodes are still missing"
             );
         }
-        if let Some(ready) = lock(&self.waiting).ready.take() {
+        if let Some(ready) = lock(&self.ready).take() {
             // the receiver is gone if the broker is stopping
             let _ = ready.send(());
         }

@@ -38,8 +38,8 @@ impl Member {
             return;
         };
         match message {
-            ToCluster::Claim(claim) => self.claim(proposer, claim, false),
-            ToCluster::ClaimWithWill(claim) => self.claim(proposer, claim, true),
+            ToCluster::Claim(claim) => self.claim(claim, false),
+            ToCluster::ClaimWithWill(claim) => self.claim(claim, true),
             ToCluster::WillsSuperseded { client_id, names } => {
                 Self::announce_superseded(proposer, &client_id, names);
             }
@@ -47,7 +47,7 @@ impl Member {
                 client_id,
                 name,
                 index,
-            } => self.announce_published(proposer, &client_id, name, index),
+            } => self.announce_published(&client_id, name, index),
             ToCluster::Disconnected { client_id, number } => {
                 lock(&self.clients).disconnected(&client_id, number);
                 proposer.push(vec![Delta::Disconnected {
@@ -82,14 +82,12 @@ impl Member {
                 let push = |message| proposer.push(vec![message]);
                 lock(&self.wills).announce((*client_id).into(), will, push);
             }
-            ToCluster::WillDeferred { client_id, number } => {
-                self.defer_will(proposer, client_id, number)
-            }
+            ToCluster::WillDeferred { client_id, number } => self.defer_will(client_id, number),
             ToCluster::WillKept { index } => lock(&self.wills).handle_durable(index),
-            ToCluster::WillSent { number } => self.finish_will(proposer, number),
+            ToCluster::WillSent { number } => self.finish_will(number),
             ToCluster::Ban { client_id, banned } => {
-                let (member, asking) = (self.clone(), proposer.clone());
-                proposer.spawn(async move { member.ban(&asking, &client_id, banned).await });
+                let member = self.clone();
+                proposer.spawn(async move { member.ban(&client_id, banned).await });
             }
             ToCluster::Dropped { client_id, epoch } => {
                 lock(&self.clients).dropped(&client_id, epoch);

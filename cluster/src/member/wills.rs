@@ -10,7 +10,6 @@ use corqtt_wire::{decode_will, is_deferred};
 use tokio::time::{Instant, sleep};
 
 use super::{Member, RETRY};
-use crate::core::Proposer;
 use crate::entry::{Will, WillId};
 use crate::threads::lock;
 
@@ -30,9 +29,9 @@ impl Member {
         // publish without a task: a will without a delay must go out even if the next entry reconnects its client
         if will.delay_secs == 0 && !is_deferred && self.lease.is_current() {
             lock(&self.wills).give(id, number);
-            return self.send_will(proposer, client_id, will, number);
+            return self.send_will(client_id, will, number);
         }
-        let (member, asking) = (self.clone(), proposer.clone());
+        let member = self.clone();
         let (client_id, will) = (Box::<str>::from(client_id), will.clone());
         let waiting = proposer.spawn(async move {
             if !is_deferred {
@@ -41,11 +40,11 @@ impl Member {
                 while !member.lease.is_current() {
                     sleep(RETRY).await;
                 }
-            } else if member.comes_back(&asking, &client_id, 0).await {
-                return member.finish_will(&asking, number);
+            } else if member.comes_back(&client_id, 0).await {
+                return member.finish_will(number);
             }
             if lock(&member.wills).give(id, number) {
-                member.send_will(&asking, &client_id, &will, number);
+                member.send_will(&client_id, &will, number);
             }
         });
         lock(&self.wills).waits(id, number, waiting);
@@ -53,38 +52,35 @@ impl Member {
 
     /// Defers the will of a client that this node redirects: the will is dropped if the client reconnects within
     /// `drain-timeout`. If this node stops before the wait is over, another node waits in its place.
-    pub(super) fn defer_will(
-        self: &Arc<Self>,
-        proposer: &Proposer,
-        client_id: Arc<str>,
-        connection: u64,
-    ) {
+    pub(super) fn defer_will(self: &Arc<Self>, client_id: Arc<str>, connection: u64) {
+        let proposer = self.proposer();
         let delay_secs = self.drain_timeout.as_secs().clamp(1, u32::MAX.into()) as u32;
         let push = |delta| proposer.push(vec![delta]);
         let Some((will, number)) = lock(&self.wills).defer(&client_id, delay_secs, push) else {
             return;
         };
-        let (member, asking) = (self.clone(), proposer.clone());
+        let member = self.clone();
         proposer.spawn(async move {
-            if !member.comes_back(&asking, &client_id, connection).await
+            if !member.comes_back(&client_id, connection).await
                 && lock(&member.wills).is_still_deferred(number)
             {
-                member.send_will(&asking, &client_id, &will, number);
+                member.send_will(&client_id, &will, number);
             } else {
-                member.finish_will(&asking, number);
+                member.finish_will(number);
             }
         });
     }
 
     /// Announces that the will with this number was published or given up.
-    pub(super) fn finish_will(&self, proposer: &Proposer, number: u64) {
+    pub(super) fn finish_will(&self, number: u64) {
         let sent = lock(&self.wills).handle_sent(number);
-        proposer.push(sent.into_iter().collect());
+        self.proposer().push(sent.into_iter().collect());
     }
 
     /// Whether the client connects within `drain-timeout`, to another node or to this node with a connection number above
     /// `former`. Returns false only while this node holds a lease; without one its tables may be stale.
-    async fn comes_back(&self, proposer: &Proposer, client_id: &str, former: u64) -> bool {
+    async fn comes_back(&self, client_id: &str, former: u64) -> bool {
+        let proposer = self.proposer();
         let began = Instant::now();
         loop {
             let (row, _) = proposer.client(client_id);
@@ -98,12 +94,13 @@ impl Member {
         }
     }
 
-    fn send_will(&self, proposer: &Proposer, client_id: &str, will: &Will, number: u64) {
+    fn send_will(&self, client_id: &str, will: &Will, number: u64) {
+        let proposer = self.proposer();
         let (mut will, username) = match decode_will(&will.message, 0) {
             Ok(decoded) => decoded,
             Err(error) => {
                 log::error!(client = client_id, error:% = error; "cannot decode a replicated will; it is dropped");
-                return self.finish_will(proposer, number);
+                return self.finish_will(number);
             }
         };
         let (row, _) = proposer.client(client_id);

@@ -214,13 +214,7 @@ impl OwnWills {
     pub fn give(&mut self, id: WillId, number: u64) -> bool {
         let due = self.due.get_mut(&id);
         let due = due.filter(|due| due.number == number && due.stage == Stage::Waits);
-        match due {
-            Some(due) => {
-                due.stage = Stage::Given;
-                true
-            }
-            None => false,
-        }
+        due.map(|due| due.stage = Stage::Given).is_some()
     }
 
     /// Notes that the will with this number was published or given up. Returns the delta to announce, if any.

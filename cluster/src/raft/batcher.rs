@@ -109,10 +109,10 @@ impl Batcher {
         let batch = lock(&self.queue).take(entries_max);
         let entries = batch.iter().map(|queued| queued.entry.clone());
         let outcomes = if has_batches && batch.len() > 1 {
-            let outcome = self.propose_once(Entry::Batch(entries.collect())).await;
-            split(outcome, batch.len())
+            let entry = Entry::Batch(entries.collect());
+            split(self.raft.propose_once(entry).await, batch.len())
         } else {
-            join_all(entries.map(|entry| self.propose_once(entry.into()))).await
+            join_all(entries.map(|entry| self.raft.propose_once(entry.into()))).await
         };
         let mut again = Vec::new();
         for (queued, outcome) in batch.into_iter().zip(outcomes) {
@@ -125,10 +125,6 @@ impl Batcher {
         let is_done = again.is_empty();
         lock(&self.queue).put_back(again);
         is_done
-    }
-
-    async fn propose_once(&self, entry: Entry) -> Outcome {
-        self.raft.propose_once(&entry).await
     }
 }
 

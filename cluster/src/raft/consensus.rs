@@ -151,17 +151,6 @@ impl Openraft {
             _tasks: tasks,
         })
     }
-
-    async fn append(
-        &self,
-        entry: Bytes,
-    ) -> Result<Agreed, RaftError<u64, ClientWriteError<u64, EmptyNode>>> {
-        let written = self.raft.client_write(Proposal(entry)).await?;
-        Ok(Agreed {
-            index: written.log_id.index,
-            answer: written.data.unwrap_or(Answer::Done),
-        })
-    }
 }
 
 /// Enables elections once a starting node has had time to link and hear its leader. openraft's election timer has run while
@@ -266,7 +255,14 @@ impl Consensus for Openraft {
     }
 
     fn write(&self, entry: Bytes) -> Deciding<'_, Agreed> {
-        Box::pin(async { self.append(entry).await.map_err(not_written) })
+        Box::pin(async {
+            let written = self.raft.client_write(Proposal(entry)).await;
+            let written = written.map_err(not_written)?;
+            Ok(Agreed {
+                index: written.log_id.index,
+                answer: written.data.unwrap_or(Answer::Done),
+            })
+        })
     }
 
     fn confirm(&self) -> Deciding<'_, u64> {

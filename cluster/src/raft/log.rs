@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 
 use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
-use openraft::{Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError, Vote};
+use openraft::{
+    AnyError, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError, Vote,
+};
 use redb::{Database, ReadableDatabase, ReadableTable};
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
@@ -22,7 +24,7 @@ use tokio::sync::{oneshot, watch};
 use super::log_files::{self, Change, LOG, LogFiles, PURGED, VOTE};
 use super::network::written;
 use super::synced::{Synced, Unsynced};
-use super::{LOG_FILE, Types, any, indexes};
+use super::{LOG_FILE, Types, indexes};
 use crate::threads::lock;
 
 /// The byte limit for the entries of one request to a follower. The entry that crosses it is the request's last.
@@ -214,7 +216,7 @@ impl LogStore {
         let files = LogFiles::open(directory, is_closing.clone())
             .map_err(|error| failed(error.to_string()))?;
         let shared = Arc::new(Shared {
-            database: files.database(),
+            database: files.database.clone(),
             tail: Mutex::default(),
             unsynced: watch::Sender::new(Ok(None)),
         });
@@ -224,10 +226,9 @@ impl LogStore {
             let last = table.last()?;
             Ok(last.map(|(_, value)| value.value().to_vec()))
         };
-        let last = match last().map_err(|error| failed(error.to_string()))? {
-            Some(bytes) => Some(decode::<Entry<Types>>(&bytes).map_err(failed)?.log_id),
-            None => None,
-        };
+        let last = last().map_err(|error| failed(error.to_string()))?;
+        let last = last.as_deref().map(decode::<Entry<Types>>).transpose();
+        let last = last.map_err(failed)?.map(|entry| entry.log_id);
         let mut tail = Tail {
             last: last.or(purged),
             purged,
@@ -336,15 +337,15 @@ impl RaftLogReader<Types> for LogStore {
 }
 
 fn read_error(cause: String) -> Failure {
-    StorageIOError::read_logs(any(&std::io::Error::other(cause))).into()
+    StorageIOError::read_logs(AnyError::new(&std::io::Error::other(cause))).into()
 }
 
 fn write_error(cause: String) -> Failure {
-    StorageIOError::write_vote(any(&std::io::Error::other(cause))).into()
+    StorageIOError::write_vote(AnyError::new(&std::io::Error::other(cause))).into()
 }
 
 fn sync_error(cause: String) -> Failure {
-    StorageIOError::write_logs(any(&std::io::Error::other(cause))).into()
+    StorageIOError::write_logs(AnyError::new(&std::io::Error::other(cause))).into()
 }
 
 impl RaftLogStorage<Types> for LogStore {
@@ -410,13 +411,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate(&mut self, log_id: Id) -> Result<(), Failure> {
-        let before = match log_id.index.checked_sub(1) {
-            Some(index) => self
-                .shared
-                .read(index..=index, usize::MAX)
-                .map_err(read_error)?,
-            None => Vec::new(),
-        };
+        let previous = log_id.index.saturating_sub(1)..log_id.index;
+        let before = self.shared.read(previous, usize::MAX).map_err(read_error)?;
         self.shared.change_tail(|tail| {
             tail.entries.split_off(&log_id.index);
             tail.last = before.first().map(|entry| entry.log_id).or(tail.purged);

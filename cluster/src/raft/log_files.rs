@@ -42,7 +42,7 @@ pub(super) enum Change {
 
 pub(super) struct LogFiles {
     directory: PathBuf,
-    database: Arc<Database>,
+    pub(super) database: Arc<Database>,
     journal: Option<Journal>,
     /// The rows that only the journal has; `None` while the database has no salt.
     journaled: Option<Vec<Row>>,
@@ -94,10 +94,6 @@ impl LogFiles {
             journaled,
             is_closing,
         })
-    }
-
-    pub(super) fn database(&self) -> Arc<Database> {
-        self.database.clone()
     }
 
     /// The log's last rows, which are durable but cannot be read from the database yet.

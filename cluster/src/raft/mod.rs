@@ -24,7 +24,7 @@ mod tests;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 pub use batcher::BatchError;
 pub(crate) use batcher::Batcher;
@@ -55,40 +55,11 @@ openraft::declare_raft_types!(
 );
 
 /// A log entry's payload: what [`crate::encode_entry`] has encoded, or a store's rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Proposal(pub(crate) Bytes);
-
-impl Serialize for Proposal {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Proposal {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Visitor;
-        impl serde::de::Visitor<'_> for Visitor {
-            type Value = Proposal;
-
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("an entry's bytes")
-            }
-
-            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Proposal, E> {
-                Ok(Proposal(Bytes::copy_from_slice(bytes)))
-            }
-        }
-        from.deserialize_bytes(Visitor)
-    }
-}
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proposal(#[serde(with = "crate::bytes_at_once")] pub(crate) Bytes);
 
 /// The state machine's answer to an entry; `None` for Raft's own entries.
 pub(crate) type Reply = Option<Answer>;
-
-/// Wraps an error in openraft's error type.
-fn any(error: &std::io::Error) -> openraft::AnyError {
-    openraft::AnyError::new(error)
-}
 
 /// The log indexes of a range that openraft asks for.
 pub(crate) fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {

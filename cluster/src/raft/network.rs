@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use corqtt_quic::{Link, LinkError};
@@ -50,29 +50,25 @@ pub struct Peers {
 }
 
 impl Peers {
-    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        lock(&self.links)
-    }
-
     /// Registers the link to a peer.
     pub fn set(&self, peer: NodeId, link: Link) {
-        self.links().insert(peer, link);
+        lock(&self.links).insert(peer, link);
     }
 
     /// Forgets the link to a peer.
     pub fn remove(&self, peer: NodeId) {
-        self.links().remove(&peer);
+        lock(&self.links).remove(&peer);
     }
 
     /// Drops all links, so that the UDP socket closes even while this value is still referenced.
     pub fn clear(&self) {
-        self.links().clear();
+        lock(&self.links).clear();
     }
 
     /// The link to a peer, if one is up.
     #[must_use]
     pub fn link(&self, peer: NodeId) -> Option<Link> {
-        self.links().get(&peer).cloned()
+        lock(&self.links).get(&peer).cloned()
     }
 
     /// Sends a peer a request of this `kind`, and waits up to `limit` for the answer.

@@ -7,8 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::Proposal;
@@ -34,7 +32,7 @@ pub struct RaftNode {
     me: NodeId,
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
-    timing: RaftTiming,
+    pub(crate) timing: RaftTiming,
     /// When `check_quorum` first found that this node leads but has lost its quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
     rounds: Arc<Rounds>,
@@ -135,10 +133,6 @@ impl RaftNode {
         self.leader().is_some_and(is_reached)
     }
 
-    pub(crate) const fn timing(&self) -> RaftTiming {
-        self.timing
-    }
-
     #[must_use]
     pub fn metrics(&self) -> RaftMetrics {
         let status = self.consensus.standing();
@@ -186,10 +180,7 @@ impl RaftNode {
         entry: &Entry,
         limit: Duration,
     ) -> Result<Agreed, RaftFailure> {
-        let writing = self.write(Bytes::from(encode_entry(entry)));
-        tokio::time::timeout(limit, writing)
-            .await
-            .unwrap_or(Err(RaftFailure::NoLeader))
+        within(limit, self.write(encode_entry(entry).into())).await
     }
 
     /// Proposes an entry and retries until it is committed. Returns its index and the state machine's answer. If an answer
@@ -208,14 +199,12 @@ impl RaftNode {
                 }
             }
         };
-        tokio::time::timeout(limit, trying)
-            .await
-            .unwrap_or(Err(RaftFailure::NoLeader))
+        within(limit, trying).await
     }
 
     /// Proposes an entry to the current leader, without retrying.
-    pub(super) async fn propose_once(&self, entry: &Entry) -> Result<Agreed, RaftFailure> {
-        self.try_propose(&encode_entry(entry).into()).await
+    pub(super) async fn propose_once(&self, entry: Entry) -> Result<Agreed, RaftFailure> {
+        self.try_propose(&encode_entry(&entry).into()).await
     }
 
     async fn try_propose(&self, entry: &Bytes) -> Result<Agreed, RaftFailure> {
@@ -225,22 +214,12 @@ impl RaftNode {
             return self.while_led_by(leader, writing).await;
         }
         let proposal = Proposal(entry.clone());
-        match self.ask_leader(leader, PROPOSE, &proposal, TRY_MAX).await {
+        let asking = self.peers.ask(leader, PROPOSE, &proposal, TRY_MAX);
+        match self.while_led_by(leader, asking).await {
             // the leader is shutting down; retry with its successor
             Err(RaftFailure::Ended(_)) => Err(RaftFailure::NoLeader),
             answer => answer,
         }
-    }
-
-    async fn ask_leader<T: DeserializeOwned>(
-        &self,
-        leader: NodeId,
-        kind: u8,
-        question: &(impl Serialize + Sync),
-        limit: Duration,
-    ) -> Result<T, RaftFailure> {
-        let asking = self.peers.ask(leader, kind, question, limit);
-        self.while_led_by(leader, asking).await
     }
 
     /// Waits for `leader`'s answer, but gives up once another node leads. The link to a killed leader takes longer to time out
@@ -277,11 +256,10 @@ impl RaftNode {
     pub async fn confirmed_index(&self, limit: Duration) -> Result<u64, RaftFailure> {
         let leader = self.leader().ok_or(RaftFailure::NoLeader)?;
         if leader == self.me {
-            return tokio::time::timeout(limit, self.consensus.confirm())
-                .await
-                .unwrap_or(Err(RaftFailure::NoLeader));
+            return within(limit, self.consensus.confirm()).await;
         }
-        self.ask_leader(leader, CONFIRM, &(), limit).await
+        let asking = self.peers.ask(leader, CONFIRM, &(), limit);
+        self.while_led_by(leader, asking).await
     }
 
     /// As [`Self::confirmed_index`], but on the leader too in a round that the members share.
@@ -289,9 +267,7 @@ impl RaftNode {
         if self.leader() != Some(self.me) {
             return self.confirmed_index(limit).await;
         }
-        tokio::time::timeout(limit, self.rounds.confirm(&*self.consensus))
-            .await
-            .unwrap_or(Err(RaftFailure::NoLeader))
+        within(limit, self.rounds.confirm(&*self.consensus)).await
     }
 
     /// On the leader: adds a node as a learner, which then catches up.
@@ -354,21 +330,9 @@ impl RaftNode {
         let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
         let stands = {
             let mut since = lock(&self.alone_since);
-            match *since {
-                _ if !is_alone => {
-                    *since = None;
-                    false
-                }
-                None => {
-                    *since = Some(now);
-                    false
-                }
-                Some(at) if now.duration_since(at) > quorum_lost => {
-                    *since = None;
-                    true
-                }
-                Some(_) => false,
-            }
+            let is_due = since.is_some_and(|at| now.duration_since(at) > quorum_lost);
+            *since = (is_alone && !is_due).then(|| since.unwrap_or(now));
+            is_alone && is_due
         };
         if stands {
             self.consensus.stand().await;
@@ -390,4 +354,12 @@ impl RaftNode {
     pub async fn stop(&self) {
         self.consensus.stop().await;
     }
+}
+
+async fn within<T>(
+    limit: Duration,
+    deciding: impl Future<Output = Result<T, RaftFailure>>,
+) -> Result<T, RaftFailure> {
+    let decided = tokio::time::timeout(limit, deciding).await;
+    decided.unwrap_or(Err(RaftFailure::NoLeader))
 }

@@ -4,13 +4,13 @@
 use std::fs;
 use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_port::integrity::{DamageFlag, damaged};
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{
-    EmptyNode, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError,
+    AnyError, EmptyNode, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError,
     StoredMembership,
 };
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::compaction::Compaction;
 use super::network::written as written_bytes;
-use super::{Reply, Types, any};
+use super::{Reply, Types};
 use crate::entry::{NodeId, decode_entry};
 use crate::machine::{Machine, Output};
 use crate::threads::{lock, run_blocking};
@@ -45,6 +45,25 @@ struct Inner {
     compaction: Compaction,
 }
 
+impl Inner {
+    fn restored(machine: Machine, meta: &Meta, snapshot_bytes: usize) -> Self {
+        Self {
+            machine,
+            last: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            compaction: Compaction::after_snapshot(snapshot_bytes),
+        }
+    }
+
+    fn poll_applied(&mut self, is_anew: bool) -> Applied {
+        Applied {
+            is_anew,
+            index: self.last.map_or(0, |last| last.index),
+            outputs: self.machine.poll_output(),
+        }
+    }
+}
+
 /// openraft's state machine. It shares the [`Machine`] with the snapshot builder and with readers of the tables.
 pub(crate) struct StateMachine {
     me: NodeId,
@@ -68,18 +87,10 @@ impl StateMachine {
         let inner = match files.read()? {
             Some((meta, bytes)) => {
                 files.end.send_replace(meta.last_log_id);
-                let mut machine = Machine::restore(me, &bytes, None).map_err(io::Error::other)?;
-                on_applied(Applied {
-                    is_anew: true,
-                    index: meta.last_log_id.map_or(0, |last| last.index),
-                    outputs: machine.poll_output(),
-                });
-                Inner {
-                    machine,
-                    last: meta.last_log_id,
-                    membership: meta.last_membership,
-                    compaction: Compaction::after_snapshot(bytes.len()),
-                }
+                let machine = Machine::restore(me, &bytes, None).map_err(io::Error::other)?;
+                let mut inner = Inner::restored(machine, &meta, bytes.len());
+                on_applied(inner.poll_applied(true));
+                inner
             }
             None => Inner {
                 machine: Machine::new(me),
@@ -94,10 +105,6 @@ impl StateMachine {
             files,
             on_applied,
         })
-    }
-
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        lock(&self.inner)
     }
 
     /// Follows the last log id of the snapshot on disk.
@@ -242,7 +249,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         };
         let (meta, bytes) = run_blocking(build)
             .await
-            .map_err(|error| StorageIOError::write_snapshot(None, any(&error)))?;
+            .map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)))?;
         Ok(Snapshot {
             meta,
             snapshot: Box::new(Cursor::new(bytes)),
@@ -256,7 +263,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<Id>, StoredMembership<u64, EmptyNode>), Failure> {
-        let inner = self.inner();
+        let inner = lock(&self.inner);
         Ok((inner.last, inner.membership.clone()))
     }
 
@@ -279,7 +286,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     bytes = proposal.0.len();
                     // an undecodable entry must stop this node: skipping it would make the tables diverge
                     let decoded = decode_entry(&proposal.0).map_err(|error| {
-                        StorageIOError::apply(entry.log_id, openraft::AnyError::new(&error))
+                        StorageIOError::apply(entry.log_id, AnyError::new(&error))
                     })?;
                     Some(inner.machine.apply(entry.log_id.index, decoded))
                 }
@@ -288,11 +295,7 @@ impl RaftStateMachine<Types> for StateMachine {
             inner.last = Some(entry.log_id);
             replies.push(reply);
         }
-        let applied = Applied {
-            is_anew: false,
-            index: inner.last.map_or(0, |last| last.index),
-            outputs: inner.machine.poll_output(),
-        };
+        let applied = inner.poll_applied(false);
         drop(inner);
         (self.on_applied)(applied);
         Ok(replies)
@@ -317,26 +320,19 @@ impl RaftStateMachine<Types> for StateMachine {
         let bytes = snapshot.into_inner();
         let unreadable = |error: &dyn std::error::Error| {
             let error = io::Error::other(error.to_string());
-            StorageIOError::read_snapshot(Some(meta.signature()), any(&error))
+            StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error))
         };
-        let mut machine = Machine::restore(self.me, &bytes, Some(&self.inner().machine))
+        let machine = Machine::restore(self.me, &bytes, Some(&lock(&self.inner).machine))
             .map_err(|error| unreadable(&error))?;
-        let compaction = Compaction::after_snapshot(bytes.len());
+        let mut inner = Inner::restored(machine, meta, bytes.len());
         let (files, written) = (self.files.clone(), meta.clone());
         run_blocking(move || files.write(&written, &bytes))
             .await
-            .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), any(&error)))?;
-        let applied = Applied {
-            is_anew: true,
-            index: meta.last_log_id.map_or(0, |last| last.index),
-            outputs: machine.poll_output(),
-        };
-        *self.inner() = Inner {
-            machine,
-            last: meta.last_log_id,
-            membership: meta.last_membership.clone(),
-            compaction,
-        };
+            .map_err(|error| {
+                StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error))
+            })?;
+        let applied = inner.poll_applied(true);
+        *lock(&self.inner) = inner;
         (self.on_applied)(applied);
         Ok(())
     }
@@ -345,7 +341,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let files = self.files.clone();
         let read = run_blocking(move || files.read())
             .await
-            .map_err(|error| StorageIOError::read_snapshot(None, any(&error)))?;
+            .map_err(|error| StorageIOError::read_snapshot(None, AnyError::new(&error)))?;
         Ok(read.map(|(meta, bytes)| Snapshot {
             meta,
             snapshot: Box::new(Cursor::new(bytes)),

@@ -126,7 +126,7 @@ impl LocalReplica {
             Request::Install(vote, meta) => {
                 if self.needs_snapshot(index_of(meta.last_log_id))? {
                     reached("a snapshot is installed");
-                    self.log().set_snapshot(meta.clone());
+                    self.log().snapshot = meta.clone();
                 }
                 let installed = raft.install_full_snapshot(vote, snapshot(meta)).await;
                 Some(Answer::Installed(installed.ok()?.vote))

@@ -41,7 +41,8 @@ pub(super) struct Leader {
     placed_at: BTreeMap<NodeId, Instant>,
     /// The membership change that is under way.
     change: JoinSet<()>,
-    is_at_rest: bool,
+    /// Whether the last step has found the log unchanged since the last heartbeat, and all followers at its end.
+    pub(super) is_at_rest: bool,
 }
 
 impl Leader {
@@ -53,11 +54,6 @@ impl Leader {
             change: JoinSet::new(),
             is_at_rest: false,
         }
-    }
-
-    /// Whether the last step has found the log unchanged since the last heartbeat, and all followers at its end.
-    pub(super) const fn is_at_rest(&self) -> bool {
-        self.is_at_rest
     }
 
     /// Does what is due, and returns the placement that the store should have next.

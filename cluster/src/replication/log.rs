@@ -100,13 +100,9 @@ impl Index {
         }
     }
 
-    fn last_index(&self) -> u64 {
-        index_of(
-            self.entries
-                .back()
-                .map(|(id, _)| *id)
-                .max(self.purged.last_log_id),
-        )
+    fn last(&self) -> Option<Id> {
+        let newest = self.entries.back().map(|(id, _)| *id);
+        newest.max(self.purged.last_log_id)
     }
 
     fn state(&self) -> Vec<u8> {
@@ -128,7 +124,7 @@ pub(super) struct Log {
     segments: Segments,
     index: Index,
     /// openraft's latest snapshot. It has no data: the engine has all rows up to it, and the log is purged that far next.
-    snapshot: Meta,
+    pub(super) snapshot: Meta,
     /// The rows of the last entry, which both followers are about to get.
     cached: Option<(Id, Bytes)>,
 }
@@ -154,17 +150,13 @@ impl Log {
         &mut self,
         entries: impl IntoIterator<Item = Entry<Types>>,
     ) -> io::Result<()> {
-        for Entry {
-            log_id: id,
-            payload,
-        } in entries
-        {
-            let (members, rows) = match payload {
+        for entry in entries {
+            let (members, rows) = match entry.payload {
                 EntryPayload::Blank => (None, Bytes::new()),
                 EntryPayload::Membership(members) => (Some(members), Bytes::new()),
                 EntryPayload::Normal(Proposal(rows)) => (None, rows),
             };
-            let committed = self.index.committed;
+            let (id, committed) = (entry.log_id, self.index.committed);
             self.write(
                 Head::Entry {
                     id,
@@ -241,11 +233,7 @@ impl Log {
     }
 
     pub(super) fn last(&self) -> Option<Id> {
-        self.index
-            .entries
-            .back()
-            .map(|(id, _)| *id)
-            .max(self.purged())
+        self.index.last()
     }
 
     pub(super) const fn replaced_rows(&self) -> Option<Id> {
@@ -268,14 +256,6 @@ impl Log {
     /// The commit index reaches the disk with the next entry.
     pub(super) const fn set_committed(&mut self, index: u64) {
         self.index.committed = index;
-    }
-
-    pub(super) const fn snapshot(&self) -> &Meta {
-        &self.snapshot
-    }
-
-    pub(super) fn set_snapshot(&mut self, meta: Meta) {
-        self.snapshot = meta;
     }
 
     pub(super) fn drop_cached(&mut self) {
@@ -426,7 +406,7 @@ impl ReplicaLog {
                 Found::Record(head, extent) => index.add(decode(head)?, extent),
                 // a commit index above the last intact entry was written after the bad record's sync
                 Found::BehindHole(head) => match decode(head)? {
-                    Head::Entry { committed, .. } if committed <= index.last_index() => {}
+                    Head::Entry { committed, .. } if committed <= index_of(index.last()) => {}
                     _ => return Err(damaged()),
                 },
             }

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::log::Members;
 use super::view::{NodeView, View};
 use crate::entry::NodeId;
-use crate::machine::{Placement, Replica, ReplicaId, Role};
+use crate::machine::{Placement, ReplicaId, Role};
 
 /// A dead node's replicas are replaced after this many `dead-node-timeout`s, if there is another node for them.
 const TIMEOUTS_TO_REPLACE: u32 = 3;
@@ -124,12 +124,11 @@ impl Group<'_> {
                 is_dead && has_spare || !of.votes() && self.is_leaving(of.node)
             });
             let votes = self.voters.as_ref().map(|voters| voters.contains(&id));
-            let mut set = |role| next.replicas.insert(id, Replica { role, ..*of });
             match of.role {
                 Role::Lost if votes == Some(false) => _ = next.replicas.remove(&id),
                 _ if is_gone || self.hopeless.contains(&id) => next.lose(id),
-                Role::Learner if self.current.contains(&id) => _ = set(Role::Joining),
-                Role::Joining if votes == Some(true) => _ = set(Role::Voter),
+                Role::Learner if self.current.contains(&id) => next.set(id, of.node, Role::Joining),
+                Role::Joining if votes == Some(true) => next.set(id, of.node, Role::Voter),
                 _ => {}
             }
         }
@@ -138,13 +137,7 @@ impl Group<'_> {
             .filter(|node| self.wants(&next, *node))
             && let Some(id) = new_id()
         {
-            next.replicas.insert(
-                id,
-                Replica {
-                    node,
-                    role: Role::New,
-                },
-            );
+            next.set(id, node, Role::New);
         }
         if let Some(id) = self.surplus(&next) {
             next.lose(id);
@@ -183,12 +176,8 @@ impl Group<'_> {
     fn candidate(&self, placement: &Placement) -> Option<NodeId> {
         let owner = self.owner.row.node;
         let mut loads = BTreeMap::<NodeId, usize>::new();
-        for replica in self
-            .view
-            .nodes
-            .values()
-            .flat_map(|of| of.placement.replicas.values())
-        {
+        let nodes = self.view.nodes.values();
+        for replica in nodes.flat_map(|of| of.placement.replicas.values()) {
             *loads.entry(replica.node).or_default() += 1;
         }
         let able = self.view.nodes.iter().filter(|(node, of)| {

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io::{self, Cursor};
 use std::ops::RangeBounds;
+use std::sync::MutexGuard;
 
 use openraft::storage::{
     LogFlushed, LogState, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
@@ -16,7 +17,7 @@ use openraft::{
     AnyError, EmptyNode, Entry, EntryPayload, StorageError, StorageIOError, StoredMembership, Vote,
 };
 
-use super::log::{Id, Meta, index_of};
+use super::log::{Id, Log, Meta, index_of};
 use super::writer::LogWriter;
 use crate::machine::ReplicaId;
 use crate::raft::{Reply, Types};
@@ -40,12 +41,18 @@ pub(super) fn snapshot(meta: Meta) -> Snapshot<Types> {
 #[derive(Clone, Debug)]
 pub(super) struct RaftStorage(pub(super) LogWriter);
 
+impl RaftStorage {
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.0.log().lock()
+    }
+}
+
 impl RaftLogReader<Types> for RaftStorage {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + fmt::Debug + Send>(
         &mut self,
         range: R,
     ) -> Outcome<Vec<Entry<Types>>> {
-        Ok(self.0.log().lock().outline(crate::raft::indexes(&range)))
+        Ok(self.log().outline(crate::raft::indexes(&range)))
     }
 
     async fn limited_get_log_entries(
@@ -54,7 +61,7 @@ impl RaftLogReader<Types> for RaftStorage {
         end: u64,
     ) -> Outcome<Vec<Entry<Types>>> {
         // the task for a replica that has just been removed may ask for purged entries
-        if start <= index_of(self.0.log().lock().purged()) {
+        if start <= index_of(self.log().purged()) {
             return Ok(Vec::new());
         }
         let rows = self
@@ -62,11 +69,7 @@ impl RaftLogReader<Types> for RaftStorage {
             .log()
             .read(start..end, REQUEST_BYTES_MAX)
             .map_err(failed)?;
-        let mut entries = self
-            .0
-            .log()
-            .lock()
-            .outline(start..start + rows.len() as u64);
+        let mut entries = self.log().outline(start..start + rows.len() as u64);
         for (entry, rows) in entries.iter_mut().zip(rows) {
             if let EntryPayload::Normal(proposal) = &mut entry.payload {
                 proposal.0 = rows;
@@ -80,7 +83,7 @@ impl RaftLogStorage<Types> for RaftStorage {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Outcome<LogState<Types>> {
-        let log = self.0.log().lock();
+        let log = self.log();
         Ok(LogState {
             last_purged_log_id: log.purged(),
             last_log_id: log.last(),
@@ -92,7 +95,7 @@ impl RaftLogStorage<Types> for RaftStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote<ReplicaId>) -> Outcome<()> {
-        let mut log = self.0.log().lock();
+        let mut log = self.log();
         log.save_vote(*vote).map_err(failed)?;
         assert!(log.is_synced(), "rule 3: a vote is synced before it counts");
         Ok(())
@@ -100,7 +103,7 @@ impl RaftLogStorage<Types> for RaftStorage {
 
     /// Returns the vote as uncommitted, so that a restarted leader has to win an election.
     async fn read_vote(&mut self) -> Outcome<Option<Vote<ReplicaId>>> {
-        Ok(self.0.log().lock().vote().map(|vote| Vote {
+        Ok(self.log().vote().map(|vote| Vote {
             committed: false,
             ..vote
         }))
@@ -108,10 +111,8 @@ impl RaftLogStorage<Types> for RaftStorage {
 
     async fn save_committed(&mut self, committed: Option<Id>) -> Outcome<()> {
         let index = index_of(committed);
-        self.0.log().lock().set_committed(index);
-        self.0
-            .progress()
-            .send_modify(|progress| progress.committed = index);
+        self.log().set_committed(index);
+        self.0.update(|progress| progress.committed = index);
         Ok(())
     }
 
@@ -119,7 +120,7 @@ impl RaftLogStorage<Types> for RaftStorage {
     where
         I: IntoIterator<Item = Entry<Types>, IntoIter: Send> + Send,
     {
-        let mut log = self.0.log().lock();
+        let mut log = self.log();
         let appended = log.append(entries);
         assert!(
             appended.is_err() || log.is_synced(),
@@ -131,17 +132,17 @@ impl RaftLogStorage<Types> for RaftStorage {
     }
 
     async fn truncate(&mut self, from: Id) -> Outcome<()> {
-        self.0.log().lock().truncate(from.index).map_err(failed)
+        self.log().truncate(from.index).map_err(failed)
     }
 
     async fn purge(&mut self, upto: Id) -> Outcome<()> {
-        self.0.log().lock().purge(upto).map_err(failed)
+        self.log().purge(upto).map_err(failed)
     }
 }
 
 impl RaftSnapshotBuilder<Types> for RaftStorage {
     async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
-        Ok(snapshot(self.0.log().lock().snapshot().clone()))
+        Ok(snapshot(self.log().snapshot.clone()))
     }
 }
 
@@ -151,7 +152,7 @@ impl RaftStateMachine<Types> for RaftStorage {
     async fn applied_state(
         &mut self,
     ) -> Outcome<(Option<Id>, StoredMembership<ReplicaId, EmptyNode>)> {
-        let log = self.0.log().lock();
+        let log = self.log();
         let meta = log.meta_at(log.committed());
         Ok((meta.last_log_id, meta.last_membership))
     }
@@ -177,7 +178,7 @@ impl RaftStateMachine<Types> for RaftStorage {
     }
 
     async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
-        let meta = self.0.log().lock().snapshot().clone();
+        let meta = self.log().snapshot.clone();
         Ok(meta.last_log_id.is_some().then(|| snapshot(meta)))
     }
 }

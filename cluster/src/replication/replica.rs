@@ -157,20 +157,15 @@ impl LocalReplica {
                 );
             }
             self.writer
-                .progress()
-                .send_modify(|progress| progress.leader = raft.cloned());
+                .update(|progress| progress.leader = raft.cloned());
         }
     }
 
     /// Whether this replica leads, and is linked to most voters.
     pub(super) fn reaches_majority(&self) -> bool {
         let view = self.host.view();
-        let replicas = || {
-            view.nodes
-                .get(&self.owner)
-                .into_iter()
-                .flat_map(|of| of.placement.replicas.values())
-        };
+        let owner = view.nodes.get(&self.owner);
+        let replicas = || owner.iter().flat_map(|of| of.placement.replicas.values());
         let reached = replicas().filter(|of| of.votes() && view.is_linked(of.node));
         self.leads() && 2 * reached.count() > replicas().filter(|of| of.is_counted()).count()
     }
@@ -191,8 +186,7 @@ impl LocalReplica {
     /// Ends the replica. A follower is then replaced, and a primary ends its process.
     pub(super) fn fail(&self, why: impl Display) {
         self.writer
-            .progress()
-            .send_modify(|progress| _ = progress.failure.get_or_insert_with(|| why.to_string()));
+            .update(|progress| _ = progress.failure.get_or_insert_with(|| why.to_string()));
     }
 
     pub(super) fn failure(&self) -> Option<String> {
@@ -208,13 +202,8 @@ impl LocalReplica {
     /// The node of another replica of this store, if there is a link to it.
     pub(super) fn linked_node(&self, id: ReplicaId) -> Option<NodeId> {
         let view = self.host.view();
-        let node = view
-            .nodes
-            .get(&self.owner)?
-            .placement
-            .replicas
-            .get(&id)?
-            .node;
+        let placement = &view.nodes.get(&self.owner)?.placement;
+        let node = placement.replicas.get(&id)?.node;
         view.is_linked(node).then_some(node)
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::protocol::{self, NODE};
-use super::replica::{Host, LocalReplica};
+use super::replica::{Follower, Host, LocalReplica};
 use super::status::{Readiness, Report, Reports, StoreStatus};
 use super::storage::{LocalStores, ReplicationSettings};
 use super::supervisor::{Registry, Supervisor};
@@ -33,9 +33,10 @@ const REPORT_MAX: Duration = Duration::from_secs(1);
 pub struct Replication {
     stores: Arc<dyn LocalStores>,
     /// `cluster.replicas`, if it is set.
-    replicas: Option<u8>,
+    pub(crate) replicas: Option<u8>,
     damaged_copies: Arc<AtomicUsize>,
-    is_own_damaged: bool,
+    /// Whether this process has started without its store, because that is damaged.
+    pub(crate) is_own_damaged: bool,
     /// Taken by the first view.
     settings: Mutex<Option<ReplicationSettings>>,
     started: Mutex<Option<Started>>,
@@ -68,10 +69,6 @@ impl Replication {
             registry: Arc::default(),
             readiness: watch::Sender::new(readiness),
         })
-    }
-
-    pub(crate) const fn configured_replicas(&self) -> Option<u8> {
-        self.replicas
     }
 
     pub(crate) fn readiness(&self) -> watch::Receiver<Readiness> {
@@ -113,12 +110,9 @@ impl Replication {
     /// For a node that is stopping: tells its store whether it is still worth waiting for a majority.
     pub(crate) fn check_stranded(&self, is_member: bool) {
         if let Some(writer) = self.stores.writer() {
-            writer.set_stranded(
-                !is_member
-                    || !self
-                        .replica(&writer)
-                        .is_some_and(|of| of.reaches_majority()),
-            );
+            let reaches_majority = |of: Arc<LocalReplica>| of.reaches_majority();
+            let is_stranded = !is_member || !self.replica(&writer).is_some_and(reaches_majority);
+            writer.update(|progress| progress.is_stranded = is_stranded);
         }
     }
 
@@ -153,11 +147,8 @@ impl Replication {
     /// The replicas that this node leads.
     pub(super) fn led(&self) -> Vec<Arc<LocalReplica>> {
         let registry = lock(&self.registry);
-        registry
-            .values()
-            .filter_map(|(of, _)| of.upgrade())
-            .filter(|of| of.leads())
-            .collect()
+        let open = registry.values().filter_map(|(of, _)| of.upgrade());
+        open.filter(|of| of.leads()).collect()
     }
 
     /// Whether this node may write to the store of `owner` now.
@@ -213,11 +204,6 @@ impl Replication {
         Ok(())
     }
 
-    /// Whether this process has started without its store, because that is damaged.
-    pub(crate) const fn is_own_damaged(&self) -> bool {
-        self.is_own_damaged
-    }
-
     /// How many damaged copies this node has, including its own store.
     #[must_use]
     pub fn damaged_copies(&self) -> usize {
@@ -227,24 +213,19 @@ impl Replication {
     fn reports(&self) -> Reports {
         let mut reports = Reports::new();
         for replica in self.led() {
-            reports.extend(replica.followers().iter().map(|(id, of)| {
-                (
-                    *id,
-                    Report {
-                        lag_bytes: of.lag_bytes,
-                        is_current: of.is_current,
-                        is_full: of.is_full,
-                    },
-                )
-            }));
-            reports.insert(
-                replica.id(),
-                Report {
-                    lag_bytes: 0,
-                    is_current: true,
-                    is_full: false,
-                },
-            );
+            let own = Follower {
+                is_current: true,
+                ..Follower::default()
+            };
+            let followers = replica.followers();
+            for (id, of) in followers.iter().chain([(&replica.id(), &own)]) {
+                let report = Report {
+                    lag_bytes: of.lag_bytes,
+                    is_current: of.is_current,
+                    is_full: of.is_full,
+                };
+                reports.insert(*id, report);
+            }
         }
         reports
     }

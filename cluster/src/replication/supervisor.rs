@@ -106,12 +106,8 @@ impl Supervisor {
             self.collect_garbage(&view).await;
             self.count_damaged();
             let is_starting = is_starting || *self.readiness.borrow() < Readiness::Ready;
-            if let Ok(Err(_)) = timeout(
-                if is_starting { STARTING_PERIOD } else { RETRY },
-                views.changed(),
-            )
-            .await
-            {
+            let pause = if is_starting { STARTING_PERIOD } else { RETRY };
+            if let Ok(Err(_)) = timeout(pause, views.changed()).await {
                 break;
             }
         }
@@ -190,13 +186,7 @@ impl Supervisor {
             Some(primary) if is_founding => {
                 let (id, zone) = (primary.id(), self.settings.zone.as_ref().map(Into::into));
                 return self.change(own, |next| {
-                    next.replicas.insert(
-                        id,
-                        Replica {
-                            node: view.me,
-                            role: Role::Voter,
-                        },
-                    );
+                    next.set(id, view.me, Role::Voter);
                     next.lead_alone(id);
                     next.zone = zone;
                 });
@@ -252,12 +242,8 @@ impl Supervisor {
         if primary.progress().borrow().leader.is_none() {
             return;
         }
-        let has_second = placement
-            .replicas
-            .values()
-            .filter(|of| of.role == Role::Voter)
-            .count()
-            > 1;
+        let replicas = placement.replicas.values();
+        let has_second = replicas.filter(|of| of.role == Role::Voter).count() > 1;
         let is_new = self
             .founded
             .is_some_and(|(at, _)| at.elapsed() < SECOND_COPY_WITHIN);
@@ -303,9 +289,7 @@ impl Supervisor {
     /// Takes the log from a store that no placement lists, as with one replica or after a recovery.
     async fn dissolve(&mut self, primary: &LogWriter) -> io::Result<()> {
         self.stop(primary.id()).await;
-        primary
-            .progress()
-            .send_modify(|progress| (progress.is_dissolved, progress.lacks_room) = (true, false));
+        primary.update(|progress| (progress.is_dissolved, progress.lacks_room) = (true, false));
         self.founded = None;
         let stores = self.host.stores.clone();
         run_blocking(move || stores.set_writer(None)).await?;
@@ -349,10 +333,7 @@ impl Supervisor {
                         .running
                         .retain(|other, running| *other != id || running.began.elapsed() < RETRY),
                     Some(false) if of.role == Role::New && is_open => {
-                        let role = Role::Learner;
-                        self.change(owner, |next| {
-                            _ = next.replicas.insert(id, Replica { role, ..*of })
-                        });
+                        self.change(owner, |next| next.set(id, of.node, Role::Learner));
                     }
                     Some(false) => {}
                 }
@@ -433,34 +414,24 @@ impl Supervisor {
         if let Err(error) = self.host.main.spawn(Box::pin(run)) {
             return log::error!(error:% = error; "cannot start the thread for a copy of a store, retrying");
         }
-        let (owner, began) = (owner.row.node, Instant::now());
-        self.running.insert(
-            id,
-            Running {
-                owner,
-                began,
-                ended,
-            },
-        );
+        let running = Running {
+            owner: owner.row.node,
+            began: Instant::now(),
+            ended,
+        };
+        self.running.insert(id, running);
     }
 
     /// Stops and deletes the replicas that no placement lists. Those of an earlier cluster stay, for `corqtt store dump`,
     /// and damaged ones for a while.
     async fn collect_garbage(&mut self, view: &View) {
-        let lists = |owner: &NodeView, id| {
-            owner
-                .placement
-                .replicas
-                .get(&id)
-                .is_some_and(|of| of.role != Role::Lost)
-        };
         let primary = self.host.stores.writer().as_ref().map(LogWriter::id);
         self.running.retain(|id, running| {
             if primary == Some(*id)
                 || view
                     .nodes
                     .get(&running.owner)
-                    .is_some_and(|owner| lists(owner, *id))
+                    .is_some_and(|owner| owner.placement.keeps(*id))
             {
                 return true;
             }
@@ -474,7 +445,7 @@ impl Supervisor {
         for (cluster, id, path) in storage::list(&self.settings.directory) {
             let is_used = primary == Some(id)
                 || self.running.contains_key(&id)
-                || view.nodes.values().any(|owner| lists(owner, id));
+                || view.nodes.values().any(|owner| owner.placement.keeps(id));
             if cluster != view.cluster.get() || is_used {
                 continue;
             }

@@ -57,8 +57,7 @@ pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<In
     task.stop_raft().await;
     replica
         .writer
-        .progress()
-        .send_modify(|progress| progress.is_running = false);
+        .update(|progress| progress.is_running = false);
 }
 
 struct Task {
@@ -104,7 +103,7 @@ impl Task {
                 if owner.placement.leader == replica.id() {
                     if self.version.1.elapsed() < BRISK_FOR {
                         pause = BRISK_PERIOD;
-                    } else if !self.leader.as_ref().is_some_and(Leader::is_at_rest) {
+                    } else if !self.leader.as_ref().is_some_and(|of| of.is_at_rest) {
                         pause = BUSY_PERIOD;
                     }
                 }
@@ -272,8 +271,7 @@ impl Task {
         if let Some((&adopter, &of)) = able.min_by_key(|(_, of)| !of.votes()) {
             reached("a damaged replica hands its store over");
             if !of.votes() {
-                let role = Role::Joining;
-                next.replicas.insert(adopter, Replica { role, ..of });
+                next.set(adopter, of.node, Role::Joining);
             }
             next.name(adopter);
             next.confirm_leader(replica.owner);
@@ -295,8 +293,7 @@ impl Task {
             }
             replica
                 .writer
-                .progress()
-                .send_modify(|progress| progress.lacks_room = lacks_room);
+                .update(|progress| progress.lacks_room = lacks_room);
         }
     }
 
@@ -350,13 +347,9 @@ impl Task {
     /// Purges the entries that the engine has synced, and that no replica of the store lacks.
     async fn purge(&self, raft: &Raft<Types>) {
         let replica = &self.replica;
+        let slowest = || replica.followers().values().map(|of| of.matched).min();
         let needed = match self.leader {
-            Some(_) => replica
-                .followers()
-                .values()
-                .map(|of| of.matched)
-                .min()
-                .unwrap_or(u64::MAX),
+            Some(_) => slowest().unwrap_or(u64::MAX),
             None => replica.following().leader_purged,
         };
         let committed = index_of(raft.metrics().borrow().last_applied);
@@ -370,7 +363,7 @@ impl Task {
                 return;
             }
             let meta = log.meta_at(upto);
-            log.set_snapshot(meta);
+            log.snapshot = meta;
         }
         assert!(
             upto <= replica.source().synced(),

@@ -110,6 +110,10 @@ impl LogWriter {
         &self.progress
     }
 
+    pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        self.progress.send_modify(change);
+    }
+
     /// Whether the followers' disks are so full that only deletions and small changes should be committed.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
@@ -120,11 +124,6 @@ impl LogWriter {
     #[must_use]
     pub fn is_stranded(&self) -> bool {
         self.progress.borrow().is_stranded
-    }
-
-    pub(super) fn set_stranded(&self, is_stranded: bool) {
-        self.progress
-            .send_modify(|progress| progress.is_stranded = is_stranded);
     }
 
     /// Appends to the log of the node's own store before [`Self::serve`], or after the cluster has stopped. The entry is
@@ -146,8 +145,7 @@ impl LogWriter {
 
     /// Lets the Raft of the node's own store start.
     pub fn serve(&self) {
-        self.progress
-            .send_modify(|progress| progress.is_served = true);
+        self.update(|progress| progress.is_served = true);
     }
 
     /// Returns when the rows are synced in this node's log.

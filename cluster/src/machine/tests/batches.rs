@@ -2,7 +2,7 @@
 //! Entries that share an index, and the protocol level that allows them.
 
 use super::*;
-use crate::entry::{InvalidEntry, Stage, decode_entry, encode_entry};
+use crate::entry::{ClientEntry, InvalidEntry, Stage, decode_entry, encode_entry};
 
 // Raft directories hold these bytes. They must stay readable, so never change them.
 const LEVEL_ENTRY: &[u8] = b"\x02\x0c\x02";
