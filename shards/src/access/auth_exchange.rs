@@ -34,12 +34,7 @@ impl Shard {
         }));
         connection.stage = crate::net::connection::Stage::Connecting;
         if !self.write_auth(slot, reason, method, data, bytes_max) {
-            let why = Why::Broker(TOO_SMALL);
-            let close = Close {
-                reason: Some(ReasonCode::PACKET_TOO_LARGE),
-                why,
-                keep_will: true,
-            };
+            let close = Close::by_broker(ReasonCode::PACKET_TOO_LARGE, TOO_SMALL);
             self.connections.close_soon(slot, close);
         }
     }
@@ -102,12 +97,8 @@ impl Shard {
         // [MQTT5-4.12.0-3] the client answers with 0x18; [MQTT5-4.12.0-5] and keeps to its method
         let continues = auth.reason == ReasonCode::CONTINUE_AUTHENTICATION;
         if !continues || auth.method != connect.authentication_method {
-            return self.refuse(
-                slot,
-                &connect,
-                ReasonCode::PROTOCOL_ERROR,
-                "AUTH out of turn or by another method",
-            );
+            let why = "AUTH out of turn or by another method";
+            return self.refuse(slot, &connect, ReasonCode::PROTOCOL_ERROR, why);
         }
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
         let question = Question {
@@ -149,12 +140,8 @@ impl Shard {
         if auth.reason != in_turn {
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, "AUTH out of turn");
         }
-        let mut question = self.question(
-            slot,
-            Action::Continue {
-                data: auth.data.map(Into::into),
-            },
-        );
+        let data = auth.data.map(Into::into);
+        let mut question = self.question(slot, Action::Continue { data });
         question.identity = self.with_certificate(slot, question.identity);
         match self.access.ask(question) {
             Some(verdict) => self.auth_verdict(slot, verdict),

@@ -9,7 +9,8 @@ use corqtt_port::claims::ToCluster;
 use corqtt_port::mailbox::Sender;
 use corqtt_port::store::Op;
 
-use crate::net::reason::{Close, Why};
+use super::ban_list::Order;
+use crate::net::reason::Close;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::Job;
@@ -40,9 +41,12 @@ impl Shard {
             if banned != is_there {
                 let client_id: Arc<str> = client_id.into();
                 if self.cluster.is_on() {
-                    self.access
-                        .bans_mut()
-                        .await_cluster(client_id.clone(), banned, id, reply);
+                    self.access.bans_mut().await_cluster(Order {
+                        client_id: client_id.clone(),
+                        banned,
+                        id,
+                        reply,
+                    });
                     return self.cluster.send(ToCluster::Ban { client_id, banned });
                 }
                 self.change_ban(&client_id, banned);
@@ -115,11 +119,7 @@ impl Shard {
         };
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {
-            let close = Close {
-                reason: Some(ReasonCode::ADMINISTRATIVE_ACTION),
-                why: Why::Broker(why),
-                keep_will: true,
-            };
+            let close = Close::by_broker(ReasonCode::ADMINISTRATIVE_ACTION, why);
             self.connections.close_soon(connection, close);
         }
         true

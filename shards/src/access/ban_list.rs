@@ -27,11 +27,11 @@ pub(crate) struct Bans {
 
 /// An operator's order to ban or unban, which the cluster has yet to agree on.
 #[derive(Debug)]
-struct Order {
-    client_id: Arc<str>,
-    banned: bool,
-    id: u64,
-    reply: Sender<Reply>,
+pub(super) struct Order {
+    pub(super) client_id: Arc<str>,
+    pub(super) banned: bool,
+    pub(super) id: u64,
+    pub(super) reply: Sender<Reply>,
 }
 
 impl Bans {
@@ -66,19 +66,8 @@ impl Bans {
     }
 
     /// Queues an operator's request until [`Bans::handle_agreed`] answers it.
-    pub(crate) fn await_cluster(
-        &mut self,
-        client_id: Arc<str>,
-        banned: bool,
-        id: u64,
-        reply: Sender<Reply>,
-    ) {
-        self.agreeing.push(Order {
-            client_id,
-            banned,
-            id,
-            reply,
-        });
+    pub(super) fn await_cluster(&mut self, order: Order) {
+        self.agreeing.push(order);
     }
 
     /// Ends the orders that wait for a client id, whose state in the cluster is now `banned`.

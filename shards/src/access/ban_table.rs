@@ -31,12 +31,8 @@ pub enum BanTarget {
 
 impl BanTarget {
     #[must_use]
-    pub fn network(
-        Network {
-            address,
-            prefix_bits,
-        }: Network,
-    ) -> Self {
+    pub fn network(network: Network) -> Self {
+        let (address, prefix_bits) = (network.address, network.prefix_bits);
         let host_bits = u128::MAX.checked_shr(prefix_bits.into()).unwrap_or(0);
         let first = match address.to_canonical() {
             IpAddr::V4(address) => {

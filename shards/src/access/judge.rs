@@ -220,14 +220,19 @@ impl Shard {
         judged: Judged,
         subject: &str,
     ) -> Option<Ruling<'_>> {
+        self.judge(session, judged, subject)
+            .filter(|ruling| !ruling.allows())
+    }
+
+    /// What the session's rules say about `subject`; `None` if no rules apply.
+    pub(crate) fn judge(
+        &self,
+        session: SessionSlot,
+        judged: Judged,
+        subject: &str,
+    ) -> Option<Ruling<'_>> {
         let names = names_of(&self.sessions[session].session);
-        ruling(
-            self.access.rules(session),
-            judged,
-            subject,
-            names,
-            self.limits.options(),
-        )
-        .filter(|ruling| !ruling.allows())
+        let (rules, options) = (self.access.rules(session), self.limits.options());
+        ruling(rules, judged, subject, names, options)
     }
 }

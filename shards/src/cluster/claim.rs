@@ -13,7 +13,7 @@ use crate::limits::limited::Limited;
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::mqtt::will_owner::WillOwner;
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::Close;
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
@@ -174,80 +174,54 @@ impl Shard {
     fn close_lost(&mut self, session: SessionSlot, reason: ReasonCode, why: &'static str) {
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {
-            let close = Close {
-                reason: Some(reason),
-                why: Why::Broker(why),
-                keep_will: true,
-            };
-            self.close_now(connection, close);
+            self.close_now(connection, Close::by_broker(reason, why));
         }
     }
 
     fn claim_answered(&mut self, key: ConnectionKey, client_id: Arc<str>, verdict: Verdict) {
         let claiming = self.take_claim(key);
-        let refusal = match verdict {
-            Verdict::Granted {
-                number,
-                clean_start,
-            } => {
-                match claiming {
-                    Some((slot, claiming))
-                        if matches!(claiming.admitted.replacing, Replacing::ClaimingAs(_)) =>
-                    {
-                        self.give_back(client_id, number, clean_start);
-                        self.session_replaced(slot, claiming);
-                    }
-                    Some((slot, claiming)) => {
-                        if !self.claim_granted(slot, claiming, number) {
-                            self.give_back(client_id, number, clean_start);
-                        }
-                    }
-                    None => self.give_back(client_id, number, clean_start),
-                }
-                return;
-            }
-            Verdict::Again
-                if claiming
-                    .as_ref()
-                    .is_some_and(|(slot, _)| self.still_waits(*slot)) =>
-            {
-                if let Some((slot, Claiming { packet, admitted })) = claiming
-                    && let Some(connect) = connect_of(&packet)
-                {
-                    self.take_client_id(slot, &connect, &packet, admitted);
-                }
-                return;
-            }
-            Verdict::Again => (ReasonCode::SERVER_UNAVAILABLE, WAITED_TOO_LONG),
-            Verdict::HeldElsewhere => (
-                ReasonCode::SERVER_UNAVAILABLE,
-                "another node holds its session, and cannot hand it over now",
-            ),
-            Verdict::OtherUser => {
-                if let Some((slot, Claiming { packet, admitted })) = claiming
-                    && let Some(connect) = connect_of(&packet)
-                {
-                    self.meet_other_user(slot, &connect, &packet, admitted);
-                }
-                return;
-            }
-            Verdict::Unknown => (
-                ReasonCode::SERVER_UNAVAILABLE,
-                "the cluster did not agree on its client id in time",
-            ),
-            Verdict::Behind => (
-                ReasonCode::SERVER_UNAVAILABLE,
-                "too much waits to be said to the cluster",
-            ),
-        };
-        if let Some((slot, claiming)) = claiming
-            && let Some(connect) = connect_of(&claiming.packet)
+        if let Verdict::Granted {
+            number,
+            clean_start,
+        } = verdict
         {
-            if verdict == Verdict::Behind {
-                self.limited_client(Limited::ClusterBehind, slot);
+            match claiming {
+                Some((slot, claiming))
+                    if matches!(claiming.admitted.replacing, Replacing::ClaimingAs(_)) =>
+                {
+                    self.give_back(client_id, number, clean_start);
+                    self.session_replaced(slot, claiming);
+                }
+                Some((slot, claiming)) => {
+                    if !self.claim_granted(slot, claiming, number) {
+                        self.give_back(client_id, number, clean_start);
+                    }
+                }
+                None => self.give_back(client_id, number, clean_start),
             }
-            self.refuse(slot, &connect, refusal.0, refusal.1);
+            return;
         }
+        let Some((slot, Claiming { packet, admitted })) = claiming else {
+            return;
+        };
+        let Some(connect) = connect_of(&packet) else {
+            return;
+        };
+        let why = match verdict {
+            Verdict::Again if self.still_waits(slot) => {
+                return self.take_client_id(slot, &connect, &packet, admitted);
+            }
+            Verdict::OtherUser => return self.meet_other_user(slot, &connect, &packet, admitted),
+            Verdict::Again => WAITED_TOO_LONG,
+            Verdict::HeldElsewhere => "another node holds its session, and cannot hand it over now",
+            Verdict::Unknown => "the cluster did not agree on its client id in time",
+            Verdict::Granted { .. } => unreachable!("a grant was handled above"),
+            Verdict::Behind => {
+                self.limited_client(Limited::ClusterBehind, slot);
+                "too much waits to be said to the cluster"
+            }
+        };
+        self.refuse(slot, &connect, ReasonCode::SERVER_UNAVAILABLE, why);
     }
 
     /// Until when a CONNECT may wait for the cluster (monotonic ms). Full memory leaves it only `connect-timeout`.

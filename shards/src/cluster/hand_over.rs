@@ -262,16 +262,10 @@ impl Shard {
         cut: u64,
         copy: SessionCopy,
     ) -> Reply {
-        let SessionCopy {
-            terms,
-            left_ago_ms,
-            will,
-            messages,
-            received,
-        } = copy;
+        let terms = copy.terms;
         // a will without an id, such as one from a dead node's store, is left to the cluster if it is small enough to be
         // replicated
-        let will = will.map(|will| Box::new(will_of(&will)));
+        let will = copy.will.map(|will| Box::new(will_of(&will)));
         let will = will.filter(|will| will.name != 0 || !self.is_will_replicated(will));
         let slot = &mut self.sessions[session];
         let client_id = slot.client_id();
@@ -279,7 +273,7 @@ impl Shard {
         self.access.set_login(session, owner.login);
         let mut state =
             Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
-        state.restore_left(will, left_ago_ms, self.now);
+        state.restore_left(will, copy.left_ago_ms, self.now);
         let shadow = std::mem::replace(&mut slot.session, state);
         if self.persistence.has_store() {
             self.make_durable(session);
@@ -292,12 +286,12 @@ impl Shard {
             .transferred_messages()
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
-        self.restore_copied(session, began, messages);
+        self.restore_copied(session, began, copy.messages);
         for message_copy in own {
             self.append_transferred(session, message_copy);
         }
         self.page_all_out(session);
-        for packet_id in received {
+        for packet_id in copy.received {
             self.sessions[session].session.restore_received(packet_id);
             self.store_change(session, Change::Received { packet_id });
         }
@@ -367,23 +361,15 @@ impl Shard {
     fn store_transferred(&mut self, session: SessionSlot, message_copy: &TransferredMessage) {
         self.budget.spend(1);
         if let Some(id) = self.persistence.next_message_id(self.me) {
-            let TransferredMessage {
+            let (seq, message) = (message_copy.seq, message_copy.message.clone());
+            let enqueued = Change::Enqueued {
                 seq,
-                message,
-                delivery,
-                packet_id,
-            } = message_copy.clone();
-            let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
-            self.store_change(
-                session,
-                Change::Enqueued {
-                    seq,
-                    id,
-                    message,
-                    delivery,
-                    packet_id,
-                },
-            );
+                id,
+                message: message.unwrap_or_else(|| Arc::new(Message::placeholder())),
+                delivery: message_copy.delivery.clone(),
+                packet_id: message_copy.packet_id,
+            };
+            self.store_change(session, enqueued);
             if message_copy.message.is_none() {
                 self.store_change(session, Change::Released { seq });
             }

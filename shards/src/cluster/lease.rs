@@ -10,7 +10,7 @@ use corqtt_session::Deadline;
 
 use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::Close;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::message::ToShard;
@@ -20,10 +20,9 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 impl Shard {
     /// Decides at the start of a turn whether persistent sessions are fenced.
     pub(crate) fn update_fence(&mut self) {
-        if !self.fence.is_on() {
-            return;
+        if self.fence.is_on() {
+            self.fence.begin_turn(self.now.mono_ms);
         }
-        self.fence.begin_turn(self.now.mono_ms);
     }
 
     /// Postpones a session's expiry while the node has no lease and shortly after, and returns whether it did. The client
@@ -155,11 +154,7 @@ impl Shard {
         for key in self.fence.take_fenced() {
             if let Some(slot) = self.connections.find(key) {
                 let why = "this node is cut off from its cluster";
-                let close = Close {
-                    reason: Some(ReasonCode::USE_ANOTHER_SERVER),
-                    why: Why::Broker(why),
-                    keep_will: true,
-                };
+                let close = Close::by_broker(ReasonCode::USE_ANOTHER_SERVER, why);
                 self.connections.close_soon(slot, close);
             }
         }

@@ -36,16 +36,6 @@ struct Moving {
     committed_upto: u64,
 }
 
-impl Moving {
-    /// Whether a message is in `taken` and was matched at or after the Raft index `cut`, and so belongs to the new holder.
-    fn is_from(&self, cut: u64, message: &TransferredMessage) -> bool {
-        let found = self
-            .taken
-            .binary_search_by_key(&message.seq, |(seq, _)| *seq);
-        found.is_ok_and(|at| self.taken[at].1 >= cut)
-    }
-}
-
 impl HandOvers {
     /// Whether the session is in a hand-over. It then neither expires nor starts to give messages to other group members.
     pub(crate) fn is_moving(&self, session: SessionSlot) -> bool {
@@ -102,7 +92,9 @@ impl HandOvers {
         cut: u64,
         message: &TransferredMessage,
     ) -> bool {
-        self.moving[&session].is_from(cut, message)
+        let taken = &self.moving[&session].taken;
+        let found = taken.binary_search_by_key(&message.seq, |(seq, _)| *seq);
+        found.is_ok_and(|at| taken[at].1 >= cut)
     }
 
     /// A page above `after` is asked for, of a range that ends at `last`. Returns where the page may end, and whether that much

@@ -87,7 +87,6 @@ struct Outbox {
     /// How many of the sent entries have a [`Doubt`], and how many of those are refused. No further entry is sent meanwhile, so
     /// that none overtakes them.
     doubts: usize,
-    refusals: usize,
     /// The size of all entries, including those in the gap.
     bytes: u64,
     sent_bytes: u64,
@@ -414,9 +413,6 @@ impl Outboxes {
         resolved: &mut Vec<(Waiter, bool)>,
         context: OutboxContext<'_>,
     ) {
-        let OutboxContext {
-            persistence, drops, ..
-        } = context;
         let Some(outbox) = self.peers.get_mut(&peer) else {
             return;
         };
@@ -428,7 +424,6 @@ impl Outboxes {
                 None | Some(Doubt::Sent) if entry.item > ack.kept => break,
                 Some(Doubt::Sent) if is_refused => {
                     (entry.doubt, entry.item) = (Some(Doubt::Refused), u64::MAX);
-                    outbox.refusals += 1;
                 }
                 _ => {}
             }
@@ -436,12 +431,12 @@ impl Outboxes {
                 at += 1;
                 continue;
             }
-            let Some(entry) = outbox.remove(at, persistence) else {
+            let Some(entry) = outbox.remove(at, context.persistence) else {
                 break;
             };
             match entry.waiter {
                 Some(waiter) => resolved.push((waiter, is_refused)),
-                None if is_refused => drops.count(DropReason::OutboxRefused),
+                None if is_refused => context.drops.count(DropReason::OutboxRefused),
                 None => {}
             }
             corqtt_session::recycle(entry.record.message);
@@ -598,7 +593,6 @@ impl Outbox {
         self.spilled -= usize::from(at < self.spilled);
         self.gap_at -= usize::from(at < self.gap_at);
         self.doubts -= usize::from(entry.doubt.is_some());
-        self.refusals -= usize::from(entry.doubt == Some(Doubt::Refused));
         if at < self.sent {
             self.sent -= 1;
             self.sent_bytes -= entry.bytes();
@@ -641,11 +635,8 @@ impl Outbox {
 
     #[cold]
     fn send_refused(&mut self, me: ShardId, stream: &mut Stream) {
-        let refused = self
-            .entries
-            .iter_mut()
-            .filter(|entry| entry.doubt == Some(Doubt::Refused));
-        for entry in refused.take(std::mem::take(&mut self.refusals)) {
+        let sent = self.entries.range_mut(..self.sent);
+        for entry in sent.filter(|entry| entry.doubt == Some(Doubt::Refused)) {
             // the peer would take its serial for a repeat
             let record = OutboxEntry {
                 serial: None,

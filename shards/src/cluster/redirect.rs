@@ -156,11 +156,7 @@ impl Shard {
             }
             Some(Departure::Stopping) | None => (ReasonCode::SERVER_SHUTTING_DOWN, "shutting down"),
         };
-        Close {
-            reason: Some(reason),
-            why: Why::Broker(why),
-            keep_will: true,
-        }
+        Close::by_broker(reason, why)
     }
 
     /// The reason code and text with which a departing node refuses a CONNECT; `None` if the node is not departing.

@@ -24,6 +24,15 @@ pub(crate) struct Close {
 }
 
 impl Close {
+    /// The broker ends the connection for a cause of its own, and keeps the will.
+    pub(crate) const fn by_broker(reason: ReasonCode, why: &'static str) -> Self {
+        Self {
+            reason: Some(reason),
+            why: Why::Broker(why),
+            keep_will: true,
+        }
+    }
+
     /// The `reason` of the event `client.disconnected`: EMQX's word, or else the name of the reason code.
     pub(crate) fn event_reason(&self) -> Cow<'static, str> {
         Cow::Borrowed(match (&self.why, self.reason) {

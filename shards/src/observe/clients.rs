@@ -4,7 +4,7 @@
 use corqtt_codec::{Message, TopicFilter, TopicName, namespace};
 use corqtt_port::inspect::{ClientDetails, Scan, Scanned, Search};
 
-use crate::access::judge::{names_of, ruling};
+use crate::access::judge::names_of;
 use crate::access::table::Judged;
 use crate::net::listener::Peer;
 use crate::observe::activity::{Start, Traffic};
@@ -94,13 +94,7 @@ impl Shard {
                     if TopicFilter::trusted(filter).matches(topic) && is_wanted(scanned, scan) {
                         cost.add(4 * COPY_COST, 0);
                         let names = names_of(state);
-                        let ruling = ruling(
-                            shard.access.rules(session),
-                            Judged::Deliver,
-                            topic.as_str(),
-                            names,
-                            shard.limits.options(),
-                        );
+                        let ruling = shard.judge(session, Judged::Deliver, topic.as_str());
                         scanned.rows.push(Subscriber {
                             client_id: namespace::split_id(names.client_id).1.into(),
                             username: names.username.into(),

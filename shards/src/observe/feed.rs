@@ -56,7 +56,7 @@ struct Undecided {
 }
 
 /// One shard's entries, and the acknowledgements and commit that wait for them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Feed {
     bridge: Option<Port>,
     dispatch: Option<Arc<dyn Dispatch>>,
@@ -88,20 +88,8 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new() -> Self {
         Self {
-            bridge: None,
-            dispatch: None,
-            audiences: Vec::new(),
-            bridge_bytes: 0,
-            entries: Vec::new(),
             number: 1,
-            at_ms: None,
-            durable: 0,
-            waiters: VecDeque::new(),
-            released: Vec::new(),
-            undecided: HashMap::default(),
-            undecided_bytes: 0,
-            commit_follows: 0,
-            commit: None,
+            ..Self::default()
         }
     }
 

@@ -75,7 +75,7 @@ impl Clients {
 }
 
 /// Counts by reason, for rare events: each count searches the list for its reason.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Tally(ByReason);
 
 impl Tally {
@@ -93,7 +93,7 @@ impl Tally {
 }
 
 /// The shard's counters and histograms, apart from those that its tables keep themselves.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Metrics {
     turns: Turns,
     turn_count: u64,
@@ -129,33 +129,16 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new(shards: usize, clients: Arc<Clients>) -> Self {
         Self {
-            turns: Turns::default(),
-            turn_count: 0,
             waits: Waits {
                 streams: vec![None; shards],
-                store: None,
-                for_shards: Histogram::default(),
-                for_store: Histogram::default(),
+                ..Waits::default()
             },
             refused: Tally::of(&REFUSALS),
             closed: Tally::of(&[BY_CLIENT, BY_TRANSPORT]),
             publishes_refused: Tally::of(&[ReasonCode::NOT_AUTHORIZED.name()]),
             subscriptions_refused: Tally::of(&[ReasonCode::NOT_AUTHORIZED.name()]),
             clients,
-            connected: 0,
-            lingering: 0,
-            inflight: 0,
-            inflight_dropped: 0,
-            messages_received_by_qos: [0; 3],
-            packets_received: 0,
-            messages_sent: 0,
-            messages_relayed: 0,
-            sessions_adopted: 0,
-            drops: Drops::default(),
-            session_drops: Drops::default(),
-            purged: 0,
-            stream_full: 0,
-            limited: LimitCounts::default(),
+            ..Self::default()
         }
     }
 
@@ -406,7 +389,7 @@ impl Turns {
 }
 
 /// Samples how long acknowledgements wait. One wait at a time is timed for each stream, and one for the store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Waits {
     /// By stream: the item that is being timed, and since when (ns).
     streams: Vec<Option<(u64, u64)>>,

@@ -50,21 +50,16 @@ impl Shard {
                 }),
             ),
             Probe::History(id, to) => {
-                let activity = self
-                    .sessions
-                    .find(&id)
-                    .map(|session| &self.sessions[session].activity);
-                let activity =
-                    activity.or_else(|| self.operators.ended_mut().get(self.sessions.hash(&id)));
-                let mut problems = activity.map_or_else(Vec::new, |of| of.problems().to_vec());
-                let (calendar, disconnects) = (self.config.calendar, self.operators.disconnects());
+                let activity = match self.sessions.find(&id) {
+                    Some(session) => Some(&self.sessions[session].activity),
+                    None => self.operators.ended_mut().get(self.sessions.hash(&id)),
+                };
+                let mut problems = activity.map_or(&[][..], |of| of.problems()).to_vec();
+                let (calendar, all) = (self.config.calendar, self.operators.disconnects());
                 for problem in &mut problems {
                     problem.at_ms = calendar.shown(problem.at_ms);
                 }
-                reply(
-                    to,
-                    (problems, disconnects.of(&id, DISCONNECTS_MAX, calendar)),
-                );
+                reply(to, (problems, all.of(&id, DISCONNECTS_MAX, calendar)));
             }
             Probe::Rank(ranking, to) => reply(to, self.rank_clients(&ranking, &mut cost)),
             Probe::Subscribers(topic, scan, to) => reply(

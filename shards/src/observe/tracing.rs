@@ -7,7 +7,7 @@ use corqtt_codec::{Packet, TopicName, Version, decode_unchecked, frame_of, names
 use corqtt_port::auth::Identity;
 use corqtt_session::Will;
 
-use crate::access::judge::{names_of, ruling};
+use crate::access::judge::names_of;
 use crate::access::table::Judged;
 use crate::mqtt::sessions::Sessions;
 use crate::net::connection::{Connection, Stage};
@@ -222,13 +222,7 @@ impl Shard {
         topic: &str,
     ) {
         self.trace_decision(session, name, topic, |shard| {
-            let ruling = ruling(
-                shard.access.rules(session),
-                judged,
-                topic,
-                names_of(&shard.sessions[session].session),
-                shard.limits.options(),
-            );
+            let ruling = shard.judge(session, judged, topic);
             ruling
                 .map(|of| format!("rule={:?}", of.words().concat()))
                 .unwrap_or_default()

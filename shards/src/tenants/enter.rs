@@ -103,7 +103,7 @@ impl Shard {
             .member
             .get_or_insert_with(|| Box::new(Member::new(tenants.of_namespace(own))));
         if let Some(reserved) = reserved {
-            member.absorb(reserved.into_member());
+            member.absorb(reserved.member);
         }
         if member.tenant().is(TenantState::Deleted) {
             self.access.tenancy().ask_for_clean_up();

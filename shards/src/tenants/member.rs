@@ -97,8 +97,4 @@ impl Reservation {
     pub(crate) fn is_tenant_active(&self) -> bool {
         self.member.tenant().is(TenantState::Active)
     }
-
-    pub(super) fn into_member(self) -> Member {
-        self.member
-    }
 }
