@@ -67,9 +67,13 @@ impl LocalClient {
                 while let Some(first) = to_publish.recv().await {
                     match dialer.connect().await {
                         Ok((link, limits)) => {
-                            Publisher::new(link, limits)
-                                .run(first, &mut to_publish)
-                                .await
+                            let publisher = Publisher {
+                                link,
+                                limits,
+                                in_flight: HashMap::new(),
+                                last_id: NonZeroU16::MIN,
+                            };
+                            publisher.run(first, &mut to_publish).await
                         }
                         Err(error) => drop(first.1.send(Err(error))),
                     }
@@ -82,13 +86,11 @@ impl LocalClient {
             };
             tokio::join!(publish, subscribe);
         };
-        (
-            Self {
-                publications,
-                subscriptions,
-            },
-            serve,
-        )
+        let client = Self {
+            publications,
+            subscriptions,
+        };
+        (client, serve)
     }
 
     /// Ends at the message's last acknowledgement; at QoS 0, when it is on its way.
@@ -152,13 +154,11 @@ impl Dialer {
                 Ok(accepted) => {
                     let levels_max =
                         Some(self.host.topic_levels_max.load(Relaxed)).filter(|max| *max > 0);
-                    return Ok((
-                        link,
-                        Limits {
-                            levels_max,
-                            ..accepted.limits
-                        },
-                    ));
+                    let limits = Limits {
+                        levels_max,
+                        ..accepted.limits
+                    };
+                    return Ok((link, limits));
                 }
                 Err(Failure::Refused(_, text)) => return Err(refused(&text)),
                 Err(Failure::Io(_) | Failure::NoMqtt) => sleep(JOINING_POLL).await,
@@ -176,15 +176,6 @@ struct Publisher {
 }
 
 impl Publisher {
-    fn new(link: Link, limits: Limits) -> Self {
-        Self {
-            link,
-            limits,
-            in_flight: HashMap::new(),
-            last_id: NonZeroU16::MIN,
-        }
-    }
-
     /// Until the connection ends.
     async fn run(mut self, first: Publication, others: &mut mpsc::Receiver<Publication>) {
         self.send(first);

@@ -57,15 +57,11 @@ impl Writer {
             .map(|letter| (letter, true))
             .chain(inbound.into_iter().map(|letter| (letter, false)));
         let letters = letters.map(|(letter, is_outbound)| {
-            let Letter {
-                why,
-                reason,
-                message,
-            } = letter;
+            let (why, message) = (letter.why, letter.message);
             let tenant = self.tenant_of(&message.topic, is_outbound);
             let letter = DeadLetter {
                 at_ms,
-                reason: match reason {
+                reason: match letter.reason {
                     Some(reason) => format!("{}: {}", why.name(), describe(reason, None)),
                     None => why.name().to_owned(),
                 },

@@ -160,7 +160,7 @@ impl MqttBridges {
     }
 
     fn run(&self, wanted: &Wanted) -> Option<Outcome> {
-        let captures: Arc<[_]> = SinkSettings::captures(wanted.sinks()).into();
+        let captures: Arc<[_]> = SinkSettings::captures(&wanted.sinks.items).into();
         for shard in &self.host.probes {
             shard.push(Probe::Bridge(BridgeRequest::Sinks(captures.clone())));
         }
@@ -247,14 +247,9 @@ impl MqttBridges {
 
     /// Returns the bridges that have got an order.
     fn apply(&self, wanted: &Wanted) -> anyhow::Result<Vec<Bridge>> {
-        let bridges = wanted
-            .bridges()
-            .iter()
-            .map(|of| (of.local_id(), Order::Run(of.clone().into())));
-        let sinks = wanted
-            .sinks()
-            .iter()
-            .map(|of| (of.local_id(), Order::RunSink(of.clone().into())));
+        let (bridges, sinks) = (wanted.bridges.items.iter(), wanted.sinks.items.iter());
+        let bridges = bridges.map(|of| (of.local_id(), Order::Run(of.clone().into())));
+        let sinks = sinks.map(|of| (of.local_id(), Order::RunSink(of.clone().into())));
         let (wanted, mut by_id): (BTreeMap<_, _>, _) =
             (bridges.chain(sinks).collect(), self.lock());
         for (client_id, order) in &wanted {
@@ -291,13 +286,8 @@ impl MqttBridges {
         };
         let settled = async {
             for bridge in bridges {
-                drop(
-                    bridge
-                        .report
-                        .subscribe()
-                        .wait_for(|report| report.is_settled)
-                        .await,
-                );
+                let mut reports = bridge.report.subscribe();
+                drop(reports.wait_for(|report| report.is_settled).await);
             }
         };
         // a late bridge goes on by itself

@@ -13,7 +13,7 @@ use corqtt_shards::{ALL_TENANTS_PROPERTY, BridgeRequest, BridgeSession, ClientRe
 use futures_channel::oneshot;
 use tokio::time::timeout;
 
-use super::handshake::{self, Accepted, Failure};
+use super::handshake::{self, Failure};
 use super::limits::Limits;
 use super::link::{Link, Stream};
 use super::subscriptions::Change;
@@ -65,11 +65,7 @@ impl Local {
             grant.user_property(ALL_TENANTS_PROPERTY, "")?;
             connect.user_properties = grant.user_properties();
         }
-        let Accepted {
-            limits,
-            has_session,
-            ..
-        } = match handshake::perform(&mut link, connect).await {
+        let accepted = match handshake::perform(&mut link, connect).await {
             Ok(accepted) => accepted,
             Err(Failure::Refused(_, text)) => bail!("refused with {text}"),
             Err(Failure::Io(_) | Failure::NoMqtt) => bail!("this node takes no clients now"),
@@ -86,16 +82,14 @@ impl Local {
             messages: 0,
             message_bytes: 0,
         };
-        Ok((
-            Self {
-                link,
-                limits,
-                window,
-                has_session,
-                changes_open: 0,
-            },
-            session,
-        ))
+        let local = Self {
+            link,
+            limits: accepted.limits,
+            window,
+            has_session: accepted.has_session,
+            changes_open: 0,
+        };
+        Ok((local, session))
     }
 
     /// How many messages the session has for the remote.

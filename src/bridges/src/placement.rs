@@ -16,14 +16,8 @@ const STAGGER: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(super) struct Placement {
-    host: Arc<Host>,
-    client_id: Arc<str>,
-}
-
-impl Placement {
-    pub(super) const fn new(host: Arc<Host>, client_id: Arc<str>) -> Self {
-        Self { host, client_id }
-    }
+    pub(super) host: Arc<Host>,
+    pub(super) client_id: Arc<str>,
 }
 
 #[cfg(not(feature = "full"))]

@@ -58,13 +58,9 @@ impl Lost {
 }
 
 impl From<Missed> for Lost {
-    fn from(
-        Missed {
-            awaited,
-            is_ignored,
-        }: Missed,
-    ) -> Self {
-        let may_blame = is_ignored && matches!(awaited, Awaited::Request | Awaited::Message);
+    fn from(missed: Missed) -> Self {
+        let awaited = missed.awaited;
+        let may_blame = missed.is_ignored && matches!(awaited, Awaited::Request | Awaited::Message);
         Self::Remote {
             why: awaited.complaint().to_owned(),
             blame: if may_blame {

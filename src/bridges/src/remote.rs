@@ -40,19 +40,14 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) fn new(dialed: Dialed, settings: &MqttBridgeSettings, now_ms: u64) -> Self {
-        let Dialed {
-            link,
-            accepted,
-            endpoint,
-            ..
-        } = dialed;
+        let accepted = dialed.accepted;
         // [MQTT5-3.1.2-21]
         let keep_alive_ms =
             1000 * u64::from(accepted.keep_alive_secs.unwrap_or(settings.keep_alive_secs));
         Self {
-            link,
+            link: dialed.link,
             limits: accepted.limits,
-            endpoint,
+            endpoint: dialed.endpoint,
             broker_id: accepted.broker_id,
             requests: Requests::default(),
             resend: None,

@@ -12,12 +12,12 @@ use corqtt_settings::sinks::SinkSettings;
 pub type IsElsewhere<'a> = &'a dyn Fn(&str) -> bool;
 
 pub(super) struct Wanted {
-    bridges: List<MqttBridgeSettings>,
-    sinks: List<SinkSettings>,
+    pub(super) bridges: List<MqttBridgeSettings>,
+    pub(super) sinks: List<SinkSettings>,
 }
 
-struct List<T> {
-    items: Vec<T>,
+pub(super) struct List<T> {
+    pub(super) items: Vec<T>,
     /// The keys of the last items, which the settings no longer have.
     kept: Vec<String>,
 }
@@ -82,13 +82,5 @@ impl Wanted {
             (self.bridges.release(is_elsewhere) || self.sinks.release(is_elsewhere)).then_some(())
         };
         std::iter::from_fn(released).count() > 0
-    }
-
-    pub(super) fn bridges(&self) -> &[MqttBridgeSettings] {
-        &self.bridges.items
-    }
-
-    pub(super) fn sinks(&self) -> &[SinkSettings] {
-        &self.sinks.items
     }
 }

@@ -40,12 +40,10 @@ impl Change {
 
     /// Subscribes again, to get the retained messages.
     pub(super) fn for_retained(rules: &[Rule], qos_max: QoS) -> impl Iterator<Item = Self> {
-        let changes = wanted(rules, qos_max)
-            .into_iter()
-            .map(|(filter, qos)| Self::new(filter, Some(qos)));
-        changes.map(|change| Self {
+        let filters = wanted(rules, qos_max).into_iter();
+        filters.map(|(filter, qos)| Self {
             retain_handling: RetainHandling::Send,
-            ..change
+            ..Self::subscribe(filter, qos)
         })
     }
 
@@ -151,11 +149,9 @@ impl Subscriptions {
             .filter(|record| self.concerns(record, endpoint))
             .filter_map(|record| recorded_filter(record));
         let removed = recorded.filter(|filter| !wanted.contains_key(filter));
-        let changes = missing
-            .map(|(filter, qos)| (*filter, Some(*qos)))
-            .chain(removed.map(|filter| (filter, None)));
-        changes
-            .map(|(filter, qos)| Change::new(filter, qos))
+        missing
+            .map(|(filter, qos)| Change::subscribe(filter, *qos))
+            .chain(removed.map(|filter| Change::new(filter, None)))
             .collect()
     }
 

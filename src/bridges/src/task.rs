@@ -78,7 +78,10 @@ impl Task {
                 return self.status.settle();
             };
             self.status.describe(&order);
-            let placement = Placement::new(self.host.clone(), client_id.clone());
+            let placement = Placement {
+                host: self.host.clone(),
+                client_id,
+            };
             let is_sink = matches!(order, Order::RunSink(_));
             if is_sink {
                 placement.publish_rank();
@@ -106,7 +109,7 @@ impl Task {
                     }
                     if vacant_since.get_or_insert_with(Instant::now).elapsed() >= delay {
                         attempts.note();
-                        pause = self.serve(order, client_id, placement, broker_id).await;
+                        pause = self.serve(order, placement, broker_id).await;
                         vacant_since = None;
                     }
                 }
@@ -116,13 +119,8 @@ impl Task {
     }
 
     /// Runs for one local connection, and returns the pause before the next.
-    async fn serve(
-        &mut self,
-        order: Order,
-        client_id: Arc<str>,
-        placement: Placement,
-        broker_id: String,
-    ) -> Duration {
+    async fn serve(&mut self, order: Order, placement: Placement, broker_id: String) -> Duration {
+        let client_id = placement.client_id.clone();
         let shard = self.host.probes[(self.host.owner)(&client_id)].clone();
         let (state_topic, sees_tenants) = match &order {
             Order::Run(bridge) => (bridge.state_topic.as_deref(), bridge.sees_tenants),

@@ -174,17 +174,11 @@ impl DeadLetters {
         ids: RangeInclusive<u64>,
         count: u64,
     ) -> anyhow::Result<Vec<(u64, DeadLetter)>> {
-        let values = blocking(move || {
-            self.lists.read(
-                &source,
-                ids,
-                Size {
-                    count,
-                    bytes: PAGE_BYTES,
-                },
-            )
-        })
-        .await?;
+        let most = Size {
+            count,
+            bytes: PAGE_BYTES,
+        };
+        let values = blocking(move || self.lists.read(&source, ids, most)).await?;
         values
             .iter()
             .map(|(id, value)| Ok((*id, DeadLetter::decode(value)?)))
@@ -259,13 +253,8 @@ impl DeadLetters {
     }
 
     fn write(&self, mut values: &[(String, Vec<u8>)]) -> anyhow::Result<()> {
-        let (count, mut bytes) = (
-            values.len(),
-            values
-                .iter()
-                .map(|(_, value)| value.len() as u64)
-                .sum::<u64>(),
-        );
+        let count = values.len();
+        let mut bytes: u64 = values.iter().map(|(_, value)| value.len() as u64).sum();
         while bytes > self.bytes_max
             && let Some((_, oldest)) = values.split_off_first()
         {

@@ -151,7 +151,7 @@ impl Dispatcher {
     }
 
     fn handle_batch(&mut self, shard: usize, batch: &Batch, audiences: &[Audience]) {
-        let (id, backlog) = ((shard, batch.number), &self.intake.status().intake);
+        let (id, backlog) = ((shard, batch.number), &self.intake.status.intake);
         let numbers_bridge = self.sinks.outlets.numbers_bridge();
         for ((event, bytes), &(mut audience)) in Event::all(&batch.entries).zip(audiences) {
             if audience.bridge && !numbers_bridge {
@@ -238,27 +238,19 @@ impl Dispatcher {
                 row.sequence,
                 &mut self.sinks,
             );
-            self.intake.status().node_down.fetch_add(1, Relaxed);
+            self.intake.status.node_down.fetch_add(1, Relaxed);
         }
         self.sinks.flush();
     }
 
     fn advance_checkpoints(&mut self) {
         let Some(ledger) = &self.ledger else { return };
-        let Sinks {
-            outlets,
-            checkpoints,
-            ..
-        } = &mut self.sinks;
-        let given_up = checkpoints.advance(|| {
-            outlets
-                .of_disconnects()
-                .map(|buffer| buffer.watch(ledger.safe_at()))
-                .collect()
-        });
+        let buffers = self.sinks.outlets.of_disconnects();
+        let watch = || buffers.map(|of| of.watch(ledger.safe_at())).collect();
+        let given_up = self.sinks.checkpoints.advance(watch);
         if given_up > 0 {
             self.intake
-                .status()
+                .status
                 .unrecorded
                 .fetch_add(given_up as u64, Relaxed);
             log::warn!(clients = given_up; "too many disconnects wait for a receiver, and the oldest are now in this node's buffer only; check the webhooks and Kafka");
@@ -292,13 +284,13 @@ impl Dispatcher {
 
     fn report_held(&self) {
         self.intake
-            .status()
+            .status
             .held_bytes
             .store(self.sequencer.held_bytes() as u64, Relaxed);
     }
 
     fn warn_of_drops(&mut self) {
-        let dropped = self.intake.status().intake.dropped();
+        let dropped = self.intake.status.intake.dropped();
         if dropped > self.warned_of && self.warnings.is_due() {
             log::warn!(events = dropped - self.warned_of; "events are dropped before they reach a buffer; check the load, and that this node reaches its cluster's majority");
             self.warned_of = dropped;

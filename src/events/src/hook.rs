@@ -1,20 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The sink that passes connects, disconnects and subscriptions to a program's `on_event` hook.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use corqtt_port::bridge::{Backlog, Event};
-use corqtt_settings::BufferFull;
 use futures_util::future::LocalBoxFuture;
 
-use crate::buffer::{Buffer, Limits, Loan, Metrics, Options, Reader, Sink, Writes};
+use crate::buffer::{Buffer, Loan, Metrics, Options, Reader, Sink};
 
-const LIMITS: Limits = Limits {
-    memory_bytes: 64 << 20,
-    disk_bytes: 0,
-    full: BufferFull::DropOldest,
-};
 const LOAN_BYTES: usize = 64 << 10;
 
 /// The instance of a program's hooks that gets the events. Its futures do not panic.
@@ -23,17 +16,7 @@ pub trait EventHook: Send {
 }
 
 pub(super) fn start(hook: Box<dyn EventHook>, backlog: Arc<Backlog>) -> anyhow::Result<Buffer> {
-    let options = Options {
-        owner: "on_event".to_owned(),
-        receiver: "the hook",
-        threads: ["hook-buffer", "hook-events"],
-        file: PathBuf::new(),
-        needs_format_2: true,
-        limits: LIMITS,
-        writes: Writes::Never,
-        queues: None,
-        shards: Vec::new(),
-    };
+    let options = Options::in_memory("on_event", "the hook", ["hook-buffer", "hook-events"]);
     let metrics = Arc::new(Metrics {
         backlog,
         ..Metrics::default()

@@ -42,7 +42,7 @@ pub(super) struct Intake {
     inputs: UnboundedSender<Input>,
     /// A hybrid logical clock: microseconds since 1970, unless this node has seen a higher sequence.
     last_sequence: AtomicU64,
-    status: Arc<Status>,
+    pub(super) status: Arc<Status>,
 }
 
 impl Intake {
@@ -56,10 +56,6 @@ impl Intake {
             },
             receiver,
         )
-    }
-
-    pub(super) const fn status(&self) -> &Arc<Status> {
-        &self.status
     }
 
     pub(super) fn send(&self, input: Input) {
@@ -76,23 +72,9 @@ impl Intake {
 /// What the shards know of the sinks. SIGHUP replaces it.
 #[derive(Debug)]
 pub(super) struct ShardEnd {
-    intake: Arc<Intake>,
-    outlets: Arc<[Outlet]>,
-    tracks_presence: bool,
-}
-
-impl ShardEnd {
-    pub(super) const fn new(
-        intake: Arc<Intake>,
-        outlets: Arc<[Outlet]>,
-        tracks_presence: bool,
-    ) -> Self {
-        Self {
-            intake,
-            outlets,
-            tracks_presence,
-        }
-    }
+    pub(super) intake: Arc<Intake>,
+    pub(super) outlets: Arc<[Outlet]>,
+    pub(super) tracks_presence: bool,
 }
 
 impl Dispatch for ShardEnd {

@@ -26,10 +26,7 @@ use file::{Contents, LedgerFile};
 pub(crate) use row::LedgerRow;
 
 #[derive(Debug)]
-pub(super) struct Ledger(Place);
-
-#[derive(Debug)]
-enum Place {
+pub(super) enum Ledger {
     /// For a hook in a broker without a store, which writes no file.
     Nowhere,
     #[cfg(feature = "full")]
@@ -53,39 +50,35 @@ pub(super) struct Update {
 impl Ledger {
     #[cfg(feature = "full")]
     pub(super) fn of_cluster(proposer: Proposer) -> Self {
-        Self(Place::Cluster(proposer, OrphanCursor::default()))
-    }
-
-    pub(super) const fn nowhere() -> Self {
-        Self(Place::Nowhere)
+        Self::Cluster(proposer, OrphanCursor::default())
     }
 
     pub(super) fn open(directory: &Path, node: &str, status: Arc<Status>) -> anyhow::Result<Self> {
         let (file, at_start) = LedgerFile::open(directory)?;
-        Ok(Self(Place::File {
+        Ok(Self::File {
             file: Arc::new(file.into()),
             at_start,
             node: node.into(),
             status,
-        }))
+        })
     }
 
     /// The highest sequence that other nodes or earlier processes have used.
     pub(super) fn highest_sequence(&self) -> u64 {
-        match &self.0 {
+        match self {
             #[cfg(feature = "full")]
-            Place::Cluster(proposer, _) => proposer.highest_sequence(),
-            Place::File { at_start, .. } => at_start.highest_sequence,
-            Place::Nowhere => 0,
+            Self::Cluster(proposer, _) => proposer.highest_sequence(),
+            Self::File { at_start, .. } => at_start.highest_sequence,
+            Self::Nowhere => 0,
         }
     }
 
     /// When a disconnect needs its row no more. A node's buffers may be lost for good while its cluster lives on.
     pub(super) const fn safe_at(&self) -> Progress {
-        match self.0 {
+        match self {
             #[cfg(feature = "full")]
-            Place::Cluster(..) => Progress::Delivered,
-            Place::File { .. } | Place::Nowhere => Progress::Durable,
+            Self::Cluster(..) => Progress::Delivered,
+            Self::File { .. } | Self::Nowhere => Progress::Durable,
         }
     }
 
@@ -94,11 +87,11 @@ impl Ledger {
         &mut self,
         count_max: usize,
     ) -> Vec<(Box<str>, Box<str>, LedgerRow)> {
-        match &mut self.0 {
+        match self {
             #[cfg(feature = "full")]
-            Place::Cluster(proposer, cursor) => proposer.ledger_orphans(cursor, count_max),
-            Place::Nowhere => Vec::new(),
-            Place::File { at_start, node, .. } => {
+            Self::Cluster(proposer, cursor) => proposer.ledger_orphans(cursor, count_max),
+            Self::Nowhere => Vec::new(),
+            Self::File { at_start, node, .. } => {
                 let rows = std::iter::from_fn(|| at_start.orphans.pop_first()).take(count_max);
                 rows.map(|((_, client_id), row)| (node.clone(), client_id, row))
                     .collect()
@@ -108,7 +101,7 @@ impl Ledger {
 
     pub(super) fn is_changed_by(&self, update: &Update) -> bool {
         #[cfg(feature = "full")]
-        if matches!(&self.0, Place::Cluster(proposer, _) if proposer.ledger_has_sinks() == Some(!update.has_sinks))
+        if matches!(self, Self::Cluster(proposer, _) if proposer.ledger_has_sinks() == Some(!update.has_sinks))
         {
             return true;
         }
@@ -116,18 +109,12 @@ impl Ledger {
     }
 
     /// Makes the update durable, and yields the final sequence of each added row.
-    pub(super) fn update(
-        &self,
-        Update {
-            added,
-            removed,
-            has_sinks,
-        }: Update,
-    ) -> BoxFuture<'static, Vec<RowId>> {
-        match &self.0 {
-            Place::Nowhere => Box::pin(std::future::ready(as_proposed(added))),
+    pub(super) fn update(&self, update: Update) -> BoxFuture<'static, Vec<RowId>> {
+        let (added, removed, has_sinks) = (update.added, update.removed, update.has_sinks);
+        match self {
+            Self::Nowhere => Box::pin(std::future::ready(as_proposed(added))),
             #[cfg(feature = "full")]
-            Place::Cluster(proposer, _) => {
+            Self::Cluster(proposer, _) => {
                 let proposer = proposer.clone();
                 Box::pin(async move {
                     let clients: Vec<_> = added
@@ -138,7 +125,7 @@ impl Ledger {
                     clients.into_iter().zip(sequences).collect()
                 })
             }
-            Place::File { file, status, .. } => {
+            Self::File { file, status, .. } => {
                 let (file, status) = (file.clone(), status.clone());
                 Box::pin(blocking(move || {
                     // a failing disk must not stop the events

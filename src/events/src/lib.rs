@@ -121,13 +121,13 @@ impl Events {
     ) -> anyhow::Result<()> {
         self.hook = Some(hook::start(hook, backlog)?);
         if self.ledger_directory.is_some() && !self.has_store {
-            self.intake.send(Input::Ledger(Ledger::nowhere()));
+            self.intake.send(Input::Ledger(Ledger::Nowhere));
         }
         Ok(())
     }
 
     pub fn status(&self) -> Arc<Status> {
-        self.intake.status().clone()
+        self.intake.status.clone()
     }
 
     pub fn dead_letters(&self) -> Arc<DeadLetters> {
@@ -172,12 +172,8 @@ impl Events {
         former.append(&mut added);
         let topics = self.topics.as_ref().filter(|_| config.has_topics);
         let mut outlets = Vec::from_iter(self.bridge.clone());
-        outlets.extend(topics.map(|buffer| Outlet::topics(buffer.writer().clone())));
-        outlets.extend(
-            self.hook
-                .iter()
-                .map(|buffer| Outlet::hook(buffer.writer().clone())),
-        );
+        outlets.extend(topics.map(Outlet::topics));
+        outlets.extend(self.hook.as_ref().map(Outlet::hook));
         for endpoint in config.endpoints {
             let (name, (webhook, buffer)) = former
                 .remove_entry(&endpoint.settings().name)
@@ -244,20 +240,18 @@ impl Events {
     fn announce(&self, outlets: Arc<[Outlet]>) {
         self.intake
             .send(Input::Outlets(Outlets::new(outlets.clone())));
-        let end = Arc::new(ShardEnd::new(
-            self.intake.clone(),
+        let end = Arc::new(ShardEnd {
+            intake: self.intake.clone(),
             outlets,
-            self.tracks_presence,
-        ));
+            tracks_presence: self.tracks_presence,
+        });
         for shard in &self.probes {
             shard.push(Probe::Dispatch(end.clone()));
         }
-        self.status().set_webhooks(
-            self.webhooks
-                .values()
-                .map(|(webhook, _)| webhook.clone())
-                .collect(),
-        );
+        let webhooks = self.webhooks.values().map(|(webhook, _)| webhook.clone());
+        self.status()
+            .webhooks
+            .send_replace(Some(webhooks.collect()));
     }
 
     /// Waits until the events thread has dropped the sender, or for [`SETTLE_MAX`].

@@ -157,16 +157,10 @@ impl Lists {
             drop(table);
             transaction.commit()?;
             let mut sizes = self.lock_sizes();
-            if let Some(Size { count, bytes }) =
-                sizes.remove(list).filter(|size| size.count > removed.count)
-            {
-                sizes.insert(
-                    list.to_owned(),
-                    Size {
-                        count: count - removed.count,
-                        bytes: bytes - removed.bytes,
-                    },
-                );
+            if let Some(mut size) = sizes.remove(list).filter(|size| size.count > removed.count) {
+                size.count -= removed.count;
+                size.bytes -= removed.bytes;
+                sizes.insert(list.to_owned(), size);
             }
             Ok(removed.count)
         })
@@ -198,22 +192,18 @@ impl Lists {
         work: impl FnOnce(&Database, &mut u64) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        let File {
-            open,
-            is_usable,
-            last_id,
-        } = &mut *file;
-        let was_usable = std::mem::take(is_usable);
-        let open = match open {
+        let file = &mut *file;
+        let was_usable = std::mem::take(&mut file.is_usable);
+        let open = match &mut file.open {
             Some(open) if was_usable => open,
             Some(open) => open.reopen().map(|()| open)?,
-            None => open.insert(self.create()?),
+            closed => closed.insert(self.create()?),
         };
         if !was_usable {
-            self.count(open.database()?, last_id)?;
+            self.count(open.database()?, &mut file.last_id)?;
         }
-        let outcome = work(open.database()?, last_id);
-        *is_usable = outcome.is_ok();
+        let outcome = work(open.database()?, &mut file.last_id);
+        file.is_usable = outcome.is_ok();
         outcome
     }
 

@@ -10,7 +10,7 @@ use corqtt_settings::{BufferFull, EventName, Selection};
 
 use super::json::name_of;
 use super::webhook::Endpoint;
-use crate::buffer::{Writer, Writes};
+use crate::buffer::{Buffer, Writer, Writes};
 
 /// The way into one sink's buffer.
 #[derive(Clone, Debug)]
@@ -42,11 +42,12 @@ impl Outlet {
         )
     }
 
-    pub(super) fn topics(writer: Writer) -> Self {
-        Self::new(writer, Role::Topics, PRESENCE)
+    pub(super) fn topics(buffer: &Buffer) -> Self {
+        Self::new(buffer.writer().clone(), Role::Topics, PRESENCE)
     }
 
-    pub(super) fn hook(writer: Writer) -> Self {
+    pub(super) fn hook(buffer: &Buffer) -> Self {
+        let writer = buffer.writer().clone();
         let subscriptions = [EventName::Subscribed, EventName::Unsubscribed];
         Self::new(writer, Role::Hook, &[PRESENCE, &subscriptions].concat())
     }

@@ -20,16 +20,12 @@ pub struct Status {
     pub unrecorded: AtomicU64,
     pub node_down: AtomicU64,
     pub topics: Arc<Metrics>,
-    webhooks: watch::Sender<Option<Vec<Arc<Webhook>>>>,
+    pub(super) webhooks: watch::Sender<Option<Vec<Arc<Webhook>>>>,
 }
 
 impl Status {
     /// By name; `None` if events have never been on.
     pub fn webhooks(&self) -> Option<Vec<Arc<Webhook>>> {
         self.webhooks.borrow().clone()
-    }
-
-    pub(super) fn set_webhooks(&self, webhooks: Vec<Arc<Webhook>>) {
-        self.webhooks.send_replace(Some(webhooks));
     }
 }

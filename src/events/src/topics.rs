@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -14,20 +13,14 @@ use corqtt_codec::{Message, QoS, namespace};
 use corqtt_port::bridge::{Event, Kind};
 use corqtt_port::inspect::{Refusal, Response};
 use corqtt_port::mailbox::Sender;
-use corqtt_settings::BufferFull;
 use corqtt_shards::Probe;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::json::{self, Medium};
-use crate::buffer::{Buffer, Limits, Loan, Metrics, Options, Reader, Sink, Writes};
+use crate::buffer::{Buffer, Loan, Metrics, Options, Reader, Sink};
 
-const LIMITS: Limits = Limits {
-    memory_bytes: 64 << 20,
-    disk_bytes: 0,
-    full: BufferFull::DropOldest,
-};
 const LOAN_BYTES: usize = 256 << 10;
 /// A shard publishes this many events in one turn.
 const MESSAGES_PER_PROBE: usize = 256;
@@ -43,17 +36,8 @@ pub(super) fn start(
     shards: Vec<Sender<Probe>>,
     metrics: Arc<Metrics>,
 ) -> anyhow::Result<Buffer> {
-    let options = Options {
-        owner: "events.topics".to_owned(),
-        receiver: "the store and the cluster",
-        threads: ["topics-buffer", "topics-publish"],
-        file: PathBuf::new(),
-        needs_format_2: true,
-        limits: LIMITS,
-        writes: Writes::Never,
-        queues: None,
-        shards: Vec::new(),
-    };
+    let threads = ["topics-buffer", "topics-publish"];
+    let options = Options::in_memory("events.topics", "the store and the cluster", threads);
     Buffer::start(options, metrics, async move |readers: Vec<Reader>| {
         let reader = &readers[0];
         reader

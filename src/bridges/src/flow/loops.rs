@@ -51,7 +51,7 @@ struct Slot {
     streak: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Test {
     hash: u64,
     /// How long a copy may take to return.
@@ -173,10 +173,7 @@ impl Loops {
                 let test = Test {
                     hash,
                     wait_ms,
-                    holds: 0,
-                    copies: 0,
-                    is_holding: true,
-                    until_ms: 0,
+                    ..Test::default()
                 };
                 self.test.insert(test).hold(now_ms);
             }

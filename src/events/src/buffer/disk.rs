@@ -11,7 +11,6 @@
 //! [`Event`](corqtt_port::bridge::Event) in format 2. A file keeps format 1 for as long as that is enough.
 
 use std::ops::Range;
-use std::path::Path;
 
 use anyhow::{Context, ensure};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
@@ -39,7 +38,9 @@ pub(super) struct Change<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct Disk(DatabaseFile);
+pub(super) struct Disk {
+    pub(super) file: DatabaseFile,
+}
 
 impl Disk {
     pub(super) fn open(options: &Options) -> anyhow::Result<Self> {
@@ -49,24 +50,13 @@ impl Disk {
             create_tables: |new| new.open_table(CHUNKS).map(drop),
             insert: |new, table, key, value| insert_encoded(new, CHUNKS, (table, key, value)),
         };
-        DatabaseFile::open(&options.file, &what, "buffer.path", formats, schema).map(Self)
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        self.0.path()
-    }
-
-    pub(super) fn reopen(&mut self) -> anyhow::Result<()> {
-        self.0.reopen()
-    }
-
-    pub(super) fn is_damaged(&self) -> bool {
-        self.0.is_damaged()
+        let file = DatabaseFile::open(&options.file, &what, "buffer.path", formats, schema)?;
+        Ok(Self { file })
     }
 
     /// The offset of the first chunk of `queue` within `offsets`.
     pub(super) fn first(&self, queue: &str, offsets: Range<u64>) -> anyhow::Result<Option<u64>> {
-        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let chunks = self.file.database()?.begin_read()?.open_table(CHUNKS)?;
         let first = chunks
             .range((queue, offsets.start)..(queue, offsets.end))?
             .next();
@@ -75,7 +65,7 @@ impl Disk {
 
     /// The name and the offsets of each queue that has chunks.
     pub(super) fn queues(&self) -> anyhow::Result<Vec<(String, Range<u64>)>> {
-        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let chunks = self.file.database()?.begin_read()?.open_table(CHUNKS)?;
         let mut queues = Vec::new();
         let mut first = chunks.first()?;
         while let Some((key, _)) = first {
@@ -96,7 +86,7 @@ impl Disk {
         offsets: Range<u64>,
         bytes: usize,
     ) -> anyhow::Result<Vec<u8>> {
-        let chunks = self.0.database()?.begin_read()?.open_table(CHUNKS)?;
+        let chunks = self.file.database()?.begin_read()?.open_table(CHUNKS)?;
         let mut found = Vec::new();
         for row in chunks.range((queue, offsets.start)..(queue, offsets.end))? {
             let (key, entries) = row?;
@@ -114,7 +104,7 @@ impl Disk {
 
     /// Makes all changes durable, or none.
     pub(super) fn commit(&self, changes: &[Change<'_>]) -> anyhow::Result<()> {
-        let transaction = self.0.database()?.begin_write()?;
+        let transaction = self.file.database()?.begin_write()?;
         let mut chunks = transaction.open_table(CHUNKS)?;
         for Change { queue, head, added } in changes {
             chunks.retain_in((*queue, 0)..(*queue, *head), |_, _| false)?;

@@ -70,8 +70,12 @@ impl Buffer {
         let (inputs, inbox) = mailbox::blocking();
         let (stopping, mut is_stopping) = watch::channel(false);
         let (ending, ended) = mpsc::channel();
-        let reader =
-            |queue| Reader::new(queue, inputs.clone(), is_stopping.clone(), metrics.clone());
+        let reader = |queue| Reader {
+            queue,
+            inputs: inputs.clone(),
+            is_stopping: is_stopping.clone(),
+            metrics: metrics.clone(),
+        };
         let readers = (0..thread.queue_count()).map(reader).collect();
 
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -29,6 +29,31 @@ pub(crate) struct Options {
     pub(crate) shards: Vec<Sender<ToShard>>,
 }
 
+impl Options {
+    /// A buffer without a file, which drops its oldest events when it is full.
+    pub(crate) fn in_memory(
+        owner: &str,
+        receiver: &'static str,
+        threads: [&'static str; 2],
+    ) -> Self {
+        Self {
+            owner: owner.to_owned(),
+            receiver,
+            threads,
+            file: PathBuf::new(),
+            needs_format_2: true,
+            limits: Limits {
+                memory_bytes: 64 << 20,
+                disk_bytes: 0,
+                full: BufferFull::DropOldest,
+            },
+            writes: Writes::Never,
+            queues: None,
+            shards: Vec::new(),
+        }
+    }
+}
+
 /// Sorts entries into queues beside the default one.
 pub(crate) trait Queues: Debug + Send + Sync {
     fn names(&self) -> Vec<&str>;

@@ -34,32 +34,14 @@ pub(crate) trait Sink {
 /// A sink's end of its queue.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    queue: usize,
-    inputs: Sender<Input>,
-    is_stopping: watch::Receiver<bool>,
-    metrics: Arc<Metrics>,
+    /// The queue's position: the default queue, then those of [`Queues::names`](super::Queues::names), then former ones.
+    pub(crate) queue: usize,
+    pub(super) inputs: Sender<Input>,
+    pub(super) is_stopping: watch::Receiver<bool>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl Reader {
-    pub(super) const fn new(
-        queue: usize,
-        inputs: Sender<Input>,
-        is_stopping: watch::Receiver<bool>,
-        metrics: Arc<Metrics>,
-    ) -> Self {
-        Self {
-            queue,
-            inputs,
-            is_stopping,
-            metrics,
-        }
-    }
-
-    /// The queue's position: the default queue, then those of [`Queues::names`](super::Queues::names), then former ones.
-    pub(crate) const fn queue(&self) -> usize {
-        self.queue
-    }
-
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
     }

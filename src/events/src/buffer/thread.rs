@@ -202,7 +202,8 @@ impl BufferThread {
 
     fn round(&mut self, inputs: impl Iterator<Item = Input>) {
         let arrived_bytes = inputs.map(|input| self.handle(input)).sum();
-        if self.disk.as_ref().is_some_and(Disk::is_damaged) {
+        let disk = self.disk.as_ref();
+        if disk.is_some_and(|disk| disk.file.is_damaged()) {
             self.disk_failed(&anyhow::anyhow!(
                 "its file is damaged, and cannot be replaced"
             ));
@@ -394,7 +395,7 @@ impl BufferThread {
         let Some(disk) = self.disk.as_mut().filter(|_| !is_resting) else {
             return false;
         };
-        let is_replaced = disk.is_damaged() && disk.reopen().is_ok();
+        let is_replaced = disk.file.is_damaged() && disk.file.reopen().is_ok();
         let slots = self.slots.iter_mut();
         let bytes: u64 = slots.map(|slot| slot.queue.skip_lost(disk)).sum();
         if bytes > 0 {
@@ -421,9 +422,9 @@ impl BufferThread {
         self.metrics.disk_errors.fetch_add(1, Relaxed);
         let owner = &self.options.owner;
         if self.disk_retry_at.is_none() {
-            log::error!(path:% = disk.path().display(), error:% = error; "{owner} cannot use its disk, retrying; check the free space of buffer.path");
+            log::error!(path:% = disk.file.path().display(), error:% = error; "{owner} cannot use its disk, retrying; check the free space of buffer.path");
         }
-        if let Err(error) = disk.reopen() {
+        if let Err(error) = disk.file.reopen() {
             log::debug!(error:% = error; "{owner}'s buffer cannot be opened again");
         }
         self.disk_retry_at = Some(Instant::now() + DISK_RETRY);

@@ -123,7 +123,7 @@ impl<'a> Kafka<'a> {
                 true => format!("[{host}]:{port}"),
                 false => format!("{host}:{port}"),
             };
-            let known = before.remove(&id).filter(|old| old.address() == address);
+            let known = before.remove(&id).filter(|old| old.address == address);
             let leader = known.unwrap_or_else(|| Leader::new(self.options, address));
             self.brokers.insert(id, leader);
         }
@@ -133,7 +133,7 @@ impl<'a> Kafka<'a> {
     /// Tries each broker once: those of the settings, and the others that Kafka has named.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let mut addresses: Vec<_> = self.options.brokers.iter().map(String::as_str).collect();
-        let named = self.brokers.values().map(Leader::address);
+        let named = self.brokers.values().map(|leader| &*leader.address);
         addresses.extend(named.filter(|name| self.options.brokers.iter().all(|own| own != name)));
         let mut failures = Vec::new();
         for _ in 0..addresses.len() {

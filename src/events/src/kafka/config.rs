@@ -141,7 +141,8 @@ impl Config {
 /// One line for `--check`.
 impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (topic, brokers) = (self.routes.default_topic(), self.kafka.brokers.join(","));
+        let topic = self.routes.default_topic.as_str();
+        let brokers = self.kafka.brokers.join(",");
         let is_async = !self.acks_wait;
         write!(f, "Kafka topic {topic} at {brokers}, async: {is_async}, ")?;
         match self.buffer.limits.disk_bytes {

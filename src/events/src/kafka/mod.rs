@@ -48,7 +48,7 @@ impl KafkaSink {
         let backlog = Arc::new(Backlog::new(refuses_above));
         let place = format!(
             "topic {} at {}",
-            config.routes.default_topic(),
+            config.routes.default_topic,
             config.kafka.brokers.join(", ")
         );
         let metrics = Arc::new(Metrics::new(backlog.clone(), place));

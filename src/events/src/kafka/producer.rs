@@ -112,10 +112,10 @@ impl<'a> Producer<'a> {
         let others = routes.other_topics();
         let own = self
             .reader
-            .queue()
+            .queue
             .checked_sub(1)
             .and_then(|at| others.get(at));
-        let topic = own.copied().unwrap_or_else(|| routes.default_topic());
+        let topic = own.copied().unwrap_or(&routes.default_topic);
         match self.kafka.leaders(topic).await {
             Err(failure) => self.failed(topic, &failure),
             Ok(_) => {
@@ -163,7 +163,7 @@ impl<'a> Producer<'a> {
                 entry,
                 presence,
                 route,
-                topic: route.map_or_else(|| routes.default_topic(), |route| &route.topic),
+                topic: route.map_or(&routes.default_topic, |route| &route.topic),
                 is_restamped: Cell::new(false),
             }
         })
@@ -217,7 +217,7 @@ impl<'a> Producer<'a> {
 
     fn succeeded(&mut self) {
         self.failures.clear();
-        self.health.borrow_mut().succeeded(self.reader.queue());
+        self.health.borrow_mut().succeeded(self.reader.queue);
     }
 
     /// Returns the time to wait before the next attempt.
@@ -238,7 +238,7 @@ impl<'a> Producer<'a> {
                 self.kafka.change_contact();
             }
             let mut health = self.health.borrow_mut();
-            health.failed(self.reader.queue(), topic, failure);
+            health.failed(self.reader.queue, topic, failure);
         }
         pause
     }

@@ -29,7 +29,7 @@ pub(super) struct Reserve {
 impl Reserve {
     pub(super) fn new(config: Arc<Config>, backlog: Arc<Backlog>) -> Self {
         let (routes, capacity) = (&config.routes, config.capacity_bytes());
-        let names = [routes.default_topic()].into_iter();
+        let names = [routes.default_topic.as_str()].into_iter();
         let names = names.chain(routes.other_topics());
         let topics = names.map(|name| (name.to_owned(), false.into())).collect();
         let start_bytes = match config.buffer.limits.full {
@@ -59,7 +59,7 @@ impl Reserve {
         }
         let routes = &self.config.routes;
         let route = mqtt_topic.and_then(|topic| routes.find_for(topic));
-        let topic = route.map_or_else(|| routes.default_topic(), |route| &route.topic);
+        let topic = route.map_or(&routes.default_topic, |route| &route.topic);
         let mut topics = self.topics.iter();
         !topics.any(|(name, is_blocked)| name == topic && is_blocked.load(Relaxed))
     }

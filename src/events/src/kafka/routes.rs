@@ -9,7 +9,7 @@ use crate::buffer::Queues;
 /// The routes of the file, and the topic of everything that takes none.
 #[derive(Debug)]
 pub(super) struct Routes {
-    default_topic: String,
+    pub(super) default_topic: String,
     routes: Vec<Route>,
 }
 
@@ -37,10 +37,6 @@ impl Routes {
             default_topic,
             routes,
         }
-    }
-
-    pub(super) fn default_topic(&self) -> &str {
-        &self.default_topic
     }
 
     /// The other Kafka topics that routes lead to, each once.

@@ -26,7 +26,7 @@ const CONNECTIONS: TableDefinition<'static, &str, (u64, &str, &str)> =
 const DISK_RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct LedgerFile {
+pub(crate) struct LedgerFile {
     file: DatabaseFile,
     /// Set while the disk fails.
     retry_at: Option<Instant>,
@@ -34,7 +34,7 @@ pub(super) struct LedgerFile {
 
 /// What earlier processes have left.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(crate) struct Contents {
     pub(super) highest_sequence: u64,
     /// By sequence and client id.
     pub(super) orphans: BTreeMap<(u64, Box<str>), LedgerRow>,

@@ -60,7 +60,7 @@ pub(super) struct Connection {
     stream: Box<dyn Stream>,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     /// Kafka reads nothing from a throttled connection until then (KIP-219), so no timeout runs before.
     throttled_until: Option<Instant>,
     /// Kafka closes the connection at the first request after its login has expired (KIP-368).
@@ -96,10 +96,6 @@ impl Connection {
     /// Between two requests Kafka sends nothing, so anything to read is the connection's end.
     fn is_open(&mut self) -> bool {
         self.stream.read_u8().now_or_never().is_none()
-    }
-
-    pub(super) const fn set_timeout(&mut self, timeout: Duration) {
-        self.timeout = timeout;
     }
 
     pub(super) fn expire_after(&mut self, lifetime: Duration) {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use corqtt_platform::delivery::{self, SizeLimit, Verdict, judge};
+use corqtt_platform::delivery::SizeLimit;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
@@ -64,7 +64,7 @@ pub(in crate::kafka) struct Answer {
 #[derive(Debug)]
 pub(in crate::kafka) struct Leader<'a> {
     options: &'a KafkaOptions,
-    address: String,
+    pub(super) address: String,
     connection: Option<Connection>,
     request_limit: SizeLimit,
     batch_limit: SizeLimit,
@@ -87,10 +87,6 @@ impl<'a> Leader<'a> {
             is_unanswered: false,
             closes: 0,
         }
-    }
-
-    pub(super) fn address(&self) -> &str {
-        &self.address
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -124,7 +120,7 @@ impl<'a> Leader<'a> {
             .with_partition_data(batches.map_err(|error| Failure::connection(topic, error))?);
         let message = self.message(vec![data]);
 
-        connection.set_timeout(self.timeout.current());
+        connection.timeout = self.timeout.current();
         let sent_at = Instant::now();
         let response = match connection.call(&message).await {
             Ok(response) => response,
@@ -215,7 +211,7 @@ impl<'a> Leader<'a> {
     }
 
     fn handle_refused_size(&mut self, request: &Request, frame_bytes: u32) -> Answer {
-        let outcomes = if is_at_fault(request.is_single_record()) {
+        let outcomes = if request.is_single_record() {
             self.is_unanswered = false;
             vec![Outcome::Rejected(format!(
                 "{} closes the connection at a request of {frame_bytes} bytes (socket.request.max.bytes)",
@@ -266,12 +262,6 @@ impl<'a> Leader<'a> {
     }
 }
 
-/// Kafka objects only to a record or to a size, so no other record has to be accepted as evidence.
-fn is_at_fault(is_single_record: bool) -> bool {
-    let records = if is_single_record { 1 } else { usize::MAX };
-    judge(delivery::Answer::Invalid, records, false) == Verdict::SetAside
-}
-
 /// Only three codes blame a record. Every other one, known or not, is a [`Failure`].
 fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome {
     use ResponseError as Code;
@@ -284,7 +274,8 @@ fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome
     let message = message.or(answer.error_message.as_deref());
     match code {
         Code::MessageTooLarge | Code::RecordListTooLarge | Code::InvalidRecord => {
-            match is_at_fault(is_single_record) {
+            // Kafka objects only to a record or to a size, so no other record has to be accepted as evidence
+            match is_single_record {
                 true => Outcome::Rejected(describe(code, message)),
                 false => Outcome::Split,
             }
