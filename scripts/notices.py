@@ -31,7 +31,14 @@ def cargo(*arguments: str) -> str:
 def linked_crates() -> list[Crate]:
     """Without our own, and without those that only run in the build."""
     target = sys.argv[1] if sys.argv[1:] else "host-tuple"
-    tree = cargo("tree", "--package=corqtt", *(f"--target={name}" for name in sys.argv[1:2]), "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}")
+    tree = cargo(
+        "tree",
+        "--package=corqtt",
+        *(f"--target={name}" for name in sys.argv[1:2]),
+        "--edges=normal,no-proc-macro",
+        "--prefix=none",
+        "--format={p}",
+    )
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
     crates = json.loads(cargo("metadata", "--format-version=1", f"--filter-platform={target}"))["packages"]
     return [crate for crate in crates if crate["source"] and (crate["name"], f"v{crate['version']}") in linked]

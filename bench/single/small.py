@@ -137,7 +137,10 @@ def mosquitto(disk: Path) -> Iterator[Wire]:
 def flash(minutes: float) -> None:
     draw = random.Random(1)
     with contextlib.ExitStack() as stack:
-        disks = {name: stack.enter_context(ext4(stack.enter_context(tempfile.TemporaryDirectory()), 1 << 30)) for name in [*FLASH, "mosquitto"]}
+        disks = {
+            name: stack.enter_context(ext4(stack.enter_context(tempfile.TemporaryDirectory()), 1 << 30))
+            for name in [*FLASH, "mosquitto"]
+        }
         with contextlib.ExitStack() as running:
             wires = [running.enter_context(mosquitto(disks["mosquitto"]))]
             for name, flags in FLASH.items():
@@ -160,7 +163,9 @@ def flash(minutes: float) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="scripts/measure.sh small", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="scripts/measure.sh small", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("run", choices=("home", "flash"))
     parser.add_argument("--minutes", type=float, default=20, help="less than 30 for flash")
     parser.add_argument("--storage-way", choices=("fjall", "redb"), default="fjall", help="for home")

@@ -127,6 +127,4 @@ APPLICATION_CLIENTS = [
     Job("applications-sparkplug", [INSTALL, "sparkplug", APPLICATIONS], Load.SETUP, [PYTHON_VENV]),
 ]
 # For suites that cannot make their own.
-TEST_CERTIFICATES = Job(
-    "certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON]
-)
+TEST_CERTIFICATES = Job("certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON])

@@ -8,13 +8,14 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
+import yaml
 
 from api.routes import eventually
 from cluster.faults import FAKETIME
 from cluster.sessions import payloads_so_far, resumed, sleeper
 from harness import V5
-from harness.backup import corqtt
-from harness.http import Api
+from harness.backup import Operator, corqtt
+from harness.login import bearer
 from harness.redis import store_flags
 from harness.wire import opened, persistent, properties
 from small.disks import STORES, connack, needs_root, retained
@@ -28,6 +29,7 @@ STEP = "the clock was set after a reboot"
 class Machine:
     def __init__(self, spawn, folder, store):
         self.spawn, self.folder, self.store = spawn, folder, store
+        self.operator = Operator(folder)
         self.boot(0)
 
     def boot(self, seconds):
@@ -43,7 +45,10 @@ class Machine:
         faked += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
         mount = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec env "$@"'
         prefix = ["unshare", "--mount", "sh", "-c", mount, self.folder / "boot_id", *faked]
-        return self.spawn(arguments=store_flags(self.store, self.folder / "store"), prefix=prefix, level="info", runtime="epoll")
+        conf = yaml.safe_dump(self.operator.settings)
+        return self.spawn(
+            conf=conf, arguments=store_flags(self.store, self.folder / "store"), prefix=prefix, level="info", runtime="epoll"
+        )
 
 
 def store_all(broker, name):
@@ -58,7 +63,9 @@ def store_all(broker, name):
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("restart", ["never", "before", "after"])
-@pytest.mark.parametrize("unset", [pytest.param(0, id="last-known"), pytest.param(-20 * 365 * DAY, id="far-behind", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "unset", [pytest.param(0, id="last-known"), pytest.param(-20 * 365 * DAY, id="far-behind", marks=pytest.mark.full)]
+)
 def test_the_first_step_ages_what_was_stored_before_the_reboot(spawn, tmp_path, store, restart, unset):
     machine = Machine(spawn, tmp_path, store)
     broker = machine.start()
@@ -93,11 +100,13 @@ def test_the_first_step_ages_what_was_stored_before_the_reboot(spawn, tmp_path, 
 def test_only_the_first_step_after_a_reboot_counts_and_people_see_the_true_time(spawn, tmp_path):
     machine = Machine(spawn, tmp_path, "fjall")
     broker = machine.start()
-    api, device = Api(broker), sleeper(broker, "command", **persistent(V5, 5 * DAY))
+    api, device = bearer(broker, machine.operator.token), sleeper(broker, "command", **persistent(V5, 5 * DAY))
 
     def set_clock(days):
         machine.set_clock(days * DAY)
-        eventually(lambda: days_ahead(api.get(f"/api/v1/mqtt/clients/{device}")["connected_at"]), lambda found: found == days, "true time")
+        eventually(
+            lambda: days_ahead(api.get(f"/api/v1/mqtt/clients/{device}")["connected_at"]), lambda found: found == days, "true time"
+        )
 
     def days_ahead(text):
         return round((datetime.fromisoformat(text).timestamp() - time.time()) / DAY)
@@ -106,7 +115,7 @@ def test_only_the_first_step_after_a_reboot_counts_and_people_see_the_true_time(
     resumed(broker, V5, device, **persistent(V5, 5 * DAY)).close()
     broker.stop()
     machine.boot(100 * DAY)
-    api = Api(broker := machine.start())
+    api = bearer(broker := machine.start(), machine.operator.token)
     machine.set_clock(103 * DAY)
     broker.await_line(STEP)
     device, lasting = sleeper(broker, "command"), device

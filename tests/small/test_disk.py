@@ -175,7 +175,17 @@ def test_a_file_that_root_has_left_is_named_with_its_owner(spawn, store):
         left = path / ("corqtt.redb" if store == "redb" else "fjall/keyspaces/3/current")
         run("chown", "root", left)
         as_nobody = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", program]
-        ended = run("sh", "-c", '"$@" 2>&1; echo "status $?"', "sh", *as_nobody, "--tcp=127.0.0.1:0", "--ws=off", "--http=off", *store_flags(store, path))
+        ended = run(
+            "sh",
+            "-c",
+            '"$@" 2>&1; echo "status $?"',
+            "sh",
+            *as_nobody,
+            "--tcp=127.0.0.1:0",
+            "--ws=off",
+            "--http=off",
+            *store_flags(store, path),
+        )
         assert f"{left} belongs to the user root, and this process runs as nobody; run: chown -R nobody {path}" in ended
         assert ended.endswith("status 1\n")
 

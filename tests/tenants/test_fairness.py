@@ -225,27 +225,17 @@ def test_a_will_from_a_dead_node_does_not_outlive_its_tenant(start_cluster, clie
 
 
 def test_further_clients_of_a_tenant_whose_requests_hang_hold_nobody_up(start_node, clients):
-    receiver, ended, hanging = clients.enter_context(contextlib.closing(Receiver().open())), threading.Event(), []
-    clients.callback(ended.set)
-
-    def answer(request):
-        if request.events[0]["tenant"] == "acme" and not ended.is_set():
-            hanging.append(request.events[0]["payload"])
-            ended.wait()
-            return 500
-        return 200
-
-    receiver.answer = answer
+    receiver = clients.enter_context(contextlib.closing(Receiver().open()))
+    receiver.answer = lambda request: None if request.events[0]["tenant"] == "acme" else 200
     webhook = receiver.webhook(events=["message.publish"], tenant="*", timeout="2s")
     node = start_node(conf=yaml.safe_dump({"events": {"webhooks": [webhook]}}))
     device = clients.connect(node, "bolt", "c")
-    clients.connect(node, "acme", "first").publish("t", b"first", qos=1)
-    eventually(lambda: hanging, bool, "a request hangs")
-    device.publish("t", qos=1)
-    eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), bool, "that client waits aside")
-    eventually(lambda: len(hanging), lambda count, now=len(hanging): count > now, "its next request has just begun")
-    clients.connect(node, "acme", "second").publish("t", b"second", qos=1)
-    eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), (2).__eq__, "the second client waits aside")
-    assert len(hanging) - hanging.count(hanging[0]) <= 1, "it was tried among the others"
-    ended.set()
-    receiver.await_events(3)
+    for count in (1, 2):
+        clients.connect(node, "acme", f"c{count}").publish(f"t{count}", qos=1)
+        device.publish("t", qos=1)
+        eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), count.__eq__, "that client waits aside")
+    # a client that is tried among the others moves only after two timeouts
+    assert sum(request.events[0]["topic"] == "t2" for request in receiver.requests) <= 1
+    receiver.await_events(2)
+    receiver.answer = lambda _request: 200
+    receiver.await_events(4)
