@@ -36,7 +36,7 @@ one-core         | single/one-core.sh   | release                | CPU time, lat
 quic             | single/quic.sh       | release                | CPU time per message and memory per connection, over QUIC and TLS
 restart          | single.restart       | release-broker         | start time with a million queued and a million retained messages
 sinks            | features.sinks       | release-broker patience | a sink's backlog beside a bare COPY, bad payloads, a long outage
-small            | single.small         | release-broker         | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
+small            | single.small         | release-broker files   | a home's load in 64 MiB and 64 MB, and a day's writes to flash (needs root)
 soak             | soak                 | ci-broker previous     | all features at once, under a seeded schedule of faults (needs root)
 tenants          | features.tenants     | release files          | the memory of idle tenants, and one tenant's delays beside a loud one"
 readonly BINARIES="CORQTT_BIN and CORQTT_BENCH name binaries to use instead of building them."

@@ -13,6 +13,7 @@ import contextlib
 import itertools
 import os
 import random
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -20,11 +21,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster.sessions import admitted, payloads_so_far, resumed
+from cluster.sessions import admitted
 from harness import V5, Deadline
 from harness.broker import Broker, SpawnedBroker, resident_bytes
 from harness.redis import store_flags
-from harness.wire import Wire, opened, persistent
+from harness.wire import Wire, opened
 from small.disks import ext4, retained, written_bytes
 
 DEVICES, TOPICS, RATE = 100, 3000, 20
@@ -42,13 +43,13 @@ def ticks(seconds: float) -> Iterator[int]:
 
 
 @contextlib.contextmanager
-def cgroup() -> Iterator[Path]:
-    """A group with `MEMORY_BYTES` and no swap: below this process's own with cgroup v1, and below the root with v2."""
+def cgroup(scale: int) -> Iterator[Path]:
+    """A group with so many times `MEMORY_BYTES` and no swap: below this process's own with cgroup v1, and below the root with v2."""
     own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().split())
     if "memory" in own:
-        group, limits = Path(f"/sys/fs/cgroup/memory{own['memory']}"), {"limit_in_bytes": MEMORY_BYTES, "swappiness": 0}
+        group, limits = Path(f"/sys/fs/cgroup/memory{own['memory']}"), {"limit_in_bytes": scale * MEMORY_BYTES, "swappiness": 0}
     else:
-        group, limits = Path("/sys/fs/cgroup"), {"max": MEMORY_BYTES, "swap.max": 0}
+        group, limits = Path("/sys/fs/cgroup"), {"max": scale * MEMORY_BYTES, "swap.max": 0}
     (group := group / f"corqtt-{os.getpid()}").mkdir()
     try:
         for name, value in limits.items():
@@ -61,31 +62,40 @@ def cgroup() -> Iterator[Path]:
 class Home:
     """The devices, and a hub that gets all they publish."""
 
-    def __init__(self) -> None:
+    def __init__(self, count: int) -> None:
+        self.count, self.topics = count, max(TOPICS, 3 * count)
         self.draw, self.values, self.messages = random.Random(1), dict[str, bytes](), 0
+        self.devices: list[Wire] = []
 
     def connect(self, broker: Broker) -> None:
-        self.devices = [admitted(broker, V5, f"device{number}", keep_alive=0, **persistent(V5))[0] for number in range(DEVICES)]
-        self.hub = (resumed if self.values else lambda *of: admitted(*of)[0])(broker, V5, "hub")
+        for wire in self.devices:
+            wire.close()
+        self.devices = [admitted(broker, V5, f"device{number}")[0] for number in range(self.count)]
+        self.hub, connack = admitted(broker, V5, "hub")
+        assert connack.resumed == bool(self.values)
         if not self.values:
             self.hub.subscribe("home/#", 1)
-            for number in range(TOPICS):
+            for number, wire in enumerate(self.devices):
+                wire.subscribe(f"command/device{number}", 1)
+            for number in range(self.topics):
                 self.publish(number, 100, 1)
 
     def publish(self, number: int, size: int, qos: int) -> None:
-        topic, payload = f"home/device{number % DEVICES}/{number}", self.draw.randbytes(size)
-        answer = self.devices[number % DEVICES].publish(topic, payload, qos=qos, retain=True)
+        topic, payload = f"home/device{number % self.count}/{number}", self.draw.randbytes(size)
+        answer = self.devices[number % self.count].publish(topic, payload, qos=qos, retain=True)
         assert answer is None or answer.reason == 0, f"refused: {answer}"
-        while self.hub.expect_message().payload != payload:
-            pass
+        # after a kill, the hub may get its last messages again
+        while (message := self.hub.expect_message()).payload != payload:
+            assert message.dup, message
         self.values[topic] = payload
         self.messages += 1
 
 
-def home(minutes: float, store: str) -> None:
-    with tempfile.TemporaryDirectory() as folder, ext4(folder, DISK_BYTES) as disk, cgroup() as group:
+def home(minutes: float, store: str, devices: int) -> None:
+    scale = 1 if devices <= DEVICES else 4
+    with tempfile.TemporaryDirectory() as folder, ext4(folder, scale * DISK_BYTES) as disk, cgroup(scale) as group:
         prefix = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(group / "cgroup.procs")]
-        load, anonymous, least_free = Home(), 0, DISK_BYTES
+        load, anonymous, disk_bytes = Home(devices), 0, 0
         parts = max(1, round(minutes * 60 / RESTART_SECONDS))
         for part in range(parts + 1):
             broker = SpawnedBroker(arguments=store_flags(store, disk / "store"), prefix=prefix, level="info", shards=4)
@@ -93,14 +103,13 @@ def home(minutes: float, store: str) -> None:
                 assert retained(broker, "home/#") == load.values, "retained messages are lost"
                 load.connect(broker)
                 for tick in ticks(minutes * 60 / parts * (part < parts)):
-                    load.publish(load.draw.randrange(TOPICS), 100, qos=int(tick % 4 == 0))
+                    load.publish(load.draw.randrange(load.topics), 100, qos=int(tick % 4 == 0))
                     if tick % (60 * RATE) == 0:
-                        load.publish(TOPICS, PICTURE_BYTES, 1)
+                        load.publish(load.topics, PICTURE_BYTES, 1)
                     anonymous = max(anonymous, resident_bytes(broker.process.pid, "RssAnon"))
-                    least_free = min(least_free, os.statvfs(disk).f_bavail * 4096)
+                    disk_bytes = max(disk_bytes, shutil.disk_usage(disk).used)
                 # its acknowledgement also says that the QoS 0 messages are stored
                 load.publish(0, 100, 1)
-                assert payloads_so_far(load.hub, load.devices[0], "home/end", 1) == []
                 refused = broker.metric("corqtt_messages_dropped_total") + broker.metric("corqtt_limits_reached_total")
                 assert refused == 0, broker.metrics_page()
                 if part % 2 == 0:
@@ -111,7 +120,7 @@ def home(minutes: float, store: str) -> None:
             finally:
                 broker.kill()
         print(f"{load.messages} messages and {parts} restarts; none refused or lost")
-        print(f"anonymous memory at most {anonymous / 2**20:.1f} MiB, free disk space at least {least_free / 1e6:.1f} MB")
+        print(f"at most {anonymous / 2**20:.1f} MiB of anonymous memory, and {disk_bytes / 1e6:.1f} MB of disk")
 
 
 @contextlib.contextmanager
@@ -169,9 +178,10 @@ def main() -> None:
     parser.add_argument("run", choices=("home", "flash"))
     parser.add_argument("--minutes", type=float, default=20, help="less than 30 for flash")
     parser.add_argument("--storage-way", choices=("fjall", "redb"), default="fjall", help="for home")
+    parser.add_argument("--devices", type=int, default=DEVICES, help="for home; more get four times the memory and disk")
     arguments = parser.parse_args()
     if arguments.run == "home":
-        home(arguments.minutes, arguments.storage_way)
+        home(arguments.minutes, arguments.storage_way, arguments.devices)
     else:
         flash(arguments.minutes)
 

@@ -121,7 +121,7 @@ def test_only_the_first_step_after_a_reboot_counts_and_people_see_the_true_time(
     device, lasting = sleeper(broker, "command"), device
     set_clock(200)
     api.post("/api/v1/mqtt/message", {"topic_name": "command", "payload": "x", "qos": 1, "properties": {"message_expiry": 60}})
-    [queued] = api.get(f"{CLIENT}/queue", id=device)["messages"]
+    [queued] = api.get(f"{CLIENT}/queue", id=device)["items"]
     assert days_ahead(queued["expires_at"]) == 200
     assert resumed(broker, V5, lasting).expect_message().properties["message_expiry"] <= 61
     assert sum(STEP in line for line in broker.lines) == 1

@@ -163,7 +163,8 @@ def test_a_repair_without_room_says_what_it_needs_and_leaves_nothing(spawn, tmp_
         assert not (disk / "store/NEW").exists()
         assert shutil.disk_usage(disk).free > 3_900_000
         (disk / "filler").unlink()
-        assert len(Api(broker := start()).get("/api/v1/mqtt/retained", search="picture/", page_size=100)["items"]) == len(pictures)
+        broker = start()
+        assert len(Api(broker).get("/api/v1/mqtt/retained", search="picture/", page_size=100)["items"]) == len(pictures)
         broker.stop()
 
 
