@@ -100,7 +100,7 @@ def home(minutes: float, store: str, devices: int) -> None:
         for part in range(parts + 1):
             broker = SpawnedBroker(arguments=store_flags(store, disk / "store"), prefix=prefix, level="info", shards=4)
             try:
-                assert retained(broker, "home/#") == load.values, "retained messages are lost"
+                assert retained(broker, "home/#", len(load.values)) == load.values, "retained messages are lost"
                 load.connect(broker)
                 for tick in ticks(minutes * 60 / parts * (part < parts)):
                     load.publish(load.draw.randrange(load.topics), 100, qos=int(tick % 4 == 0))

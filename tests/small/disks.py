@@ -71,14 +71,16 @@ def connack(broker, client_id, **settings):
         return wire.expect(CONNACK)
 
 
-def retained(broker, topic_filter):
-    """The retained payloads by topic."""
+def retained(broker, topic_filter, least=0):
+    """The retained payloads by topic. The marker of their end overtakes a large set, so that needs its size as `least`."""
     with contextlib.closing(Wire(broker, V5)) as wire:
         wire.connect()
         wire.subscribe(topic_filter, amid_traffic=True)
         wire.subscribe("end-of-retained", amid_traffic=True)
         wire.publish("end-of-retained")
         found = {}
-        while (message := wire.expect_message()).topic != "end-of-retained":
+        while "end-of-retained" not in found or len(found) <= least:
+            message = wire.expect_message()
             found[message.topic] = message.payload
+        del found["end-of-retained"]
         return found

@@ -134,3 +134,20 @@ def test_the_downtime_in_format_1_still_counts(spawn, tmp_path, store):
     corqtt("store", "load", "-", *store_flags(store, tmp_path), stdin=dump)
     message = resumed(spawn(arguments=store_flags(store, tmp_path)), V5, "device").expect_message()
     assert time.time() + message.properties["message_expiry"] == pytest.approx(int(message.payload), abs=DAY)
+
+
+def test_a_power_cut_right_after_a_step_makes_no_downtime_of_it(spawn, tmp_path):
+    machine = Machine(spawn, tmp_path, "fjall")
+    machine.boot(-200 * DAY)
+    broker = machine.start()
+    commits = "corqtt_store_commit_seconds_count"
+    device = sleeper(broker, "command", **persistent(V5, 10 * DAY))
+    # its acknowledgement follows the commit of the device's leaving
+    assert opened(broker)[0].publish("command", b"x", qos=1).reason == 0
+    before, began = broker.metric(commits), time.monotonic()
+    machine.set_clock(0)
+    eventually(lambda: broker.metric(commits), before.__lt__, "the step is stored")
+    assert time.monotonic() - began < 9, "it was only the heartbeat of an idle store"
+    broker.kill()
+    machine.boot(0)
+    assert resumed(machine.start(), V5, device).expect_message().payload == b"x"

@@ -8,9 +8,11 @@ import tempfile
 from pathlib import Path
 
 import pytest
+import yaml
 
 from api.routes import eventually
 from cluster.sessions import admitted, resumed, sleeper
+from damage.load import EVENTS
 from harness import V5
 from harness.broker import ExitedAtStart, binary
 from harness.http import Api
@@ -81,7 +83,7 @@ def test_one_topic_is_overwritten_for_ever_on_a_small_disk(spawn, tmp_path, stor
 @needs_loop
 def test_a_broker_outlives_a_read_only_disk_and_starts_on_it(spawn, memory, store):
     with ext4(memory, 200_000_000) as disk:
-        start = starter(spawn, store, disk / "store")
+        start = starter(spawn, store, disk / "store", conf=yaml.safe_dump(EVENTS))
         broker = start()
         name = settle_in(broker)
         run("mount", "-o", "remount,abort", disk)

@@ -152,7 +152,7 @@ impl Shard {
     }
 
     /// Counts the new messages in a connection's output for its tenant.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn meter_sent(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         if let Some(counts) = connection.out.as_mut().and_then(|out| out.take_metered())

@@ -61,8 +61,15 @@ impl Lists {
             file: Mutex::default(),
             sizes: Mutex::default(),
         };
-        if lists.path.exists() {
-            lists.with(|_, _| Ok(()))?;
+        let is_closed = |file: &DatabaseFile| file.database().is_err();
+        if lists.path.exists()
+            && let Err(error) = lists.with(|_, _| Ok(()))
+            && !lists
+                .file
+                .lock()
+                .is_ok_and(|file| file.open.as_ref().is_some_and(is_closed))
+        {
+            return Err(error);
         }
         Ok(lists)
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The kernel's page cache after a failed write.
+//! A failed write, and the kernel's page cache after it.
 
 use std::fs::File;
 use std::path::Path;
@@ -21,4 +21,13 @@ pub fn forget_unwritten(path: &Path) -> std::io::Result<()> {
     // write the dirty pages first, so that only the failed ones are lost
     file.sync_data()?;
     Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
+}
+
+/// Whether a write has failed since the file system is read-only, broken or immutable, rather than full or someone else's.
+#[must_use]
+pub fn has_disk_failed(error: &std::io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EROFS | libc::EIO | libc::EPERM)
+    )
 }

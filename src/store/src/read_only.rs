@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use corqtt_platform::page_cache::has_disk_failed;
 use corqtt_port::integrity::{DamageFlag, Scan};
 
 use crate::damage::aside;
@@ -29,7 +30,7 @@ const TABLES: [Table; 5] = [
 pub(crate) fn failure_of(location: &Location<'_>) -> Option<String> {
     let path = location.directory()?;
     let error = exists(location.storage.way, path).then(|| write_probe(path).err())??;
-    matches!(error.raw_os_error(), Some(libc::EROFS | libc::EIO)).then(|| error.to_string())
+    has_disk_failed(&error).then(|| error.to_string())
 }
 
 pub(crate) fn open(location: &Location<'_>, failure: String) -> anyhow::Result<Opened> {

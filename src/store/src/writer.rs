@@ -135,6 +135,8 @@ pub(crate) struct Writer {
     engine_path: Option<EnginePath>,
     unawaited: Option<Unawaited>,
     reboot: Option<Reboot>,
+    /// [`Calendar::lag_ms`] at the last tick.
+    lag_ms: i64,
     is_of_cluster: bool,
     /// The disk space that is set aside, and released while the disk is full. `None` for Redis.
     reserve: Option<Reserve>,
@@ -215,6 +217,7 @@ impl Writer {
             engine_path: parts.engine_path,
             unawaited: None,
             reboot: parts.reboot,
+            lag_ms: parts.calendar.lag_ms(),
             is_of_cluster: parts.is_of_cluster,
             outage: None,
             checks_above: None,

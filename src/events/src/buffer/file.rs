@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
-use corqtt_platform::page_cache::forget_unwritten;
+use corqtt_platform::page_cache::{forget_unwritten, has_disk_failed};
 use corqtt_port::kernel::wall_ms;
 use corqtt_redb::Verifier;
 use redb::{
@@ -57,6 +57,7 @@ pub(crate) struct DatabaseFile {
 
 impl DatabaseFile {
     /// Opens the file, and makes it and its directory if they are missing. A new or older file gets the first of `formats`.
+    /// On a disk that takes no writes, an existing file stays closed.
     ///
     /// # Errors
     /// The file cannot be used. The error calls it `what`, and names the `setting` of its place.
@@ -68,7 +69,6 @@ impl DatabaseFile {
         schema: Schema,
     ) -> anyhow::Result<Self> {
         let name = format!("{what} {}", path.display());
-        create(path).with_context(|| format!("{name} cannot be opened; name another {setting}"))?;
         let damaged = |error: &dyn std::fmt::Display| {
             anyhow!("{name} cannot be used ({error}); move it away to start with an empty one")
         };
@@ -79,6 +79,13 @@ impl DatabaseFile {
             schema,
             format: *formats.start(),
         };
+        if let Err(error) = create(path) {
+            if path.exists() && has_disk_failed(&error) {
+                log::error!(error:% = error; "{name} cannot be written, so what it holds waits for the next start; check the disk");
+                return Ok(file);
+            }
+            return Err(error).context(format!("{name} cannot be opened; name another {setting}"));
+        }
         file.open_or_salvage().map_err(|error| match error {
             redb::Error::DatabaseAlreadyOpen => {
                 anyhow!("another process uses {name}; give each node its own {setting}")

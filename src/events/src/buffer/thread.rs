@@ -122,13 +122,17 @@ pub(super) struct BufferThread {
 
 impl BufferThread {
     /// Opens the disk and finds what the last process left there.
-    pub(super) fn open(options: Options, metrics: Arc<Metrics>) -> anyhow::Result<Self> {
+    pub(super) fn open(mut options: Options, metrics: Arc<Metrics>) -> anyhow::Result<Self> {
         let (owner, path) = (options.owner.clone(), options.file.display());
         let has_disk = options.limits.disk_bytes > 0;
         if !has_disk && options.file.exists() {
             log::warn!(path:% = path; "{owner}'s buffer on disk is not sent while buffer.disk-bytes is 0");
         }
         let disk = has_disk.then(|| Disk::open(&options)).transpose()?;
+        let disk = disk.filter(|disk| disk.file.database().is_ok());
+        if disk.is_none() {
+            options.limits.disk_bytes = 0;
+        }
         let stored = disk.as_ref().map_or_else(|| Ok(Vec::new()), Disk::queues);
         let stored = stored.with_context(|| {
             format!(

@@ -33,7 +33,7 @@ pub(crate) struct LedgerFile {
 }
 
 /// What earlier processes have left.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Contents {
     pub(super) highest_sequence: u64,
     /// By sequence and client id.
@@ -55,9 +55,12 @@ impl LedgerFile {
         };
         let file = DatabaseFile::open(&path, "the events' ledger", "events.path", 1..=1, schema)?;
         let ledger = Self {
+            retry_at: file.database().is_err().then(Instant::now),
             file,
-            retry_at: None,
         };
+        if ledger.retry_at.is_some() {
+            return Ok((ledger, Contents::default()));
+        }
         let contents = ledger.read().with_context(|| {
             format!(
                 "the events' ledger {} cannot be read; move it away to start with an empty one",

@@ -222,7 +222,14 @@ impl Writer {
         let now_ms = self.calendar.now_ms();
         let step = |reboot: Reboot| Some((reboot, reboot.downtime(now_ms, wall_ms())?));
         let Some((reboot, downtime)) = self.reboot.and_then(step) else {
-            return Ok(());
+            // after a power cut, a step that the store does not know of would pass for downtime
+            let lag_ms = self.calendar.lag_ms();
+            let has_stepped = lag_ms - std::mem::replace(&mut self.lag_ms, lag_ms) > 1000;
+            return if has_stepped {
+                self.commit_meta()
+            } else {
+                Ok(())
+            };
         };
         let mut writes = WriteBatch::default();
         // an earlier attempt may have been committed although it failed
@@ -240,7 +247,7 @@ impl Writer {
             self.reboot = Some(reboot);
             return self.postpone((error, Vec::new(), writes)).map(drop);
         }
-        log::info!(seconds = downtime.ms / 1000; "the clock was set after a reboot: what was stored before it is older by the time that the machine was off");
+        log::warn!(seconds = downtime.ms / 1000; "the clock was set after a reboot: what was stored before it is older by the time that the machine was off");
         for pager in &self.pagers {
             pager.push(ToPager::Downtime(downtime));
         }
