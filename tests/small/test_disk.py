@@ -11,13 +11,13 @@ import pytest
 import yaml
 
 from api.routes import eventually
-from cluster.sessions import admitted, resumed, sleeper
+from cluster.sessions import admitted, leave, resumed, sleeper
 from damage.load import EVENTS
-from harness import V5
+from harness import V5, Deadline
 from harness.broker import ExitedAtStart, binary
 from harness.http import Api
 from harness.redis import store_flags
-from harness.wire import PUBACK, opened, persistent, publish
+from harness.wire import PUBACK, opened, persistent, publish, will_of
 from small.disks import STORES, connack, ext4, immutable, needs_loop, needs_root, retained, run, state, tmpfs
 
 pytestmark = [needs_root, pytest.mark.parametrize("store", STORES)]
@@ -144,8 +144,11 @@ def test_what_waits_for_a_failed_disk_is_neither_acknowledged_nor_sent_until_it_
 def test_a_deleted_store_is_noticed(spawn, tmp_path, store):
     broker = starter(spawn, store, tmp_path / "store")()
     name = settle_in(broker)
+    device, _ = opened(broker, will=will_of(V5, "state", b"off"), will_retain=True)
     shutil.rmtree(tmp_path / "store")
     assert_serves_what_needs_no_store(broker, name, "was deleted")
+    device.close()
+    eventually(lambda: retained(broker, "state"), {}.__eq__, "the will takes the outdated value away")
 
 
 def test_a_repair_without_room_says_what_it_needs_and_leaves_nothing(spawn, tmp_path, store):
@@ -198,4 +201,24 @@ def test_the_start_warns_of_a_disk_below_the_minimum(spawn, tmp_path, store):
         broker = starter(spawn, store, disk / "store")()
         broker.await_line("WARN", "less disk space than the minimum")
         assert (disk / "store/RESERVE").stat().st_size <= 5_000_000
+        broker.stop()
+
+
+@pytest.mark.parametrize("size", [32_000_000, pytest.param(128 << 20, marks=pytest.mark.full)])
+def test_a_backlog_fills_a_small_disk_again_and_again(spawn, tmp_path, store, size):
+    draw = random.Random(1)
+    with tmpfs(tmp_path, size) as disk:
+        broker = starter(spawn, store, disk / "store", conf="mqtt: {limits: {queued-bytes: 0}}")()
+        name, (publisher, _) = sleeper(broker, "stored"), opened(broker)
+        for _ in range(3):
+            sent = []
+            while publisher.publish("stored", body := draw.randbytes(size // 640), qos=1).reason == 0:
+                sent.append(body)
+            assert len(sent) > 100, broker.log_tail()
+            wire = resumed(broker, V5, name)
+            assert all(wire.expect_message().payload == body for body in sent)
+            leave(wire)
+            deadline = Deadline("the room comes back", 60)
+            while state(broker) != "ok" or not (disk / "store/RESERVE").exists() or shutil.disk_usage(disk).used > size / 2:
+                deadline.pause()
         broker.stop()

@@ -42,7 +42,16 @@ impl Shard {
         routed: &mut Routed,
     ) -> Option<Stamp> {
         self.outbound.begin_retained();
-        let message = outgoing.share();
+        let mut message = outgoing.share();
+        if routed.is_move
+            && self.persistence.is_full()
+            && self.config.nodes == 0
+            && !corqtt_topics::is_node_local(&message.topic)
+        {
+            // the store refuses a will's value, and the value before it would say that the client is online
+            self.metrics.count_drop(DropReason::StoreFull);
+            message = cleared(message);
+        }
         let stamp = stamp
             .or_else(|| self.presence_stamp(SessionSlot::of(publisher.client?), &message))
             .unwrap_or_else(|| self.cluster.replica().stamp());

@@ -499,8 +499,12 @@ pub fn open<'a>(
     let location = location.into();
     let is_of_cluster = location.node.is_some_and(|node| node.cluster.is_some());
     open_as(location, bytes_max, is_of_cluster).or_else(|error| {
-        let failure = read_only::failure_of(&location).filter(|_| !is_of_cluster);
-        let failure = failure.ok_or(error)?;
+        let failure = read_only::failure_of(&location).ok_or(error)?;
+        ensure!(
+            !is_of_cluster,
+            "the store in {} cannot be written ({failure}), and a cluster node does not start without it; look at the disk",
+            location.place()
+        );
         let context = format!(
             "the store in {} cannot be written ({failure}), and the broker does not start without its bans; look at the disk",
             location.place()

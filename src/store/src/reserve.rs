@@ -18,8 +18,14 @@ const FILL_BYTES: usize = 1 << 20;
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 /// On a small disk the reserve is this part of the room, which is the free space and the store's own size.
 const ROOM_PART: u64 = 4;
-/// The start warns of less room than this.
-const ROOM_BYTES_MIN: u64 = 32_000_000;
+/// The start warns of less room than this, which is what a file system leaves of 32 MB.
+const ROOM_BYTES_MIN: u64 = 26_000_000;
+
+/// The garbage that is worth freeing: `usual_bytes`, or less on a disk with little free space.
+pub(crate) fn garbage_bytes_min(directory: &Path, usual_bytes: u64) -> u64 {
+    let free = files().free_bytes(directory).unwrap_or(u64::MAX);
+    (free / ROOM_PART).clamp(2 << 20, usual_bytes)
+}
 
 /// A preallocated file without content in the store's directory.
 #[derive(Debug)]
@@ -41,7 +47,7 @@ impl Reserve {
         let free = files().free_bytes(directory);
         let room = free.map_or(u64::MAX, |free| free.saturating_add(store_bytes));
         if room < ROOM_BYTES_MIN {
-            log::warn!(store:% = directory.display(), bytes = room, minimum = ROOM_BYTES_MIN; "the store has less disk space than the minimum, and may soon be full; free some, or use --storage-way=memory");
+            log::warn!(store:% = directory.display(), bytes = room; "the store has less disk space than the minimum of 32 MB, and may soon be full; free some, or use --storage-way=memory");
         }
         let mebibytes = (room / ROOM_PART) >> 20;
         Self::new(directory, (mebibytes.max(1) << 20).min(RESERVE_BYTES))

@@ -386,6 +386,7 @@ impl Fjall {
         };
         let open = note_damage(&self.shared.flag, open(&self.directory, options))?;
         keyspaces.clone_from(&self.open.insert(open).keyspaces);
+        self.reclaimer.forget_progress();
         Ok(())
     }
 
@@ -698,6 +699,7 @@ impl Engine for Fjall {
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
+        self.limit_journal()?;
         let open = self.open.as_ref().ok_or_else(closed)?;
         self.reclaimer.step(&open.database, &open.keyspaces)
     }

@@ -13,7 +13,7 @@ use fjall::{AbstractTree, Database, Keyspace};
 
 use crate::engine::{Result, Row, Table};
 use crate::idle::{self, Idleness};
-use crate::reserve::{RESERVE_BYTES, Reserve};
+use crate::reserve::{RESERVE_BYTES, Reserve, garbage_bytes_min};
 
 /// The tables that grow with the queues. Their values lie in blob files, which compactions do not copy.
 pub(super) const BULK_TABLES: [Table; 2] = [Table::Chunks, Table::Bodies];
@@ -24,7 +24,7 @@ const GARBAGE_PART: u64 = 8;
 /// After a major compaction, the next one waits this many times as long as it took, or as long if little is written.
 const BUSY_PAUSES: u32 = 3;
 /// The pause after a major compaction was skipped because the disk had no space for the table's copy.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(2);
 /// A major compaction holds up the ordinary ones, and after 30 flushes the commits. It therefore waits until less than a
 /// memtable has been written for `QUIET`, once for each `QUICK_COMPACTION_KEYS` of its table.
 const QUICK_COMPACTION_KEYS: usize = 1 << 20;
@@ -52,6 +52,8 @@ pub(super) struct Reclaimer {
     rests_until: Instant,
     /// No round has run since the database was opened, so nothing is known of its deleted rows.
     is_new: bool,
+    /// Of a lack of room, since a compaction last freed something.
+    has_warned: bool,
 }
 
 impl Reclaimer {
@@ -68,6 +70,7 @@ impl Reclaimer {
             thread: None,
             rests_until: Instant::now(),
             is_new: true,
+            has_warned: false,
         }
     }
 
@@ -113,9 +116,7 @@ impl Reclaimer {
             garbage += (size / rows.max(removed).max(1)) * removed;
             garbage += u64::from(self.is_new) * tree.stale_blob_bytes();
         }
-        let least = self.reserve.free_bytes().map_or(GARBAGE_BYTES_MIN, |free| {
-            (free / 4).clamp(GARBAGE_BYTES_MIN / 32, GARBAGE_BYTES_MIN)
-        });
+        let least = garbage_bytes_min(self.reserve.directory(), GARBAGE_BYTES_MIN);
         self.thread.is_some()
             || !self.left.is_empty()
             || self.is_behind && garbage >= least.max(bytes / GARBAGE_PART)
@@ -131,6 +132,7 @@ impl Reclaimer {
         if let Some(Ok((took, again))) = self.thread.take().map(JoinHandle::join) {
             let is_busy = self.busy_at.elapsed() < took;
             self.rests_until = now + took * if is_busy { BUSY_PAUSES } else { 1 };
+            self.has_warned &= again.is_none();
             self.left.extend(again);
             if self.left.is_empty() && self.idleness.is_idle() {
                 corqtt_platform::memory::trim();
@@ -152,6 +154,8 @@ impl Reclaimer {
             for keyspace in keyspaces {
                 keyspace.rotate_memtable()?;
             }
+            // until a rotation, a database that was just opened takes every old version for needed
+            release_files(database, keyspaces)?;
             self.left = Table::ALL.to_vec();
             self.left.retain(|table| {
                 let keyspace = &keyspaces[*table as usize];
@@ -172,7 +176,9 @@ impl Reclaimer {
             false => keyspace.disk_space(),
         };
         if self.reserve.disk_lacks(copied + copied.min(RESERVE_BYTES)) {
-            log::warn!(table = table.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
+            if !std::mem::replace(&mut self.has_warned, true) {
+                log::warn!(table = table.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
+            }
             self.rests_until = Instant::now() + NO_ROOM_PAUSE;
             return;
         }

@@ -34,6 +34,7 @@ use super::engine::{
     Span, SpanRows, Table, Walk, probe,
 };
 use super::idle::{self, Idleness};
+use super::reserve::garbage_bytes_min;
 use editor::Editor;
 
 /// The size of one read-ahead request. The kernel may ignore what exceeds the disk's `read_ahead_kb`.
@@ -454,7 +455,8 @@ impl Engine for Redb {
             false => GARBAGE_BYTES_MIN,
         };
         self.used_bytes <= COMPACTED_BYTES_MAX
-            && self.free_bytes() >= least + self.free_bytes_compacted
+            && self.free_bytes()
+                >= garbage_bytes_min(&self.directory, least) + self.free_bytes_compacted
     }
 
     fn reclaim_space(&mut self) -> Result<()> {

@@ -151,12 +151,17 @@ impl Writer {
         if reserve.allocate(headroom_bytes) {
             return true;
         }
-        let own_bytes = self.engine.free_bytes() / 2;
+        let own_bytes = self.own_free_bytes() / 2;
         let has_room = !reserve.does_not_fit(headroom_bytes, own_bytes);
         if has_room {
             reserve.warn_of_none(&self.place);
         }
         has_room
+    }
+
+    /// The free space in the store's files, unless it is about to go back to the disk.
+    fn own_free_bytes(&self) -> u64 {
+        self.engine.free_bytes() * u64::from(!self.engine.has_garbage())
     }
 
     /// Whether the disk is full and the last commit did not fit.
@@ -167,7 +172,7 @@ impl Writer {
     /// Commits the waiting batches on a full disk, and notes whether they fitted.
     pub(super) fn commit_while_full(&mut self) -> Result<()> {
         let fits = self.commit_waiting()?;
-        let own_bytes = if fits { self.engine.free_bytes() } else { 0 };
+        let own_bytes = if fits { self.own_free_bytes() } else { 0 };
         let reserve_bytes = self.reserve.as_ref().map_or(RESERVE_BYTES, Reserve::bytes);
         if let Some(full) = &mut self.full {
             full.fits = fits;

@@ -15,6 +15,16 @@ const CHECKS_PER_RECLAIM: u32 = 5;
 const ROOM_PERCENT: u64 = 95;
 
 impl Writer {
+    fn reclaim_space(&mut self) -> Result<()> {
+        match self.engine.reclaim_space() {
+            Err(broken @ EngineError::Broken(_)) => return Err(broken),
+            // the engine may have closed
+            Err(EngineError::Full(why)) => self.disk_is_full(&why),
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Measures the store's size when that is due, and compares it with `store-bytes`.
     pub(super) fn check_size(&mut self, now: Instant) -> Result<()> {
         let written = self.metrics.written_bytes.load(Ordering::Relaxed);
@@ -31,12 +41,15 @@ impl Writer {
         self.metrics.bytes.store(bytes, Ordering::Relaxed);
         self.metrics.used_bytes.store(used, Ordering::Relaxed);
         let limit = self.bytes_max;
-        if self.checks_above.is_none() && self.engine.has_garbage() {
+        // on a full disk, an engine's estimate of its garbage must not decide
+        if self.checks_above.is_none() && (self.full.is_some() || self.engine.has_garbage()) {
             // the checks go on until the engine is done
             self.is_size_current = false;
-            if let Err(broken @ EngineError::Broken(_)) = self.engine.reclaim_space() {
-                return Err(broken);
-            }
+            self.reclaim_space()?;
+        }
+        // the store may have gone on without a reserve, in the free space of its own file
+        if let Some(reserve) = self.reserve.as_ref().filter(|_| self.full.is_none()) {
+            reserve.allocate(reserve.bytes());
         }
         if limit == 0 {
             return Ok(());
@@ -53,10 +66,8 @@ impl Writer {
             }
             Some(checks) => {
                 *checks += 1;
-                if checks.is_multiple_of(CHECKS_PER_RECLAIM)
-                    && let Err(broken @ EngineError::Broken(_)) = self.engine.reclaim_space()
-                {
-                    return Err(broken);
+                if checks.is_multiple_of(CHECKS_PER_RECLAIM) {
+                    self.reclaim_space()?;
                 }
             }
             None => {}
