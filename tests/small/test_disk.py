@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -210,13 +211,16 @@ def test_a_backlog_fills_a_small_disk_again_and_again(spawn, tmp_path, store, si
     with tmpfs(tmp_path, size) as disk:
         broker = starter(spawn, store, disk / "store", conf="mqtt: {limits: {queued-bytes: 0}}")()
         name, (publisher, _) = sleeper(broker, "stored"), opened(broker)
-        for _ in range(3):
+        # compactions run amid a slow drain, and after a quick one
+        for pause in (0.03, 0, 0):
             sent = []
             while publisher.publish("stored", body := draw.randbytes(size // 640), qos=1).reason == 0:
                 sent.append(body)
             assert len(sent) > 100, broker.log_tail()
             wire = resumed(broker, V5, name)
-            assert all(wire.expect_message().payload == body for body in sent)
+            for body in sent:
+                assert wire.expect_message().payload == body
+                time.sleep(pause)
             leave(wire)
             deadline = Deadline("the room comes back", 60)
             while state(broker) != "ok" or not (disk / "store/RESERVE").exists() or shutil.disk_usage(disk).used > size / 2:

@@ -172,7 +172,7 @@ impl Reclaimer {
         // of blob files, only the live part of a third of the stale ones is copied
         let stale = keyspace.tree.stale_blob_bytes();
         let copied = match keyspace.is_kv_separated() {
-            true => stale.min(keyspace.disk_space().saturating_sub(stale) / 3),
+            true => stale.min(live_bytes(&keyspace) / 3),
             false => keyspace.disk_space(),
         };
         if self.reserve.disk_lacks(copied + copied.min(RESERVE_BYTES)) {
@@ -199,6 +199,17 @@ impl Reclaimer {
             }
         }
     }
+}
+
+/// An estimate. Only a compaction finds that a blob is stale, so the rows with tombstones are subtracted too.
+fn live_bytes(keyspace: &Keyspace) -> u64 {
+    let (tree, keys) = (&keyspace.tree, keyspace.approximate_len() as u64);
+    let rows = keys.saturating_sub(tree.tombstone_count());
+    let row_bytes = keyspace
+        .disk_space()
+        .saturating_sub(tree.stale_blob_bytes())
+        / rows.max(1);
+    row_bytes * rows.saturating_sub(tree.tombstone_count())
 }
 
 /// Whether an idle engine begins a round. That frees the memtables too, but compacts all tables, however large.
