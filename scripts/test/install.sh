@@ -155,6 +155,10 @@ install_arm64() {
   fi
   CARGO_TARGET_DIR=$TARGET/test-arm64 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
     cargo build --locked --profile ci --ignore-rust-version --target $triple --package corqtt --bin corqtt
+  # What the suites run. Some of them give it no environment.
+  printf '#!/bin/sh\nexec /usr/bin/qemu-aarch64 -L /usr/aarch64-linux-gnu "%s" "$@"\n' \
+    "$TARGET/test-arm64/$triple/ci/corqtt" >"$TARGET/test-arm64/corqtt"
+  chmod +x "$TARGET/test-arm64/corqtt"
 }
 
 install_fuzzers() {

@@ -16,7 +16,8 @@ APPLICATIONS = TARGET / "test-applications"
 MYSQL = TARGET / "test-mysql"
 DEPLOY_TOOLS = TARGET / "test-deploy"
 JS_LINTERS = TARGET / "test-linters"
-ARM64_BINARY = TARGET / "test-arm64/aarch64-unknown-linux-gnu/ci/corqtt"
+# Runs the broker for arm64 under emulation.
+ARM64_BINARY = TARGET / "test-arm64/corqtt"
 # The commit of the latest release, and the broker that is built from it.
 LATEST_RELEASE = (ROOT / "scripts/latest-release").read_text().strip()
 PREVIOUS_BINARY = TARGET / "test-previous" / LATEST_RELEASE / "corqtt"

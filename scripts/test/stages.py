@@ -391,10 +391,11 @@ def release(_full: bool) -> Iterator[Job]:
 def arm64(_full: bool) -> Iterator[Job]:
     """the broker for arm64 under emulation: the protocol, restarts, and stores from this machine"""
     needs, native = [tools.ARM64, tools.QEMU, tools.IPROUTE], {"CORQTT_ARM64_BIN": ARM64_BINARY}
-    emulated = {**native, "CORQTT_BIN": ROOT / "tests/small/arm64.sh"}
+    emulated = {"CORQTT_BIN": ARM64_BINARY}
     for folder, store, selected, env in (
         ("wire", "fjall", "", emulated),
-        ("behaviour", "redb", "", emulated),
+        # the emulator's own memory counts against that test's small memory-max
+        ("behaviour", "redb", "not test_memory_that_is_full_refuses_clients", emulated),
         ("stores", "memory", "test_restart.py and not redis", emulated),
         ("small", "memory", "test_arm64.py", native),
     ):

@@ -2,7 +2,6 @@
 """A store goes back and forth between this machine's broker and the one for arm64."""
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -20,7 +19,7 @@ def test_each_opens_what_the_other_wrote(spawn, tmp_path, store, end):
     def start(program=None):
         return spawn(arguments=store_flags(store, tmp_path), program=program, level="info", runtime="epoll")
 
-    emulated, broker = Path(__file__).with_name("arm64.sh"), start()
+    emulated, broker = os.environ["CORQTT_ARM64_BIN"], start()
     topics = store_queues(broker, 4, 300)
     assert opened(broker)[0].publish("state", b"on", qos=1, retain=True).reason < 0x80
     for program, first in ((emulated, 300), (None, 400)):

@@ -171,14 +171,11 @@ impl Session {
 
     /// Whether `inflight_max` allows more than `count` messages. A sink looks behind those that its database refuses, so a low
     /// limit that is meant for devices would stop it.
-    #[inline(always)]
+    // not forced inline, which would cost a QoS 0 delivery registers
+    #[inline]
     fn may_add(&self, count: usize, limits: &Limits) -> bool {
-        count < usize::from(limits.inflight_max) || count < SINK_INFLIGHT_MIN && self.is_sink()
-    }
-
-    #[cold]
-    fn is_sink(&self) -> bool {
-        self.client_id().starts_with(SINK_ID_PREFIX)
+        count < usize::from(limits.inflight_max)
+            || count < SINK_INFLIGHT_MIN && self.client_id().starts_with(SINK_ID_PREFIX)
     }
 
     /// Whether a new message may go in flight. If so, a packet id is free, because `inflight_max` is at most 65,535.
