@@ -386,8 +386,8 @@ mqtt:
       # reader that makes progress gets more; 0 = no limit
       # takes a whole number from 0 to 4294967295
       #maximum-client-writes-pending: 8192
-      # largest packet accepted; unless this key is set, the limit before login is 1MiB; 0 = the protocol
-      # limit
+      # largest packet accepted; unless this key is set, at most a quarter of memory-max, and 1MiB before
+      # login; 0 = the protocol limit
       # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 268435460 bytes
       #maximum-packet-size: 16MiB
       # QoS 1 and 2 publishes that a client may have unacknowledged

@@ -44,7 +44,7 @@ def ticks(seconds: float) -> Iterator[int]:
 
 @contextlib.contextmanager
 def cgroup(scale: int) -> Iterator[Path]:
-    """A group with so many times `MEMORY_BYTES` and no swap: below this process's own with cgroup v1, and below the root with v2."""
+    """A group with so many times `MEMORY_BYTES`: below this process's own with cgroup v1, and below the root with v2."""
     own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().split())
     if "memory" in own:
         group, limits = Path(f"/sys/fs/cgroup/memory{own['memory']}"), {"limit_in_bytes": scale * MEMORY_BYTES, "swappiness": 0}
