@@ -7,12 +7,13 @@
 
 import os
 import re
+import subprocess
 
 import pytest
 
 from docs.machines import Machines
 from docs.pages import Page
-from harness.broker import ROOT
+from harness.broker import ROOT, binary
 
 INSTALL = Page(ROOT / "docs/install.md")
 MOSQUITTO = Page(ROOT / "docs/migrating-from-mosquitto.md").code_by_heading()
@@ -21,6 +22,7 @@ COMQTT = Page(ROOT / "docs/migrating-from-comqtt.md").code_by_heading()
 TESTED = {
     "install.md": {"Build the packages": 1, "Debian package": 2, "Tarball": 1, "Cargo": 1},
     "production.md": {"Go to production": 5},
+    "raspberry-pi.md": {"Install": 1, "Spare the SD card": 1},
     "migrating-from-mosquitto.md": {"Migrating from mosquitto": 1, "With the Debian package": 2},
     "migrating-from-comqtt.md": {"Steps": 1, "A cluster on one machine": 1},
 }
@@ -50,6 +52,14 @@ def test_every_block_has_a_test():
     pages = re.findall(r"\]\((\S+\.md)\)", index.split("## Start\n")[1].split("\n## ")[0])
     found = {page: Page(ROOT / "docs" / page).code_by_heading().items() for page in pages}
     assert {page: {heading: len(blocks) for heading, blocks in found[page] if blocks} for page in pages} == TESTED
+
+
+def test_the_flag_and_the_settings_for_a_raspberry_pi_are_known(tmp_path):
+    """The build for arm64 takes too long, so the stage `arm64` has one of its own."""
+    [command], [settings] = filter(None, Page(ROOT / "docs/raspberry-pi.md").code_by_heading().values())
+    subprocess.run([*command.split(), "--help"], cwd=ROOT, check=True)
+    (conf := tmp_path / "corqtt.yml").write_text(settings)
+    subprocess.run([binary(), "--check", "--conf", conf], check=True)
 
 
 def test_an_import_from_mosquitto_serves_its_users(server):

@@ -64,16 +64,24 @@ def test_a_stop_stores_them(spawn, tmp_path, store):
     assert retained(spawn(arguments=store_flags(store, tmp_path)), "sensor") == {"sensor": b"1"}
 
 
-@pytest.mark.parametrize("shards", [1, 8])
-def test_a_will_and_a_removal_are_synced_at_once(spawn, tmp_path, store, shards):
-    # a message that is held back shows as a backlog
-    broker = spawn(arguments=store_flags(store, tmp_path), shards=shards)
+def test_a_will_and_a_removal_are_synced_at_once(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path), shards=1)
     watcher, _ = opened(broker)
     assert watcher.publish("old", b"1", qos=1, retain=True).reason < 0x80
     device, _ = opened(broker, will=will_of(V5, "device", b"offline"), will_retain=True)
     for end in (device.close, lambda: watcher.publish("old", retain=True)):
         before = broker.metric(COMMITS)
         end()
+        # a message that is held back shows as a backlog
         while (backlog := broker.metric("corqtt_store_backlog_operations")) == 0 and broker.metric(COMMITS) == before:
             pass
         assert backlog == 0
+
+
+def test_a_will_for_another_shard_is_in_the_next_commit(spawn, tmp_path, store):
+    broker = spawn(arguments=store_flags(store, tmp_path), shards=8)
+    device, _ = opened(broker, will=will_of(V5, "device", b"offline"), will_retain=True)
+    device.close()
+    eventually(lambda: broker.metric(COMMITS), bool, "a commit")
+    broker.kill()
+    assert retained(spawn(arguments=store_flags(store, tmp_path)), "device") == {"device": b"offline"}

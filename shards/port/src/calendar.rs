@@ -2,8 +2,6 @@
 //! The broker's calendar time, by which sessions and messages expire. Setting the machine's clock does not affect a running
 //! calendar.
 
-use corqtt_codec::Message;
-
 use crate::kernel::{boottime_ns, wall_ms};
 
 /// A clock of milliseconds since 1970: one reading of the machine's clock, plus the time elapsed since. All shards of a
@@ -59,38 +57,5 @@ impl Calendar {
     #[must_use]
     pub fn shown(self, at_ms: u64) -> u64 {
         at_ms.saturating_add_signed(if at_ms == 0 { 0 } else { self.lag_ms() })
-    }
-}
-
-/// The time that the machine was off, as far as the calendar has not counted it.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Downtime {
-    pub ms: u64,
-    /// It ages the sessions whose clients had left by this calendar time, and the retained messages up to this stamp.
-    pub before_ms: u64,
-    pub before_stamp: u64,
-}
-
-impl Downtime {
-    #[must_use]
-    pub const fn new(ms: u64, before_ms: u64, before_stamp: u64) -> Self {
-        Self {
-            ms,
-            before_ms,
-            before_stamp,
-        }
-    }
-
-    /// The message with its expiry brought forward.
-    #[must_use]
-    pub fn aged(self, message: &Message) -> Message {
-        // `EXPIRES_AT_ONCE` is 0, and means another thing
-        let earlier = |at_ms: u64| at_ms.saturating_sub(self.ms).max(at_ms.min(1));
-        Message {
-            expires_at_ms: message.expires_at_ms.map(earlier),
-            ..message.clone()
-        }
     }
 }

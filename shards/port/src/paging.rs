@@ -182,7 +182,7 @@ pub enum ToPager {
     NearLimit,
     /// From the store, which from now on ages the queued messages that it reads.
     #[doc(hidden)]
-    Downtime(crate::calendar::Downtime),
+    Downtime(Downtime),
     /// From the cluster thread. `began` is the Raft log index of the hand-over's first entry.
     Move {
         client_id: Arc<str>,
@@ -191,6 +191,39 @@ pub enum ToPager {
         ticket: u64,
         reply_to: Sender<(u64, MoveReply)>,
     },
+}
+
+/// The time that the machine was off, as far as the calendar has not counted it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Downtime {
+    pub ms: u64,
+    /// It ages the sessions whose clients had left by this calendar time, and the retained messages up to this stamp.
+    pub before_ms: u64,
+    pub before_stamp: u64,
+}
+
+impl Downtime {
+    #[must_use]
+    pub const fn new(ms: u64, before_ms: u64, before_stamp: u64) -> Self {
+        Self {
+            ms,
+            before_ms,
+            before_stamp,
+        }
+    }
+
+    /// The message with its expiry brought forward.
+    #[must_use]
+    pub fn aged(self, message: &Message) -> Message {
+        // `EXPIRES_AT_ONCE` is 0, and means another thing
+        let earlier = |at_ms: u64| at_ms.saturating_sub(self.ms).max(at_ms.min(1));
+        Message {
+            expires_at_ms: message.expires_at_ms.map(earlier),
+            ..message.clone()
+        }
+    }
 }
 
 /// The limits of a node's stored queues.

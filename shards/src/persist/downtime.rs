@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Ages what was restored at the start, once the store knows how long the machine was off.
 
-use corqtt_port::calendar::Downtime;
+use corqtt_port::paging::Downtime;
 use corqtt_port::store::Op;
 
 use crate::shard::Shard;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use corqtt_port::ConnectionKey;
-use corqtt_port::calendar::Downtime;
+use corqtt_port::paging::Downtime;
 use corqtt_port::replica::Difference;
 use corqtt_session::Leftover;
 use corqtt_topics::{ClientKey, ShardId, Survey};

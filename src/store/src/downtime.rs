@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
-use corqtt_port::calendar::Downtime;
+use corqtt_port::paging::Downtime;
 
 use crate::engine::{Result, Rows, Table};
-use crate::index::WriteBatch;
 use crate::rows;
 
 /// Keys in [`Table::Meta`] for the fields of a [`Reboot`], so that it outlives a process.
@@ -39,11 +38,9 @@ pub(crate) struct Reboot {
 }
 
 impl Reboot {
-    pub(crate) fn record(fields: [u64; 4], writes: &mut WriteBatch) -> Self {
-        for (key, field) in REBOOT.into_iter().zip(fields) {
-            writes.set(Table::Meta, key, field.to_be_bytes().into());
-        }
-        Self::of(fields)
+    /// Also returns its rows.
+    pub(crate) fn record(fields: [u64; 4]) -> (Self, impl Iterator<Item = (&'static [u8], u64)>) {
+        (Self::of(fields), REBOOT.into_iter().zip(fields))
     }
 
     pub(crate) fn stored(engine: &dyn Rows) -> Result<Option<Self>> {
@@ -72,17 +69,13 @@ impl Reboot {
             .then(|| Downtime::new(step_ms, self.at_ms, self.stamp))
     }
 
-    /// Adds the downtime to that of the earlier starts, and forgets this reboot.
-    pub(crate) fn settle(self, ms: u64, engine: &dyn Rows, writes: &mut WriteBatch) -> Result<()> {
+    /// The rows that add the downtime to that of the earlier starts, and remove this reboot's.
+    pub(crate) fn settle(self, ms: u64, engine: &dyn Rows) -> Result<Vec<(Vec<u8>, Option<u64>)>> {
         let keys = Vec::from_iter((self.start.saturating_sub(STARTS_MAX)..self.start).map(key));
-        for (key, before) in keys.iter().zip(numbers(engine, &keys)?) {
-            let total = before.unwrap_or(0).saturating_add(ms);
-            writes.set(Table::Meta, key, total.to_be_bytes().into());
-        }
-        for key in REBOOT {
-            writes.remove(Table::Meta, key);
-        }
-        Ok(())
+        let totals = numbers(engine, &keys)?.into_iter();
+        let totals = totals.map(|before| Some(before.unwrap_or(0).saturating_add(ms)));
+        let removed = REBOOT.map(|key| (key.to_vec(), None));
+        Ok(keys.into_iter().zip(totals).chain(removed).collect())
     }
 }
 

@@ -701,7 +701,11 @@ fn begin(
     let reboot = match offset_ms {
         Some(offset_ms) => {
             let fields = [start, calendar.now_ms(), index.newest_stamp, offset_ms];
-            Some(Reboot::record(fields, &mut writes))
+            let (reboot, rows) = Reboot::record(fields);
+            for (name, number) in rows {
+                writes.set(Table::Meta, name, number.to_be_bytes().into());
+            }
+            Some(reboot)
         }
         None => Reboot::stored(&*engine)?,
     };

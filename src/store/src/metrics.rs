@@ -110,11 +110,10 @@ impl StoreMetrics {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the former reason.
-    pub(crate) fn set_failure(&self, why: Option<String>) -> Option<String> {
+    pub(crate) fn set_failure(&self, why: Option<String>) {
         self.unwritable
             .store(why.is_some().into(), Ordering::Relaxed);
-        std::mem::replace(&mut self.failure(), why)
+        *self.failure() = why;
     }
 
     /// Returns whether the store has counted as readable until now.

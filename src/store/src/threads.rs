@@ -54,7 +54,6 @@ impl Opened {
             .transpose()
             .context("cannot start the scrubber's thread")?;
         let metrics = Arc::new(StoreMetrics::with_scrubber(scrubber));
-        metrics.set_failure(self.failure.take());
         let shown = metrics.clone();
         #[cfg(feature = "full")]
         let local = self
@@ -106,7 +105,6 @@ impl Opened {
                 assert!(corqtt_port::threads::is_embedded(), "{why}");
                 return ending::fail(why);
             }
-            drop(restored);
             for (to, value) in [
                 (&metrics.expired_sessions, self.counts.sessions),
                 (&metrics.expired_messages, self.counts.messages),
@@ -116,8 +114,15 @@ impl Opened {
             ] {
                 to.store(value, Ordering::Relaxed);
             }
-            self.into_writer(from, answer_senders, metrics, counters, (senders, usage))
-                .run();
+            let failure = self.failure.take();
+            let mut writer =
+                self.into_writer(from, answer_senders, metrics, counters, (senders, usage));
+            if let Some(why) = failure {
+                writer.disk_has_failed(why, true);
+            }
+            // only now, so that the shards know of a failure before they let clients in
+            drop(restored);
+            writer.run();
         };
         let thread =
             corqtt_port::threads::spawn("store", run).context("cannot start the store thread")?;

@@ -239,9 +239,6 @@ impl Writer {
     /// the store is damaged, or another node has adopted it, the process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
-        if let Some(why) = self.metrics.set_failure(None) {
-            self.disk_has_failed(why, true);
-        }
         self.report_queues();
         self.free_space
             .measure(self.reserve.as_ref(), &self.metrics);

@@ -233,9 +233,17 @@ impl Writer {
         };
         let mut writes = WriteBatch::default();
         // an earlier attempt may have been committed although it failed
-        let settled = Reboot::stored(&*self.engine).and_then(|stored| match stored {
-            Some(_) => reboot.settle(downtime.ms, &*self.engine, &mut writes),
-            None => Ok(()),
+        let rows = Reboot::stored(&*self.engine).and_then(|stored| match stored {
+            Some(_) => reboot.settle(downtime.ms, &*self.engine),
+            None => Ok(Vec::new()),
+        });
+        let settled = rows.map(|rows| {
+            for (key, number) in rows {
+                match number {
+                    Some(number) => writes.set(Table::Meta, &key, number.to_be_bytes().into()),
+                    None => writes.remove(Table::Meta, &key),
+                }
+            }
         });
         (self.begun, self.reboot) = (Instant::now(), None);
         let settled = settled.map_err(|error| (error, None));

@@ -58,18 +58,19 @@ impl Writer {
     }
 
     /// Closes the engine, and has the shards refuse what needs it.
-    pub(super) fn disk_has_failed(&mut self, why: String, needs_restart: bool) {
+    pub(crate) fn disk_has_failed(&mut self, why: String, needs_restart: bool) {
+        let has_unsynced = self.unsynced_since.is_some() && !self.engine.always_syncs();
+        let needs_restart = needs_restart || has_unsynced;
+        self.failure.get_or_insert(Failure { needs_restart });
+        self.full = Some(Full::stuck(Instant::now() + RETRY));
+        self.usage.set_unwritable(true);
+        // the shards hear first, since closing takes time, and a message that they take meanwhile is stuck
+        self.report_full();
         if self.metrics.failure().is_none() {
             log::error!(store = self.place, error = why; "the store cannot be written: requests that need the store are refused until it can; check its disk and the kernel's log");
             self.metrics.set_failure(Some(why));
         }
-        let has_unsynced = self.unsynced_since.is_some() && !self.engine.always_syncs();
-        let needs_restart = needs_restart || has_unsynced;
-        self.failure.get_or_insert(Failure { needs_restart });
         self.engine.close();
-        self.full = Some(Full::stuck(Instant::now() + RETRY));
-        self.usage.set_unwritable(true);
-        self.report_full();
     }
 
     /// Writes again, if the disk takes a test file and the store passes its checks.
