@@ -36,7 +36,7 @@ def tmpfs(folder, size):
 
 
 def ext4(folder, size):
-    """The image stays in the folder, and a second call mounts it again."""
+    """Mounts the image in the folder, and makes one of that size if there is none."""
     if not (image := Path(folder, "ext4.img")).exists():
         image.touch()
         os.truncate(image, size)

@@ -94,7 +94,11 @@ def test_a_broker_outlives_a_read_only_disk_and_starts_on_it(spawn, memory, stor
         broker = start()
         assert_serves_what_needs_no_store(broker, name, "os error")
         broker.stop()
-    with ext4(memory, 0) as disk:
+    # a copy, since another test's mount namespace can keep the aborted file system alive
+    (copy := memory / "copy").mkdir()
+    run("cp", "--sparse=always", memory / "ext4.img", copy)
+    with ext4(copy, 0) as disk:
+        start = starter(spawn, store, disk / "store", conf=yaml.safe_dump(EVENTS))
         run("mount", "-o", "remount,ro", disk)
         broker = start()
         assert_serves_what_needs_no_store(broker, name, "Read-only")
