@@ -232,6 +232,8 @@ def test_further_clients_of_a_tenant_whose_requests_hang_hold_nobody_up(start_no
     device = clients.connect(node, "bolt", "c")
     for count in (1, 2):
         clients.connect(node, "acme", f"c{count}").publish(f"t{count}", qos=1)
+        # only an event that arrives after the hanging request has begun shows that the receiver works
+        eventually(lambda: receiver.requests, bool, "acme's first request hangs")
         device.publish("t", qos=1)
         eventually(lambda: node.metric("corqtt_webhook_waiting_clients"), count.__eq__, "that client waits aside")
     # a client that is tried among the others moves only after two timeouts

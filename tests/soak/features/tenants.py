@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Three tenants with quotas, whose clients have the same ids and topics. Each gets its own messages, and one reaches its quotas."""
 
-from concurrent.futures import ThreadPoolExecutor
-
 from harness import V5
 from harness.wire import connect, persistent
 from soak.clients import Sink, Source
@@ -39,34 +37,33 @@ class TenantSink(InTenant, Sink):
 
 class Tenants(Feature):
     def begin(self):
-        self._pairs, self._leaves_at = [], {}
-        self._created = self.soak.testbed.enter_context(ThreadPoolExecutor(1)).submit(self._create)
+        soak, self._pairs, self._leaves_at, self._warm_up = self.soak, [], {}, None
+        for name, place in zip(NAMES, soak.testbed.places, strict=False):
+            self._create(name)
+            source = TenantSource(soak, place, "", f"{name}-pub-archive", RATE, version=V5, stay=10)
+            self._pairs.append((source, sink := TenantSink(soak, place, f"{name}-archive", "#", [source], roams=True)))
+            soak.audiences.append([sink])
 
-    def _create(self):
-        testbed = self.soak.testbed
-        for name in NAMES:
-            user = {"username": name, "password": LOGIN["password"].decode(), "allow": True, "tenant": name}
-            for path, method, body in [
-                (f"/api/v1/tenants/{name}", "PUT", {"quotas": TIGHT if name == "full" else QUOTAS}),
-                ("/api/v1/auth/users", "POST", user),
-                (f"/api/v1/auth/users/{name}/acl", "POST", {"topic": "#", "access": 3}),
-            ]:
-                while testbed.members[0].ask(path, method, body=body)[0] != 200:
-                    testbed.sleep(1)
-        testbed.await_ready()
+    def _create(self, name):
+        user = {"username": name, "password": LOGIN["password"].decode(), "allow": True, "tenant": name}
+        for path, method, body in [
+            (f"/api/v1/tenants/{name}", "PUT", {"quotas": TIGHT if name == "full" else QUOTAS}),
+            ("/api/v1/auth/users", "POST", user),
+            (f"/api/v1/auth/users/{name}/acl", "POST", {"topic": "#", "access": 3}),
+        ]:
+            answer = self.soak.testbed.members[0].ask(path, method, body=body)
+            assert answer[0] == 200, f"{method} {path} is answered with {answer}"
+
+    def _acknowledged(self):
+        return sum(len(source.acknowledged) for source, _ in self._pairs)
 
     def tick(self, now):
         soak = self.soak
-        if not self._pairs and self._created.done():
-            self._created.result()
-            for name, place in zip(NAMES, soak.testbed.places, strict=False):
-                source = TenantSource(soak, place, "", f"{name}-pub-archive", RATE, version=V5, stay=10)
-                soak.tally.senders[source.name] = source
-                self._pairs.append((source, sink := TenantSink(soak, place, f"{name}-archive", "#", [source], roams=True)))
-                soak.audiences.append([sink])
+        if self._warm_up is None:
+            self._warm_up = self._acknowledged()
         for source, sink in self._pairs:
             if sink.is_ready and now >= self._leaves_at.get(sink, 0):
-                source.rate, away = RATE, soak.random.uniform(*AWAY_SECONDS)
+                away = soak.random.uniform(*AWAY_SECONDS)
                 sink.come_to(soak.random.choice(soak.testbed.places), after=away)
                 self._leaves_at[sink] = now + away + soak.random.uniform(*BACK_SECONDS)
 
@@ -75,8 +72,8 @@ class Tenants(Feature):
             sink.opens_at = 0
 
     def check(self):
-        if not (count := sum(len(source.acknowledged) for source, _ in self._pairs)):
-            self.soak.find("the tenants have sent nothing")
+        if (count := self._acknowledged()) == self._warm_up:
+            self.soak.find("the tenants have sent nothing since the faults began")
         refused = sum(source.refused for source, _ in self._pairs if source.name.startswith("full-"))
         if not refused and self.soak.plan.seconds >= 300:
             self.soak.find("no tenant has reached its quota")
