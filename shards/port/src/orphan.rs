@@ -96,6 +96,12 @@ pub trait OrphanedStore: Send {
         Ok(Vec::new())
     }
 
+    /// Whether [`Self::long_queues`] would list the client.
+    #[doc(hidden)]
+    fn has_long_queue(&mut self, client_id: &str) -> io::Result<bool> {
+        Ok(self.long_queues()?.iter().any(|long| long == client_id))
+    }
+
     /// The page of a session's queue above the sequence number `after`, without messages in flight.
     fn queue_page(&mut self, _client_id: &str, after: u64) -> io::Result<MovingPage> {
         Ok(MovingPage::new(after, true, Vec::new()))

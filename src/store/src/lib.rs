@@ -23,6 +23,7 @@ mod check;
 #[cfg(feature = "full")]
 mod clear;
 mod counters;
+mod cursor;
 mod damage;
 mod downtime;
 mod dropper;

@@ -17,7 +17,6 @@ use corqtt_port::outbox::{OutboxEntry, page};
 use corqtt_port::paging::{MovingPage, PagingLimits, QueueName, QueueOp};
 use corqtt_port::routes::{Batch, Item, Serial};
 use corqtt_port::store::{IntentRecord, Op};
-use corqtt_session::Change;
 use corqtt_settings::{RedisSettings, Settings, StorageWay};
 use corqtt_topics::{ShardId, Subscription};
 
@@ -30,7 +29,7 @@ use super::peers::{self, WatermarkRow};
 use super::queues::{Item as QueueItem, Part};
 use super::redis::Redis;
 use super::restore::{IdleStore, Replayer, RestoreCounts};
-use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
+use super::rows::{self, SessionRow, SubscriptionRow, WillRow, client_key, decode};
 use super::writer::ADOPTABLE_ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, paging, reads, stored_number};
 
@@ -398,21 +397,15 @@ impl AdoptedStore {
             )?,
             received: Vec::new(),
         };
-        let mut each = |op| {
-            match op {
-                Op::Will { will, .. } => copy.will = will,
-                Op::Changed {
-                    change: Change::Received { packet_id },
-                    ..
-                } => copy.received.push(packet_id),
-                _ => {}
-            }
-            Ok(())
-        };
-        let (idle, client_id) = (self.idle(), client_id.into());
-        idle.stream_settings(&client_id, &mut each)
-            .and_then(|()| idle.stream_received(&client_id, &mut each))
-            .map_err(io::Error::other)?;
+        let (engine, prefix) = (&*self.store.engine, client_key(client_id, &[]));
+        if let Some(row) = engine.get(Table::Wills, client_id.as_bytes())? {
+            let will = decode::<WillRow<'_>>(&row).and_then(|row| row.will());
+            copy.will = Some(will.map_err(io::Error::other)?);
+        }
+        read_all(engine, Table::Received, &prefix, |key, _| {
+            copy.received.push(rows::packet_id(&key[prefix.len()..])?);
+            Result::Ok(())
+        })?;
         Ok(Some(copy))
     }
 
@@ -602,6 +595,11 @@ impl OrphanedStore for AdoptedStore {
 
     fn long_queues(&mut self) -> io::Result<Vec<String>> {
         Ok(self.queues.long(&*self.store.engine)?)
+    }
+
+    fn has_long_queue(&mut self, client_id: &str) -> io::Result<bool> {
+        let record = reads::record(&*self.store.engine, &QueueName::Session(client_id.into()))?;
+        Ok(record.is_some_and(|record| self.queues.is_long(&record)))
     }
 
     fn queue_page(&mut self, client_id: &str, after: u64) -> io::Result<MovingPage> {

@@ -31,12 +31,16 @@ impl OrphanedQueues {
         }
     }
 
-    /// The clients whose queues take more than a sixteenth of a page. Many copies are in memory at once.
+    /// Whether a queue takes more than a sixteenth of a page. Many copies are in memory at once.
+    pub(super) fn is_long(&self, record: &QueueRecord) -> bool {
+        record.range().memory_bytes() > self.page_bytes as u64 / 16
+    }
+
+    /// The clients whose queues are long.
     pub(super) fn long(&self, engine: &dyn Engine) -> Result<Vec<String>> {
         let mut long = Vec::new();
         read_all(engine, Table::Queues, &[], |key, value| {
-            let bytes = decode::<QueueRecord>(value)?.range().memory_bytes();
-            if bytes > self.page_bytes as u64 / 16
+            if self.is_long(&decode(value)?)
                 && let QueueName::Session(client_id) = name_of(key)?
             {
                 long.push(client_id.to_string());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corqtt_codec::{PacketId, QoS, TopicFilter, TopicName};
 use corqtt_port::paging::QueueName;
 use corqtt_port::store::{IntentRecord, Op};
-use corqtt_session::{Change, Delivery};
+use corqtt_session::Delivery;
 use corqtt_shards::NameHasher;
 use corqtt_topics::ShardId;
 
@@ -17,8 +17,8 @@ use super::index::{Edit, StoreIndex, WriteBatch};
 use super::peers::{self, WatermarkRow};
 use super::queues::Item;
 use super::rows::{
-    self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, Unreadable, WillRow,
-    client_key, decode, has_expired,
+    self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, Unreadable, client_key,
+    decode, has_expired,
 };
 
 /// [`IdleStore::sweep`] collects at most this many rows per scan, and changes about as many per commit.
@@ -132,8 +132,8 @@ impl IdleStore<'_> {
                 let is_over =
                     ends_sessions && row.is_over(row.left_at_ms.unwrap_or(alive_at_ms), now_ms);
                 let is_wrong = is_over || row.left_at_ms.is_none();
-                let client_id = rows::text(key)?.to_owned();
-                Ok(is_wrong.then_some((client_id, row.left_at_ms, is_over)))
+                let client_id = rows::text(key)?;
+                Ok(is_wrong.then(|| (client_id.to_owned(), row.left_at_ms, is_over)))
             },
             |edit, (client_id, left_at_ms, is_over)| {
                 // a session with a will or with shared messages is left to its shard, which publishes the will and
@@ -348,52 +348,6 @@ impl IdleStore<'_> {
             let client_id = rows::text(key)?.into();
             let banned = true;
             each(Op::Ban { client_id, banned })
-        })
-    }
-
-    /// Passes a session's will and subscriptions to `each`.
-    pub(crate) fn stream_settings(
-        &self,
-        client_id: &Arc<str>,
-        each: OpSink<'_>,
-    ) -> anyhow::Result<()> {
-        if let Some(row) = self.engine.get(Table::Wills, client_id.as_bytes())? {
-            let row: WillRow<'_> = decode(&row)?;
-            each(Op::Will {
-                client_id: client_id.clone(),
-                will: Some(row.will()?),
-            })?;
-        }
-        let prefix = client_key(client_id, &[]);
-        read_all(
-            &*self.engine,
-            Table::Subscriptions,
-            &prefix,
-            |key, value| {
-                let row: SubscriptionRow = decode(value)?;
-                each(Op::Subscribed {
-                    client_id: client_id.clone(),
-                    filter: rows::text(&key[prefix.len()..])?.into(),
-                    options: row.options()?,
-                    subscription_id: row.id,
-                })
-            },
-        )
-    }
-
-    /// Passes the packet ids of a client's QoS 2 messages that wait for PUBREL to `each`.
-    pub(crate) fn stream_received(
-        &self,
-        client_id: &Arc<str>,
-        each: OpSink<'_>,
-    ) -> anyhow::Result<()> {
-        let prefix = client_key(client_id, &[]);
-        read_all(&*self.engine, Table::Received, &prefix, |key, _| {
-            let packet_id = rows::packet_id(&key[prefix.len()..])?;
-            each(Op::Changed {
-                client_id: client_id.clone(),
-                change: Change::Received { packet_id },
-            })
         })
     }
 }

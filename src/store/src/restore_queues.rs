@@ -10,12 +10,13 @@ use corqtt_port::paging::{PagingLimits, QueueName, StoredRange, Successor};
 use corqtt_port::store::Op;
 use corqtt_session::Change;
 
+use super::cursor::Cursor;
 use super::engine::{Result, Table, read_all};
 use super::index::WriteBatch;
 use super::queues::{Loaded, Part, QueueRecord, Selection, StoredMessage, load, name_key, name_of};
 use super::reads::report_damage;
 use super::restore::{IdleStore, OpSink, RestoreCounts};
-use super::rows::{self, SessionRow, decode};
+use super::rows::{self, SessionRow, SubscriptionRow, WillRow, decode};
 
 /// The sessions whose queues are read together, because each read is a round trip to Redis.
 const GROUP_SESSIONS: usize = 1024;
@@ -26,7 +27,7 @@ const PART_SESSIONS: usize = 256;
 /// A queue, or the part of it, that a restore leaves in the store.
 pub(crate) type LeftQueue = (QueueName, StoredRange, Option<Successor>);
 
-/// A restore's progress through the queues.
+/// A restore's progress through the sessions' rows.
 pub(crate) struct QueueRestore<'a> {
     place: &'a str,
     now_ms: u64,
@@ -36,6 +37,10 @@ pub(crate) struct QueueRestore<'a> {
     /// Expired and damaged messages, by client id and sequence number.
     removed: Vec<(Arc<str>, u64)>,
     pub(crate) left: Vec<LeftQueue>,
+    records: Cursor,
+    wills: Cursor,
+    subscriptions: Cursor,
+    received: Cursor,
 }
 
 impl<'a> QueueRestore<'a> {
@@ -47,6 +52,10 @@ impl<'a> QueueRestore<'a> {
             room_bytes: limits.offline_bytes() as u64,
             removed: Vec::new(),
             left: Vec::new(),
+            records: Cursor::new(Table::Queues),
+            wills: Cursor::new(Table::Wills),
+            subscriptions: Cursor::new(Table::Subscriptions),
+            received: Cursor::new(Table::Received),
         }
     }
 
@@ -179,10 +188,15 @@ impl IdleStore<'_> {
         counts: &mut RestoreCounts,
         each: OpSink<'_>,
     ) -> anyhow::Result<()> {
-        let keys: Vec<&[u8]> = sessions.iter().map(|(id, _)| id.as_bytes()).collect();
-        let records = self.engine.get_all(Table::Queues, &keys)?.into_iter();
-        let records = records.map(|row| row.map(|row| decode(&row)).transpose());
-        let records: Vec<Option<QueueRecord>> = records.collect::<rows::Read<_>>()?;
+        let mut records: Vec<Option<QueueRecord>> = Vec::new();
+        for (client_id, _) in sessions {
+            let mut record = None;
+            queues.records.read(&*self.engine, client_id, |_, row| {
+                record = Some(decode(row)?);
+                Ok(())
+            })?;
+            records.push(record);
+        }
         let ranges = records.iter().flatten().map(QueueRecord::range);
         let is_large = ranges.map(|range| range.memory_bytes()).sum::<u64>() > GROUP_BYTES;
         let size = if is_large {
@@ -206,7 +220,8 @@ impl IdleStore<'_> {
     ) -> anyhow::Result<()> {
         let select = |record| queues.select(record);
         let selected: Vec<_> = records.iter().flatten().map(select).collect();
-        let mut loaded = load(&*self.engine, &selected.concat())?.into_iter();
+        let engine = &*self.engine;
+        let mut loaded = load(engine, &selected.concat())?.into_iter();
         let mut selected = selected.into_iter();
         for ((client_id, row), record) in sessions.iter().zip(records) {
             let mut restore = || {
@@ -220,12 +235,33 @@ impl IdleStore<'_> {
                     let client_id = client_id.clone();
                     each(Op::Left { client_id, at_ms })?;
                 }
-                self.stream_settings(client_id, each)?;
+                queues.wills.read(engine, client_id, |_, row| {
+                    let will = Some(decode::<WillRow<'_>>(row)?.will()?);
+                    let client_id = client_id.clone();
+                    each(Op::Will { client_id, will })
+                })?;
+                queues
+                    .subscriptions
+                    .read(engine, client_id, |filter, row| {
+                        let row: SubscriptionRow = decode(row)?;
+                        each(Op::Subscribed {
+                            client_id: client_id.clone(),
+                            filter: rows::text(filter)?.into(),
+                            options: row.options()?,
+                            subscription_id: row.id,
+                        })
+                    })?;
                 if let Some(record) = record {
                     let parts = selected.next().into_iter().flatten().map(|of| of.part);
                     queues.restore(client_id, record, parts.zip(&mut loaded), counts, each)?;
                 }
-                self.stream_received(client_id, each)
+                queues.received.read(engine, client_id, |packet_id, _| {
+                    let packet_id = rows::packet_id(packet_id)?;
+                    each(Op::Changed {
+                        client_id: client_id.clone(),
+                        change: Change::Received { packet_id },
+                    })
+                })
             };
             restore().with_context(|| format!("of client {client_id:?}"))?;
         }

@@ -498,6 +498,46 @@ fn redis_is_given_again_what_it_had_answered_and_lost() {
 }
 
 #[test]
+fn a_cursor_gives_each_client_its_own_rows_across_pages() {
+    let mut store = Reopened::new(StorageWay::Fjall);
+    let engine = store.open().engine;
+    let clients = ["a", "a!", "ab", "b", "c"];
+    let keys = clients.map(|id| {
+        (0..3)
+            .map(|rest| rows::client_key(id, &[rest]))
+            .collect::<Vec<_>>()
+    });
+    let value = vec![7; 40 << 10];
+    let mut all = keys
+        .iter()
+        .flatten()
+        .map(|key| (Table::Received, &key[..], Some(&value[..])));
+    engine.commit(&mut all, true).expect("a commit");
+    let mut cursor = crate::cursor::Cursor::new(Table::Received);
+    // nobody asks for the rows of `b`
+    for (client_id, count) in [
+        ("A", 0),
+        ("a", 3),
+        ("a!", 3),
+        ("aa", 0),
+        ("ab", 3),
+        ("c", 3),
+        ("d", 0),
+    ] {
+        let mut rests = Vec::new();
+        let each = |rest: &[u8], found: &[u8]| {
+            assert_eq!(found, value);
+            rests.extend_from_slice(rest);
+            Ok(())
+        };
+        cursor
+            .read(&*engine, client_id, each)
+            .expect("it can be read");
+        assert_eq!(rests, Vec::from_iter(0..count), "{client_id}");
+    }
+}
+
+#[test]
 fn rows_of_a_client_are_found_whatever_was_deleted_behind_them() {
     const DELETED: u32 = 100_000;
     let mut store = Reopened::new(StorageWay::Fjall);
