@@ -96,7 +96,10 @@ pub struct AckRing {
     first: u32,
     /// An index of the waiting PUBRECs. Built at the first look-up by packet id, and dropped when no PUBREC waits.
     pubrecs: Option<Box<PubRecs>>,
+    /// `None` while none waits, since most clients subscribe only once.
     subscriptions: Option<Box<SubscriptionAcks>>,
+    /// As `first`, for `subscriptions`.
+    first_subscription: u32,
 }
 
 impl Empty for AckRing {
@@ -105,6 +108,7 @@ impl Empty for AckRing {
         first: 0,
         pubrecs: None,
         subscriptions: None,
+        first_subscription: 0,
     };
 }
 
@@ -123,7 +127,6 @@ struct PubRecs {
 #[derive(Debug, Default)]
 struct SubscriptionAcks {
     waiting: VecDeque<Waiting<SubscriptionAck>>,
-    first: u32,
     /// The total length of the waiting acknowledgements' reason codes.
     bytes: usize,
 }
@@ -218,7 +221,9 @@ impl AckRing {
         Some(done)
     }
 
+    /// For the end of a connection.
     pub(crate) fn mute(&mut self) {
+        self.publishes.shrink_to_fit();
         for waiting in &mut self.publishes {
             waiting.muted = true;
         }
@@ -474,17 +479,13 @@ impl Session {
         pending: u16,
         out: &mut Output,
     ) -> Option<AckKey> {
-        let idle = self
-            .acks
-            .subscriptions
-            .as_ref()
-            .is_none_or(|acks| acks.waiting.is_empty());
-        if pending == 0 && idle {
+        if pending == 0 && self.acks.subscriptions.is_none() {
             write_suback(id, unsubscribe, codes, self.version, out);
             return None;
         }
+        let first = self.acks.first_subscription;
         let acks = self.acks.subscriptions.get_or_insert_with(Box::default);
-        let sequence = acks.first.wrapping_add(acks.waiting.len() as u32);
+        let sequence = first.wrapping_add(acks.waiting.len() as u32);
         let ack = SubscriptionAck {
             id,
             unsubscribe,
@@ -548,7 +549,7 @@ impl Session {
     #[must_use]
     pub fn has_left(&self, key: AckKey) -> bool {
         let first = match (&self.acks.subscriptions, key.subscription) {
-            (Some(acks), true) => acks.first,
+            (Some(_), true) => self.acks.first_subscription,
             (None, true) => return true,
             (_, false) => self.acks.first,
         };
@@ -560,7 +561,7 @@ impl Session {
     #[must_use]
     pub fn answers_pending(&self, key: AckKey) -> u16 {
         let waiting = self.acks.subscriptions.as_ref().and_then(|acks| {
-            let index = key.sequence.wrapping_sub(acks.first) as usize;
+            let index = key.sequence.wrapping_sub(self.acks.first_subscription) as usize;
             acks.waiting.get(index)
         });
         waiting.map_or(0, |waiting| waiting.pending)
@@ -593,23 +594,17 @@ impl Session {
     ) -> bool {
         let mut frees = false;
         if key.subscription {
-            let Some(acks) = &mut self.acks.subscriptions else {
+            let ring = &mut *self.acks;
+            let Some(acks) = &mut ring.subscriptions else {
                 return false;
             };
-            let index = key.sequence.wrapping_sub(acks.first) as usize;
+            let index = key.sequence.wrapping_sub(ring.first_subscription) as usize;
             let Some(waiting) = acks.waiting.get_mut(index) else {
                 return false;
             };
             waiting.pending = waiting.pending.saturating_sub(1);
-            while acks
-                .waiting
-                .front()
-                .is_some_and(|waiting| waiting.pending == 0)
-            {
-                let Some(done) = acks.waiting.pop_front() else {
-                    break;
-                };
-                acks.first = acks.first.wrapping_add(1);
+            while let Some(done) = acks.waiting.pop_front_if(|first| first.pending == 0) {
+                ring.first_subscription = ring.first_subscription.wrapping_add(1);
                 acks.bytes -= done.ack.codes.len();
                 if !done.muted
                     && let Some(out) = out.as_deref_mut()
@@ -623,6 +618,7 @@ impl Session {
                     );
                 }
             }
+            ring.subscriptions.take_if(|acks| acks.waiting.is_empty());
             return false;
         }
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;

@@ -84,6 +84,7 @@ impl Shard {
             self.declare(session, persistent, false);
             self.spread_interest();
             self.record_changes(session);
+            self.sessions[session].free_name();
             if !self.cannot_redispatch() && !self.hand_overs.is_moving(session) {
                 let slot = &mut self.sessions[session];
                 let has_other = |group: &str| self.router.topics().is_group_online(group);

@@ -62,6 +62,11 @@ impl SessionEntry {
             .get_or_insert_with(|| self.session.client_id().into())
             .clone()
     }
+
+    /// Frees the copy that [`Self::client_id`] has made. A session may stay unused for months.
+    pub(crate) fn free_name(&mut self) {
+        self.name = None;
+    }
 }
 
 /// The keyed hash of client ids and topics, which decides what shard owns them. It is the same on every shard, and with a

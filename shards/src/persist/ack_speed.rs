@@ -126,6 +126,11 @@ impl AckSpeeds {
         self.speeds[session.index()] = Speed::Slow;
     }
 
+    /// A batch was held in vain. A distant client's acknowledgement would say so only many messages later.
+    pub(super) const fn handle_failed_trial(&mut self) {
+        self.are_newcomers_slow = true;
+    }
+
     /// Whether the session's first message has had no acknowledgement yet.
     pub(super) fn is_on_trial(&self, session: SessionSlot) -> bool {
         matches!(

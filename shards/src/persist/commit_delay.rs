@@ -179,6 +179,7 @@ impl CommitDelay {
         {
             let mut sessions = in_flight.sessions_below(positions);
             if sessions.any(|session| self.speeds.is_on_trial(session)) {
+                self.speeds.handle_failed_trial();
                 return self.flush();
             }
         }
@@ -252,6 +253,15 @@ mod tests {
 
     fn cancel(delay: &mut CommitDelay, session: SessionSlot, position: usize) {
         delay.handle_acknowledged(session, 0, Some(position), position + 1, 1);
+    }
+
+    #[test]
+    fn after_a_trial_in_vain_no_batch_is_held_for_the_next_newcomer() {
+        let mut delay = CommitDelay::default();
+        delay.handle_sent(slot(0), 0, 0, 1);
+        assert_eq!(delay.poll(1, 1, &in_flight([(0, 0)])), Hold);
+        assert_eq!(delay.poll(1 + QUICK_MS, 1, &in_flight([(0, 0)])), Flush);
+        assert!(is_slow(&mut delay, slot(1), 2 + QUICK_MS));
     }
 
     /// Whether a message for the session ends the hold of the next batch.

@@ -19,6 +19,7 @@ use crate::{Delivery, Held, Leftover, Limits, Now, Session};
 
 /// What a message in memory counts beside its own size, against a page or a window.
 pub const PAGED_ENTRY_BYTES: usize = 256;
+const FEW_MESSAGES: u64 = 16;
 
 /// Consecutive messages of a queue that only the store has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -214,8 +215,9 @@ impl Paged {
             self.range.add_queued(&queued);
         }
         self.tail_bytes = 0;
-        // an offline session's tail is one message at a time
-        self.tail.shrink_to(1);
+        // an offline session's tail is one message at a time, and most sessions of a fleet get few
+        self.tail
+            .shrink_to(usize::from(self.range.messages > FEW_MESSAGES));
     }
 }
 
@@ -297,6 +299,9 @@ impl Session {
             && let Some(newest) = self.queue.head.pop_back()
         {
             self.queue.prepend(&newest);
+        }
+        if !self.connected && self.queue.head.is_empty() {
+            self.queue.head.shrink_to_fit();
         }
         self.queue.paged.is_some()
     }

@@ -235,6 +235,10 @@ impl Session {
         self.queue_bytes += size;
         let seq = self.note_enqueued(outgoing, grant, qos);
         let message = outgoing.hold();
+        if !self.connected && self.queue.is_empty() {
+            // a broadcast gives each session of a fleet one message, and a queue would begin with room for four
+            self.queue.head.reserve_exact(1);
+        }
         self.queue.push_back(Queued {
             message,
             extra: Extra::of(grant),
