@@ -29,6 +29,7 @@ use corqtt_wire::{decode_page, decode_publishes, encode_page, encode_publishes, 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Received;
@@ -163,6 +164,8 @@ impl HandOvers {
     }
 }
 
+type Call = Box<dyn FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<()> + Send>;
+
 /// The adoption of one dead node's store by this node.
 pub(super) struct Adopter {
     node: Arc<HandOvers>,
@@ -173,9 +176,11 @@ pub(super) struct Adopter {
     calendar: Calendar,
     /// `None` while a blocking thread uses the store, and after an error.
     store: Mutex<Option<Box<dyn OrphanedStore>>>,
+    /// Wait for the store. All go to the blocking thread together, since its wake-up costs more than a session's rows.
+    calls: Mutex<Vec<Call>>,
     has_failed: AtomicBool,
-    /// The clients whose sessions have been deleted from the orphaned store. Locked while more are deleted.
-    released: tokio::sync::Mutex<BTreeSet<CompactString>>,
+    /// The sessions that have ended below this log index are deleted from the orphaned store. Locked while more are deleted.
+    released_below: tokio::sync::Mutex<u64>,
     /// Locked while an outbox is delivered, because the store remembers only one page as being on its way.
     delivering: tokio::sync::Mutex<()>,
 }
@@ -213,7 +218,8 @@ impl Adopter {
             calendar: store.calendar(),
             store: Mutex::new(Some(store)),
             has_failed: AtomicBool::new(false),
-            released: tokio::sync::Mutex::default(),
+            released_below: tokio::sync::Mutex::default(),
+            calls: Mutex::default(),
             delivering: tokio::sync::Mutex::default(),
         }
     }
@@ -288,27 +294,19 @@ impl Adopter {
         // long outboxes come first too, because the shadows hold new messages in memory while the rest is collected; that
         // later collection reports any failure
         let _ = self.collect(self.proposer.look(Machine::applied)).await;
-        let long = self.long_queues().await?;
-        let mut held = self.proposer.look(|tables| tables.held_by(node));
-        while !held.is_empty() {
+        let long = self.with(|store, _| store.long_queues()).await?;
+        let long = BTreeSet::from_iter(long.into_iter().map(CompactString::from));
+        let held = self.proposer.look(|tables| tables.held_by(node));
+        let (long, short): (Vec<_>, Vec<_>) = held.into_iter().partition(|id| long.contains(id));
+        let mut held = [short, long].map(BTreeSet::from_iter);
+        while held.iter().any(|of| !of.is_empty()) {
             self.note_waiting().await;
-            // the sessions of waiting clients first, and short queues before long ones
-            let rank =
-                |id: &CompactString| (!self.node.pages.is_waiting(id), long.contains(id.as_str()));
-            held.sort_by_cached_key(rank);
-            let first = rank(&held[0]);
-            let most = if first.1 {
-                ROUND_LONG_SESSIONS
-            } else {
-                ROUND_SESSIONS
-            };
-            let alike = held.iter().take(most).take_while(|id| rank(id) == first);
-            let clients: Vec<_> = held.drain(..alike.count().max(1)).collect();
+            let (clients, are_long) = self.next_round(&mut held);
             let is_free =
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
-            let frozen = self.freeze_round(&clients, first.1).await;
-            held.extend_from_slice(&clients[frozen.sessions.len()..]);
+            let frozen = self.freeze_round(&clients, are_long).await;
+            held[usize::from(are_long)].extend(clients[frozen.sessions.len()..].iter().cloned());
             let adopted = self.adopt(frozen).await;
             // `abort_stuck` then aborts those of these hand-overs that have not ended
             for client_id in &clients {
@@ -319,12 +317,41 @@ impl Adopter {
         self.propose_adopted(false).await.map(drop)
     }
 
+    /// Takes a round's clients out of those with short and with long queues: waiting ones first, and then short queues first.
+    /// Also returns whether their queues are long.
+    fn next_round(&self, held: &mut [BTreeSet<CompactString>; 2]) -> (Vec<CompactString>, bool) {
+        let most = [ROUND_SESSIONS, ROUND_LONG_SESSIONS];
+        let waiting = |at: usize| {
+            (
+                self.node
+                    .pages
+                    .waiting(|id| held[at].contains(id), most[at]),
+                at,
+            )
+        };
+        let any = |at: usize| (held[at].iter().take(most[at]).cloned().collect(), at);
+        let mut choices = (0..2).map(waiting).chain((0..2).map(any));
+        let (clients, at) = choices.find(|of| !of.0.is_empty()).unwrap_or_default();
+        for client_id in &clients {
+            held[at].remove(client_id);
+        }
+        (clients, at == 1)
+    }
+
+    /// How many sessions of a round take a step together that needs no copy in memory.
+    fn steps_at_once(&self) -> usize {
+        match self.node.has_batches() {
+            true => ROUND_SESSIONS,
+            false => self.node.at_once(),
+        }
+    }
+
     /// Deletes the sessions that have moved or ended from the orphaned store, so that they do not queue their clients'
     /// messages again.
     async fn release(&self) -> Outcome<()> {
-        let mut released = self.released.lock().await;
-        let mut ended = self.proposer.look(|tables| tables.ended_of(self.dead));
-        ended.retain(|(client_id, ..)| !released.contains(client_id));
+        let mut below = self.released_below.lock().await;
+        let (ended, applied) =
+            (self.proposer).look(|of| (of.ended_since(self.dead, *below), of.applied()));
         for some in ended.chunks(ROUND_SESSIONS) {
             let sessions: Vec<_> = some
                 .iter()
@@ -332,8 +359,8 @@ impl Adopter {
                 .collect();
             self.with(move |store, targets| store.release_all(&sessions, targets))
                 .await?;
-            released.extend(some.iter().map(|(client_id, ..)| client_id.clone()));
         }
+        *below = applied + 1;
         Ok(())
     }
 
@@ -361,11 +388,6 @@ impl Adopter {
                     .for_each(|client_id| self.node.pages.note_waiting(client_id));
             }
         }
-    }
-
-    async fn long_queues(&self) -> Outcome<BTreeSet<String>> {
-        let long = self.with(|store, _| store.long_queues()).await?;
-        Ok(long.into_iter().collect())
     }
 
     /// Copies the pages of a session's queue that this node does not have yet.
@@ -399,7 +421,7 @@ impl Adopter {
         let death = self.node.await_wills().await;
         let at_once = match are_long {
             true => self.node.at_once().min(LONG_QUEUES_AT_ONCE),
-            false => self.node.at_once(),
+            false => self.steps_at_once(),
         };
         let began = Instant::now();
         let freezing = stream::iter(clients.to_vec())
@@ -412,7 +434,7 @@ impl Adopter {
 
     /// Adopts a round's sessions in hand-overs that share one cut.
     async fn adopt(&self, Round { death, sessions }: Round) -> Outcome<()> {
-        let at_once = self.node.at_once();
+        let at_once = self.steps_at_once();
         let shadowing = stream::iter(sessions).map(|frozen| async move {
             let (shadow, filters) = frozen?;
             let step = Step::Shadow(filters);
@@ -436,11 +458,11 @@ impl Adopter {
         reached("an adopter has cut its sessions over");
         let is_whole = self.collect(cut).await?;
         self.node.no_death_since(death)?;
-        let long = &self.long_queues().await?;
         let finish = |shadow: Shadow| async move {
             let (client_id, began, mut received) =
                 (shadow.client_id, shadow.began, shadow.received);
-            if long.contains(client_id.as_str()) {
+            let of = client_id.clone();
+            if self.with(move |store, _| store.has_long_queue(&of)).await? {
                 self.copy_pages(&client_id, began, &mut received).await?;
             }
             let after = received.after;
@@ -647,8 +669,28 @@ impl Adopter {
         &self,
         work: impl FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
+        let (answer, mut answered) = oneshot::channel();
+        lock(&self.calls).push(Box::new(move |store, targets| {
+            if !answer.is_closed() {
+                drop(answer.send(work(store, targets)?));
+            }
+            Ok(())
+        }));
         // this node's adoptions use one blocking thread at a time, because Raft needs the others
-        let _turn = self.node.store_turn.lock().await;
+        let done = tokio::select! {
+            biased;
+            done = &mut answered => done,
+            _turn = self.node.store_turn.lock() => {
+                self.run_calls().await;
+                answered.await
+            }
+        };
+        done.map_err(|_| HandOverError::Unreachable)
+    }
+
+    /// Calls that follow a failed one are dropped.
+    async fn run_calls(&self) {
+        let calls = std::mem::take(&mut *lock(&self.calls));
         let targets = self.proposer.look(|tables| ForwardTargets {
             heir: self.proposer.me().0.get(),
             members: tables
@@ -659,18 +701,19 @@ impl Adopter {
             index: tables.applied(),
         });
         let Some(mut store) = lock(&self.store).take() else {
-            self.has_failed.store(true, Ordering::Relaxed);
-            return Err(HandOverError::Unreachable);
+            return self.has_failed.store(true, Ordering::Relaxed);
         };
-        match run_blocking(move || (work(&mut *store, &targets), store)).await {
-            (Ok(done), store) => {
-                *lock(&self.store) = Some(store);
-                Ok(done)
-            }
-            (Err(error), _) => {
+        let run = move || {
+            let mut calls = calls.into_iter();
+            calls
+                .try_for_each(|call| call(&mut *store, &targets))
+                .map(|()| store)
+        };
+        match run_blocking(run).await {
+            Ok(store) => *lock(&self.store) = Some(store),
+            Err(error) => {
                 reached("an adoption is interrupted");
                 log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
-                Err(HandOverError::Unreachable)
             }
         }
     }

@@ -79,10 +79,19 @@ impl Machine {
     /// why). Leaves out clients for which `node` holds a newer session.
     #[must_use]
     pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64, handover::Fate)> {
+        self.ended_since(node, 0)
+    }
+
+    /// As [`Self::ended_of`], for the deletions from the log index `since` on. Those of a dead node come in the order of the log.
+    pub(crate) fn ended_since(
+        &self,
+        node: NodeId,
+        since: u64,
+    ) -> Vec<(CompactString, u64, handover::Fate)> {
         let Some(row) = self.state.nodes.get(&node) else {
             return Vec::new();
         };
-        let names = row.ended.names(|_| true).into_iter();
+        let names = row.ended.names(|(epoch, _)| *epoch >= since).into_iter();
         let ended = names.filter_map(|name| {
             let (epoch, fate) = *row.ended.get(&name)?;
             let now = self.state.clients.get(&name);

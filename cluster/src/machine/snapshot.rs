@@ -140,10 +140,8 @@ impl Machine {
         let me = self.me;
         for (node, row) in &self.state.nodes {
             if *node != me {
-                let mut routes: Vec<_> = row.routes.iter().collect();
-                routes.sort_unstable_by_key(|(filter, _)| *filter);
                 self.outputs
-                    .extend(routes.into_iter().map(|(filter, route)| Output::Route {
+                    .extend(row.routes.iter().map(|(filter, route)| Output::Route {
                         node: *node,
                         filter: filter.clone(),
                         want: Some(route.want),

@@ -5,21 +5,22 @@ use std::hash::{Hash, Hasher};
 
 use compact_str::CompactString;
 use foldhash::fast::RandomState;
-use hashbrown::HashMap;
+use indexmap::IndexMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// Rows by key. Tables with equal rows have equal digests, whatever the order of insertion.
 #[derive(Clone, Debug)]
 pub(crate) struct Table<V> {
-    rows: HashMap<CompactString, V, RandomState>,
+    /// The rows lie side by side. In a plain hash table, the empty buckets would take as much memory again.
+    rows: IndexMap<CompactString, V, RandomState>,
     pub(super) digest: u64,
 }
 
 impl<V> Default for Table<V> {
     fn default() -> Self {
         Self {
-            rows: HashMap::default(),
+            rows: IndexMap::default(),
             digest: 0,
         }
     }
@@ -39,21 +40,15 @@ impl<V: Hash> Table<V> {
 
     pub(crate) fn insert(&mut self, key: CompactString, row: V) -> Option<V> {
         self.digest = self.digest.wrapping_add(digest_of(&key, &row));
-        let old = match self.rows.get_mut(&key) {
-            Some(known) => Some(std::mem::replace(known, row)),
-            None => {
-                self.rows.insert(key.clone(), row);
-                None
-            }
-        };
-        if let Some(old) = &old {
-            self.digest = self.digest.wrapping_sub(digest_of(&key, old));
+        let (at, old) = self.rows.insert_full(key, row);
+        if let Some((old, (key, _))) = old.as_ref().zip(self.rows.get_index(at)) {
+            self.digest = self.digest.wrapping_sub(digest_of(key, old));
         }
         old
     }
 
     pub(crate) fn remove(&mut self, key: &str) -> Option<V> {
-        let row = self.rows.remove(key)?;
+        let row = self.rows.swap_remove(key)?;
         self.digest = self.digest.wrapping_sub(digest_of(key, &row));
         Some(row)
     }
@@ -87,12 +82,10 @@ impl<V: Serialize> Serialize for Table<V> {
 
 impl<'de, V: Deserialize<'de> + Hash> Deserialize<'de> for Table<V> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let rows = std::collections::BTreeMap::<CompactString, V>::deserialize(from)?;
-        let mut table = Self::default();
-        for (key, row) in rows {
-            table.insert(key, row);
-        }
-        Ok(table)
+        let rows = IndexMap::<CompactString, V, RandomState>::deserialize(from)?;
+        let digests = rows.iter().map(|(key, row)| digest_of(key, row));
+        let digest = digests.fold(0, u64::wrapping_add);
+        Ok(Self { rows, digest })
     }
 }
 
