@@ -17,6 +17,7 @@ bridges          | features.bridges     | release                | MQTT bridges:
 builds           | builds               |                        | the CPU time of fresh builds: the small form against the whole broker
 cluster faults   | cluster.faults       | release files          | tables, wills and clients through each fault (needs root)
 cluster figures  | clusters.figures     | release files          | delays across nodes, a new leader, nodes that join and restart
+cluster fleet    | clusters.fleet       | release-broker files patience | a million offline devices: memory, restarts, a command to all, an adoption
 cluster handover | cluster.handover     | release files          | sessions with full queues that move from node to node
 cluster keeping  | cluster.keeping      | release files          | messages lost, doubled or reordered by each fault (needs root)
 cluster overload | clusters.overload    | release files          | a paused node, a burst, a broadcast, a stalled disk

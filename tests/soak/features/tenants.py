@@ -61,7 +61,7 @@ class Tenants(Feature):
         soak = self.soak
         if self._warm_up is None:
             self._warm_up = self._acknowledged()
-        for source, sink in self._pairs:
+        for _, sink in self._pairs:
             if sink.is_ready and now >= self._leaves_at.get(sink, 0):
                 away = soak.random.uniform(*AWAY_SECONDS)
                 sink.come_to(soak.random.choice(soak.testbed.places), after=away)
