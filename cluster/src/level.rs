@@ -50,8 +50,10 @@ impl ProtocolLevel {
     pub(crate) const WILL_STAMPS: Self = Self(7);
     /// The Raft log has a journal, which a node that is rolled back to an older release would ignore.
     pub(crate) const RAFT_JOURNAL: Self = Self(7);
+    /// A starting node sends notices, which delay its adoption.
+    pub(crate) const START_NOTICES: Self = Self(8);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::TENANTS;
+    pub const SUPPORTED: Self = Self::START_NOTICES;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

@@ -36,8 +36,6 @@ pub use compat::{
     Boot, Card, Carried, Census, CoreNumbers, Farewell, GossipNumbers, LinkNumbers, MEMBERS_MAX,
     Marked, PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
-#[doc(hidden)]
-pub use core::found_with_records;
 pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, BackupMember, BackupState, Bootstrap, Change, Core, CoreError,
     CoreEvent, CoreExtensions, CoreMetrics, CoreSettings, CoreStatus, Credentials,
@@ -46,6 +44,8 @@ pub use core::{
     StatisticsAsked, StopMode, Surroundings, begin, begin_with, forget_if_removed, found_offline,
     is_member_directory, set_raft_files_aside, verify_raft_directory,
 };
+#[doc(hidden)]
+pub use core::{StartNotices, found_with_records};
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
 pub use entry::{

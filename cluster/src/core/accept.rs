@@ -65,6 +65,10 @@ async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>)
 }
 
 async fn admit(pending: PendingLink, answers: &Answering) -> Option<(Hello, Arrivals)> {
+    if answers.shared.handle_notice(pending.hello()) {
+        pending.refuse("the notice has arrived");
+        return None;
+    }
     let level = answers.shared.raft.look(Machine::protocol_level);
     let (own, from) = (answers.shared.hello(), pending.remote());
     let Some(hello) = Hello::decode(pending.hello()) else {

@@ -17,6 +17,7 @@ use super::event::{CoreEvent, OwnRows, Provide};
 use super::local_node::LocalNode;
 use super::pace::Pace;
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
+use super::starting::StartNotices;
 use super::surroundings::Presence;
 use crate::entry::{Delta, Entry, Incarnation, Rows};
 use crate::gossip::NodeMetadata;
@@ -47,6 +48,7 @@ pub(super) struct Announcer {
     /// The callback that collects all rows. Only this task locks the mutex, which makes the struct `Sync` across awaits.
     pub(super) provide: Mutex<Provide>,
     pub(super) gossip: Arc<dyn Presence>,
+    pub(super) start_notices: Option<StartNotices>,
 }
 
 /// Why this node cannot take part in the cluster.
@@ -240,10 +242,12 @@ impl Announcer {
 
     /// Waits until the shards have applied the leader's commit index, so that this node knows which of its sessions have
     /// ended before it announces them, and until it may use its store.
-    async fn catch_up(&self) -> Result<(), EndCause> {
+    async fn catch_up(&mut self) -> Result<(), EndCause> {
         loop {
             let index = self.shared.await_confirmed_index().await;
             self.shared.await_shards(index).await;
+            // a node that has lost its store waits here for an adopter to give it back
+            self.start_notices = None;
             let was_ready = self.shared.is_store_ready();
             self.shared.await_store().await.map_err(EndCause::NoStore)?;
             if was_ready {

@@ -22,6 +22,7 @@ use super::strangers::{Door, Strangers};
 use super::surroundings::Presence;
 use crate::entry::NodeId;
 use crate::gossip::{Event, NodeMetadata};
+use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 use crate::tick::{TICK, next_tick};
@@ -188,9 +189,13 @@ impl Shared {
     /// Updates the cache from gossip. Returns whether the cache has changed.
     fn has_moved(&self, cache: &mut PeerCache) -> bool {
         let members = BTreeSet::from_iter(self.others());
+        // a start does not know the cluster's level yet, and sends notices to all link addresses that it finds
+        let has_notices = self.raft.look(Machine::protocol_level) >= ProtocolLevel::START_NOTICES;
         let seen = lock(&self.seen);
         let alive = seen.iter().filter(|(_, seen)| seen.is_alive);
-        cache.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
+        let alive =
+            alive.map(|(node, of)| (*node, of.gossip, has_notices.then_some(of.metadata.links)));
+        cache.handle_seen(alive, &members)
     }
 
     /// The last known gossip addresses of the members that are not seen alive and have not left on purpose. With `all`, also

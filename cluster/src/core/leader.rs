@@ -52,6 +52,7 @@ impl Shared {
         loop {
             let now = Instant::now();
             deaths.handle_dead(self.dead(began, now), now);
+            self.forget_starts();
             if self.raft.leader() == Some(self.me) {
                 let since = *leads_since.get_or_insert(now);
                 if let Err(cause) = self.lead_once((began, since), &deaths, &mut reported).await {
@@ -152,7 +153,9 @@ impl Shared {
             let is_down = node != self.me
                 && !self.is_heard(node)
                 && !self.is_adoptable(node, &rows)
-                && (was_down || self.silence(node, since, now) >= holder_timeout);
+                && (was_down
+                    || self.silence(node, since, now) >= holder_timeout
+                        && !self.is_starting(node, holder_timeout));
             if let Some(incarnation) = row.boot
                 && is_down != was_down
             {

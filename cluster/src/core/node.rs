@@ -25,6 +25,7 @@ use super::metrics::{LinkTotals, Statistics};
 use super::recovery;
 use super::settings::{Bootstrap, CoreError, CoreExtensions, CoreSettings, failed};
 use super::shared::{Shared, ToSettle};
+use super::starting::StartNotices;
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
 use crate::carrier::Carrier;
@@ -75,6 +76,7 @@ pub struct Opened {
     provide: Provide,
     pushed: mpsc::UnboundedSender<Pushed>,
     deltas: mpsc::UnboundedReceiver<Pushed>,
+    start_notices: Option<StartNotices>,
 }
 
 /// Binds the sockets and opens Raft, on the caller's runtime. [`crate::Core::start`] does the same on a new thread, and
@@ -186,6 +188,7 @@ pub async fn begin_with(
         peers,
         hello,
         heard: Mutex::default(),
+        starts: Mutex::default(),
         totals: LinkTotals::default(),
         statistics: Statistics::default(),
         admin: Admin::default(),
@@ -219,6 +222,7 @@ pub async fn begin_with(
         provide: Box::new(rows),
         pushed,
         deltas,
+        start_notices: extensions.start_notices,
     })
 }
 
@@ -265,6 +269,7 @@ impl Opened {
             provide,
             pushed,
             deltas,
+            start_notices,
         } = self;
         // only proposers push deltas, and they have their own senders
         drop(pushed);
@@ -307,6 +312,7 @@ impl Opened {
             confirmations: Vec::new(),
             provide: Mutex::new(provide),
             gossip: gossip.clone(),
+            start_notices,
         };
         let announcing = tasks.spawn(rows.run());
         // a dropped sender also means stop

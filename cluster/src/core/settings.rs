@@ -11,6 +11,7 @@ use compact_str::CompactString;
 use corqtt_quic::{Identity, InvalidIdentity};
 
 use super::roster::Roster;
+use super::starting::StartNotices;
 use crate::entry::Timeouts;
 use crate::gossip::Tags;
 use crate::raft::RaftTiming;
@@ -110,4 +111,7 @@ pub struct CoreExtensions {
     pub roster: Option<Roster>,
     /// For a node with an embedded store.
     pub replication: Option<Arc<Replication>>,
+    /// Dropped once the node has caught up with its cluster.
+    #[doc(hidden)]
+    pub start_notices: Option<StartNotices>,
 }

@@ -22,6 +22,7 @@ use super::not_ready::JoinFailures;
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
+use super::starting::Starts;
 use super::strangers::Strangers;
 use crate::carrier::Carrier;
 use crate::entry::{Entry, NodeId, Timeouts};
@@ -67,6 +68,7 @@ pub(super) struct Shared {
     pub(super) hello: Mutex<Hello>,
     /// When each peer last showed a sign of life.
     pub(super) heard: Mutex<BTreeMap<NodeId, Instant>>,
+    pub(super) starts: Mutex<Starts>,
     pub(super) totals: LinkTotals,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,

@@ -144,6 +144,7 @@ impl Shared {
                 }
                 for (&node, of) in view.nodes.iter_mut().filter(|(node, _)| **node != self.me) {
                     of.silence = self.silence(node, began, Instant::now());
+                    of.is_starting = self.is_starting(node, view.dead_node);
                     of.dead_for = dead.measure(node, of.row.is_dead).unwrap_or_default();
                     of.unlinked_for = unlinked.measure(node, self.peers.link(node).is_none());
                 }
@@ -323,6 +324,11 @@ impl Proposer {
         {
             sleep(VIEW_PERIOD).await;
         }
+    }
+
+    /// Whether a member has said within the last `dead-node-timeout` that it is starting, and is still waited for.
+    pub(crate) fn is_starting(&self, node: NodeId) -> bool {
+        (self.shared).is_starting(node, self.shared.timeouts().dead_node)
     }
 
     /// How long neither gossip nor a link has heard a member, counted from `since` at the earliest.

@@ -88,7 +88,7 @@ impl Core {
             timing,
             join_policy: policy,
             roster,
-            replication: None,
+            ..CoreExtensions::default()
         };
         Self::start_with_extensions(settings, extensions, rows, on_event, carrier)
     }

@@ -113,6 +113,7 @@ impl HandOvers {
                 .max(self.unlinked_for(dead));
             if died_at.is_some()
                 && timeouts.is_some_and(|of| away_for >= of.dead_node)
+                && !self.proposer.is_starting(dead)
                 && self.holder.lease.is_current()
             {
                 return died_at;

@@ -40,9 +40,9 @@ pub(super) fn claim(
     let is_live = view.own().row.is_live;
     let is_gone = match view.nodes.get(&leader.node).filter(|_| leader.votes()) {
         None => true,
-        Some(_) if leader.node == node && owner.is_finalised => false,
+        Some(_) if leader.node == node && (owner.is_finalised || owner.is_starting) => false,
         Some(of) => {
-            // a node that takes longer to start than `dead-node-timeout` would otherwise never keep its store
+            // a slow start that sends no notices, or is no longer waited for, would otherwise never keep its store
             let doublings = if leader.node == node {
                 placement.returns.min(DOUBLINGS_MAX)
             } else {

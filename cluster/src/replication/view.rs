@@ -40,6 +40,8 @@ pub(crate) struct NodeView {
     pub(crate) version: u64,
     /// How long neither gossip nor a link has heard the member.
     pub(crate) silence: Duration,
+    /// The member has said within `dead-node-timeout` that it is starting.
+    pub(crate) is_starting: bool,
     /// How long the member has been dead while this node had a leader.
     pub(crate) dead_for: Duration,
     /// The same for a missing link; `None` while there is one, and for this node itself.
@@ -56,6 +58,7 @@ impl NodeView {
             placement,
             version,
             silence: Duration::ZERO,
+            is_starting: false,
             dead_for: Duration::ZERO,
             unlinked_for: None,
         }

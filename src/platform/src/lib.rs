@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What every part of the broker takes from the process: the log, memory, signals, systemd, and ways to wait.
 
+pub mod activity;
 pub mod backoff;
 pub mod blocking;
 pub mod delivery;

@@ -31,6 +31,7 @@ mod durability;
 mod faults;
 mod history;
 mod invariants;
+mod loading;
 mod network;
 mod node;
 mod overload;
@@ -40,6 +41,7 @@ mod placement;
 mod presence;
 mod process;
 mod script;
+mod starts;
 mod surroundings;
 mod tenants;
 mod threads;
@@ -82,7 +84,7 @@ struct Options {
     /// this seed alone, with what its nodes log
     #[argh(option)]
     seed: Option<u64>,
-    /// how many nodes, 3 to 32 (default: 3; with --copies the seed draws 3 to 5); not with --placement, --absence or --overtaking
+    /// how many nodes, 3 to 32 (default: 3; with --copies the seed draws 3 to 5); not with --placement, --absence, --overtaking or --starts
     #[argh(option)]
     nodes: Option<usize>,
     /// how many shards each node has (default: the seed draws 1 or 2)
@@ -97,6 +99,9 @@ struct Options {
     /// a session moves while its publisher's node is cut off, and that node reaches the new holder first
     #[argh(switch)]
     overtaking: bool,
+    /// a node is killed, and its next start is slow, hangs, loops or never ends
+    #[argh(switch)]
+    starts: bool,
     /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the options below leave open
     #[argh(switch)]
     keeping: bool,
@@ -150,7 +155,9 @@ impl Options {
         let most = ProtocolLevel::SUPPORTED.members_max();
         if !(NODES..=most).contains(&nodes) {
             Err(format!("--nodes must be from {NODES} to {most}"))
-        } else if nodes != NODES && (self.placement || self.absence || self.overtaking) {
+        } else if nodes != NODES
+            && (self.placement || self.absence || self.overtaking || self.starts)
+        {
             Err(format!(
                 "this scenario is written for {NODES} nodes; drop --nodes"
             ))
@@ -174,6 +181,7 @@ impl Options {
         words.extend(self.placement.then(|| "--placement".to_owned()));
         words.extend(self.absence.then(|| "--absence".to_owned()));
         words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
+        words.extend(self.starts.then(|| "--starts".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
         words.extend(self.tenants.then(|| "--tenants".to_owned()));
@@ -250,6 +258,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
         true => world.place(),
         false if options.absence => Absence::new(world).run(),
         false if options.overtaking => overtaking::run(world),
+        false if options.starts => starts::run(world),
         false if options.keeping || options.copies => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });

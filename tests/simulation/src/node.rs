@@ -18,8 +18,9 @@ use corqtt_store::simulated::{Disk, Disks};
 use super::consensus::Reach;
 use super::disk::Crash;
 use super::drive::{Drive, STORAGE_PATH};
-use super::process::{Backing, Process, Start};
-use super::surroundings::{Shared, TENANTS};
+use super::loading::Loading;
+use super::process::{Backing, Process, Start, core_settings};
+use super::surroundings::{Shared, SimulatedSurroundings, TENANTS};
 
 /// Simulated clocks start far in the future, so that the kernel timers that a shard sets never fire.
 const BEGAN_NS: u64 = 1 << 60;
@@ -41,6 +42,8 @@ pub(super) struct Node {
     /// The last time at which the node had no valid lease.
     pub(super) cut_off_ms: u64,
     process: Option<Process>,
+    /// The first phase of a slow start, which [`Self::start`] ends.
+    loading: Option<Loading>,
     /// When the process began (simulated ms).
     began_ms: u64,
     /// With neither this nor `drive`, sessions end with the process.
@@ -93,6 +96,7 @@ impl Node {
             stopped_until_ms: 0,
             cut_off_ms: 0,
             process: None,
+            loading: None,
             began_ms: 0,
             disk: None,
             disks: None,
@@ -148,10 +152,27 @@ impl Node {
         super::log_as(self.number, now_ms);
     }
 
+    /// Begins a start that makes progress for the time `works`.
+    pub(super) fn begin_loading(&mut self, now_ms: u64, works: Duration) -> anyhow::Result<()> {
+        self.take_thread(now_ms);
+        let start = Start {
+            number: self.number,
+            directory: &self.directory,
+            shared: &self.shared,
+            settings: &self.shared.settings.clone().into(),
+            founds: false,
+        };
+        let settings = core_settings(&start, &format!("n{}", self.number))?;
+        let surroundings = SimulatedSurroundings::new(self.number, &self.shared, &mut self.dice);
+        (self.loading, self.began_ms) =
+            (Some(Loading::begin(settings, surroundings, works)?), now_ms);
+        Ok(())
+    }
+
     /// Starts a new process of the node. On a full disk that may fail without an error, and leave the node down.
     pub(super) fn start(&mut self, now_ms: u64) -> anyhow::Result<()> {
         self.take_thread(now_ms);
-        (self.starts, self.began_ms) = (self.starts + 1, now_ms);
+        (self.starts, self.began_ms, self.loading) = (self.starts + 1, now_ms, None);
         let mut settings = ExtendedSettings::from(self.shared.settings.clone());
         let listener = |name: &&str| {
             let path = self.directory.join(name);
@@ -286,6 +307,8 @@ impl Node {
     pub(super) fn bring(&self, from: SocketAddr, bytes: Vec<u8>) {
         if let Some(process) = &self.process {
             process.surroundings.bring(from, bytes);
+        } else if let Some(loading) = &self.loading {
+            loading.surroundings.bring(from, bytes);
         }
     }
 
@@ -315,6 +338,12 @@ impl Node {
 
     /// Runs the node for one step.
     pub(super) fn turn(&mut self, now_ms: u64, reaches: Reach<'_>) {
+        if let Some(loading) = &self.loading {
+            self.take_thread(now_ms);
+            loading.turn(Duration::from_nanos(
+                (now_ms - self.began_ms) * self.rate_ns,
+            ));
+        }
         if !self.runs(now_ms) {
             if self.process.is_some() {
                 // a paused node cannot renew its lease

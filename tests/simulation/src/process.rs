@@ -384,7 +384,7 @@ fn turn_shard(shard: &mut Shard) {
     }
 }
 
-fn core_settings(start: &Start<'_>, name: &str) -> anyhow::Result<CoreSettings> {
+pub(super) fn core_settings(start: &Start<'_>, name: &str) -> anyhow::Result<CoreSettings> {
     let of_cluster = start
         .settings
         .cluster

@@ -29,6 +29,8 @@ pub(super) const FOUNDED_MS: u64 = 30_000;
 const STEPS_MS: [u64; 3] = [2, 5, 10];
 /// The time within which a message must arrive when there is no fault.
 pub(super) const DELIVERY_MS: u64 = 2_000;
+/// Longer than any scenario.
+const EXPIRY_SECS: u32 = 3600;
 
 /// A request that awaits its answer, with its index in the history.
 #[derive(Debug)]
@@ -446,7 +448,7 @@ impl World {
                 .is_some_and(|(topic, _)| topic.starts_with(STATUS)),
             client_id: &client_id,
             clean_start: !resumes,
-            expiry_secs: if is_persistent { 60 } else { 0 },
+            expiry_secs: if is_persistent { EXPIRY_SECS } else { 0 },
             will: (will.as_ref()).map(|(topic, qos)| (topic.as_str(), payload.as_str(), *qos)),
         });
         let open = Open {

@@ -9,7 +9,9 @@ use corqtt_admin::shard_queries::Phase;
 use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
 use corqtt_auth::Authority;
 use corqtt_bridges::MqttBridges;
-use corqtt_cluster::{forget_if_removed, set_raft_files_aside, verify_raft_directory};
+use corqtt_cluster::{
+    StartNotices, forget_if_removed, set_raft_files_aside, verify_raft_directory,
+};
 use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
 use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
@@ -48,6 +50,12 @@ pub(super) fn serve_during_start(
     http.map(Http::serve_during_start)
         .transpose()
         .context("cannot start the thread that answers health checks during the start")
+}
+
+/// Keeps the peers from adopting this node's sessions while it starts.
+pub(super) fn announce_start(settings: &ExtendedSettings) -> anyhow::Result<Option<StartNotices>> {
+    let announce = |of| Cluster::announce_start(of, &settings.node_name, &settings.raft_dir);
+    settings.cluster.as_ref().map(announce).transpose()
 }
 
 /// Clears the data of a node that was removed, and sets a damaged Raft directory aside.
@@ -120,6 +128,7 @@ impl Node<'_> {
     pub(super) fn start_cluster(
         &self,
         mailboxes: Option<ClusterMailboxes>,
+        start_notices: Option<StartNotices>,
         joined: mpsc::Sender<()>,
     ) -> anyhow::Result<Option<Cluster>> {
         let Self {
@@ -128,6 +137,7 @@ impl Node<'_> {
         let (Some(of), Some(mut mailboxes)) = (&settings.cluster, mailboxes) else {
             return Ok(None);
         };
+        mailboxes.start_notices = start_notices;
         mailboxes.pagers = self
             .store_thread
             .as_ref()

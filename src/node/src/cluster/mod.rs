@@ -20,7 +20,7 @@ use anyhow::Context;
 use corqtt_cluster::{
     Bootstrap, Core, CoreEvent, CoreExtensions, CoreSettings, Credentials, HandOvers, JoinPolicy,
     Mailboxes, Member, MemberSettings, Proposer, ProtocolLevel, RaftTiming, Replication, Shards,
-    StopMode, Timeouts,
+    StartNotices, StopMode, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
@@ -37,6 +37,7 @@ use corqtt_topics::ShardId;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use self::roster::RosterFile;
+use corqtt_platform::activity::Activity;
 use corqtt_platform::ending;
 use corqtt_platform::polled;
 use corqtt_platform::random;
@@ -63,6 +64,7 @@ pub struct ClusterMailboxes {
     /// The shards' mailboxes for pages; none without a store. `page_replies` is the mailbox for their replies.
     pub pagers: Vec<Sender<ToPager>>,
     page_replies: (Sender<PageReply>, Receiver<PageReply>),
+    pub start_notices: Option<StartNotices>,
 }
 
 /// A ticket and the reply to its step.
@@ -87,6 +89,7 @@ impl ClusterMailboxes {
             requests,
             lease: Arc::default(),
             pagers: Vec::new(),
+            start_notices: None,
             page_replies: mailbox::polled()
                 .context("no file descriptor for the pages of moving sessions")?,
         })
@@ -110,6 +113,15 @@ pub struct Cluster {
 struct Files {
     secret: Option<PathBuf>,
     tls: Option<LinkTlsSettings>,
+}
+
+impl Files {
+    fn of(settings: &ClusterSettings) -> Self {
+        Self {
+            secret: settings.secret_file.clone(),
+            tls: settings.tls.clone(),
+        }
+    }
 }
 
 type Owner = Arc<dyn Fn(&str) -> usize + Send + Sync>;
@@ -169,6 +181,26 @@ impl Mailboxes for Inboxes {
 }
 
 impl Cluster {
+    /// Begins to tell the peers that this node is starting. The result belongs into [`ClusterMailboxes::start_notices`].
+    ///
+    /// # Errors
+    /// When the secret or a certificate cannot be used, or there is no thread.
+    pub fn announce_start(
+        settings: &ClusterSettings,
+        name: &str,
+        directory: &Path,
+    ) -> anyhow::Result<StartNotices> {
+        let core = core_settings(
+            settings,
+            name,
+            directory,
+            credentials(&Files::of(settings))?,
+        )?;
+        let mut activity = Activity::new();
+        StartNotices::begin(core, move || activity.has_worked())
+            .context("cannot start the thread that tells the peers of this start")
+    }
+
     /// Starts the cluster thread. `ready` gets one message when clients may connect: the node is a member, has announced its
     /// rows, holds a lease and has waited for its peers' retained messages, or it is cut off and has `minority-start`. If
     /// the node can never become ready, `ready` is dropped and the broker drains.
@@ -181,13 +213,10 @@ impl Cluster {
         roster_file: Option<&Path>,
         replication: Option<Arc<Replication>>,
         node: Node<'_>,
-        mailboxes: ClusterMailboxes,
+        mut mailboxes: ClusterMailboxes,
         ready: mpsc::Sender<()>,
     ) -> anyhow::Result<Self> {
-        let files = Files {
-            secret: settings.secret_file.clone(),
-            tls: settings.tls.clone(),
-        };
+        let files = Files::of(settings);
         let credentials = credentials(&files)?;
         let roster_file = roster_file.map(RosterFile::open).transpose()?;
         let roster = roster_file.as_ref().map(RosterFile::roster);
@@ -196,6 +225,7 @@ impl Cluster {
         let member = member(node, &mailboxes, settings, ready)?;
         let mut extensions = CoreExtensions::default();
         (extensions.roster, extensions.replication) = (roster, replication);
+        extensions.start_notices = mailboxes.start_notices.take();
         extensions.timing = RaftTiming::new(settings.raft_timeout);
         extensions.join_policy = JoinPolicy {
             needs_majority: settings.bootstrap_majority,

@@ -4,6 +4,7 @@
 //! While the engine is unreachable, the commit with the unknown outcome is retried and later batches wait. After
 //! [`OUTAGE_PATIENCE`] the shards are told to refuse what needs the store.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::{Waiting, Writer};
@@ -35,8 +36,10 @@ impl Writer {
         batches: Vec<Waiting>,
         writes: Option<Box<WriteBatch>>,
     ) {
-        // when all nodes stop, the last one has no majority
-        if !self.is_stranded() {
+        if self.engine.group().is_some() && self.metrics.commits.load(Relaxed) == 0 {
+            log::info!(store = self.place; "the store cannot be reached before this node has joined its cluster");
+        } else if !self.is_stranded() {
+            // when all nodes stop, the last one has no majority
             log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and requests that need the store are refused if the outage lasts");
         }
         let now = Instant::now();
