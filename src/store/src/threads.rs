@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Starts and stops the store's threads, and hands each shard its restored state.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex};
@@ -205,21 +204,12 @@ struct Chunks<'a, F> {
     to: &'a [ToShard],
     owner: &'a F,
     chunks: Vec<Vec<Op>>,
-    /// The names of the last operations for each shard, so that this thread frees them. A shard that did would contend
-    /// with it for the allocator's lock.
-    names: Vec<VecDeque<Arc<str>>>,
 }
 
 impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
     fn new(to: &'a [ToShard], owner: &'a F) -> Self {
         let chunks = to.iter().map(|_| Vec::new()).collect();
-        let names = vec![VecDeque::new(); to.len()];
-        Self {
-            to,
-            owner,
-            chunks,
-            names,
-        }
+        Self { to, owner, chunks }
     }
 
     fn push(&mut self, op: Op) {
@@ -229,18 +219,6 @@ impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
             Op::Posted(entry) => usize::from(entry.id.shard),
             op => (self.owner)(owner_key(op)),
         } % self.chunks.len();
-        if let Op::Session {
-            client_id: name, ..
-        }
-        | Op::Subscribed { filter: name, .. } = &op
-        {
-            let names = &mut self.names[shard];
-            // the chunks that wait, the one that is being filled, and the one that the shard works on
-            if names.len() == (RESTORED_CHUNKS + 2) * RESTORED_OPS {
-                names.pop_front();
-            }
-            names.push_back(name.clone());
-        }
         let chunk = &mut self.chunks[shard];
         chunk.push(op);
         if chunk.len() >= RESTORED_OPS {

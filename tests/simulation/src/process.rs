@@ -204,8 +204,6 @@ impl Process {
         let name = format!("n{}", start.number);
         let of_cluster = settings.cluster.as_ref().context("it is of a cluster")?;
         let of_node = cluster::Node {
-            name: &name,
-            directory: start.directory,
             inboxes: inboxes.clone(),
             owner: Arc::new(owner),
             connect_timeout: settings.limits.connect_timeout,

@@ -9,12 +9,10 @@ use corqtt_admin::shard_queries::Phase;
 use corqtt_admin::{self as admin, AdminThread, Http, StartupServer};
 use corqtt_auth::Authority;
 use corqtt_bridges::MqttBridges;
-use corqtt_cluster::{
-    StartNotices, forget_if_removed, set_raft_files_aside, verify_raft_directory,
-};
+use corqtt_cluster::{forget_if_removed, set_raft_files_aside, verify_raft_directory};
 use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
-use corqtt_node::cluster::{self, Cluster, ClusterMailboxes};
+use corqtt_node::cluster::{self, Cluster, ClusterMailboxes, Starting};
 use corqtt_node::{distinct, owner, spare_cpu};
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
@@ -53,8 +51,8 @@ pub(super) fn serve_during_start(
 }
 
 /// Keeps the peers from adopting this node's sessions while it starts.
-pub(super) fn announce_start(settings: &ExtendedSettings) -> anyhow::Result<Option<StartNotices>> {
-    let announce = |of| Cluster::announce_start(of, &settings.node_name, &settings.raft_dir);
+pub(super) fn announce_start(settings: &ExtendedSettings) -> anyhow::Result<Option<Starting>> {
+    let announce = |of| Starting::begin(of, &settings.node_name, &settings.raft_dir);
     settings.cluster.as_ref().map(announce).transpose()
 }
 
@@ -128,24 +126,23 @@ impl Node<'_> {
     pub(super) fn start_cluster(
         &self,
         mailboxes: Option<ClusterMailboxes>,
-        start_notices: Option<StartNotices>,
+        starting: Option<Starting>,
         joined: mpsc::Sender<()>,
     ) -> anyhow::Result<Option<Cluster>> {
         let Self {
             settings, config, ..
         } = self;
-        let (Some(of), Some(mut mailboxes)) = (&settings.cluster, mailboxes) else {
+        let (Some(of), Some(mut mailboxes), Some(starting)) =
+            (&settings.cluster, mailboxes, starting)
+        else {
             return Ok(None);
         };
-        mailboxes.start_notices = start_notices;
         mailboxes.pagers = self
             .store_thread
             .as_ref()
             .map(StoreThread::pagers)
             .unwrap_or_default();
         let node = cluster::Node {
-            name: &settings.node_name,
-            directory: &settings.raft_dir,
             inboxes: self.inboxes.clone(),
             owner: Arc::new(owner(config)),
             connect_timeout: settings.limits.connect_timeout,
@@ -161,6 +158,7 @@ impl Node<'_> {
             .and_then(|store| store.replication(settings));
         Cluster::start(
             of,
+            starting,
             settings.roster_file.as_deref(),
             replication,
             node,

@@ -124,17 +124,17 @@ impl Broker {
         #[cfg(not(feature = "full"))]
         corqtt_node::distinct(&config.listeners, std::iter::empty())?;
         #[cfg(feature = "full")]
-        let (http, startup_server, start_notices, addresses) = {
+        let (http, startup_server, starting, addresses) = {
             let http = services::bind_http(settings, &config)?;
             certificates.extend(http.as_ref().and_then(|http| http.certificates()).cloned());
-            let start_notices = services::announce_start(settings)?;
+            let starting = services::announce_start(settings)?;
             services::prepare_raft(settings)?;
             let startup_server = services::serve_during_start(settings, http.as_ref())?;
             let of_http = Vec::from_iter(http.iter().flat_map(|http| http.addresses()));
             (
                 http,
                 startup_server,
-                start_notices,
+                starting,
                 addresses.chain(
                     of_http
                         .into_iter()
@@ -203,10 +203,8 @@ impl Broker {
         #[cfg(feature = "full")]
         let joining = {
             let (joined, joining) = std::sync::mpsc::channel();
-            (node.bridge, node.cluster) = (
-                bridge,
-                node.start_cluster(mailboxes, start_notices, joined)?,
-            );
+            (node.bridge, node.cluster) =
+                (bridge, node.start_cluster(mailboxes, starting, joined)?);
             node.cluster
                 .iter()
                 .for_each(|cluster| events.join(cluster.proposer()));

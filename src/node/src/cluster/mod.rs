@@ -64,7 +64,6 @@ pub struct ClusterMailboxes {
     /// The shards' mailboxes for pages; none without a store. `page_replies` is the mailbox for their replies.
     pub pagers: Vec<Sender<ToPager>>,
     page_replies: (Sender<PageReply>, Receiver<PageReply>),
-    pub start_notices: Option<StartNotices>,
 }
 
 /// A ticket and the reply to its step.
@@ -89,7 +88,6 @@ impl ClusterMailboxes {
             requests,
             lease: Arc::default(),
             pagers: Vec::new(),
-            start_notices: None,
             page_replies: mailbox::polled()
                 .context("no file descriptor for the pages of moving sessions")?,
         })
@@ -108,6 +106,36 @@ pub struct Cluster {
     roster_file: Option<RosterFile>,
 }
 
+/// A node whose cluster thread has yet to start. It tells its peers so, which keeps them from adopting its sessions.
+#[derive(Debug)]
+pub struct Starting {
+    files: Files,
+    core: CoreSettings,
+    notices: StartNotices,
+}
+
+impl Starting {
+    /// `directory` is the Raft directory.
+    ///
+    /// # Errors
+    /// When the secret or a certificate cannot be used, or there is no thread.
+    pub fn begin(settings: &ClusterSettings, name: &str, directory: &Path) -> anyhow::Result<Self> {
+        let files = Files {
+            secret: settings.secret_file.clone(),
+            tls: settings.tls.clone(),
+        };
+        let core = core_settings(settings, name, directory, credentials(&files)?)?;
+        let mut activity = Activity::new();
+        let notices = StartNotices::begin(core.clone(), move || activity.has_worked())
+            .context("cannot start the thread that tells the peers of this start")?;
+        Ok(Self {
+            files,
+            core,
+            notices,
+        })
+    }
+}
+
 /// The files with which this node authenticates to its peers.
 #[derive(Debug)]
 struct Files {
@@ -115,22 +143,10 @@ struct Files {
     tls: Option<LinkTlsSettings>,
 }
 
-impl Files {
-    fn of(settings: &ClusterSettings) -> Self {
-        Self {
-            secret: settings.secret_file.clone(),
-            tls: settings.tls.clone(),
-        }
-    }
-}
-
 type Owner = Arc<dyn Fn(&str) -> usize + Send + Sync>;
 
 /// What the cluster thread needs to know about this node.
-pub struct Node<'a> {
-    pub name: &'a str,
-    /// The Raft directory.
-    pub directory: &'a Path,
+pub struct Node {
     pub inboxes: Vec<Sender<ToShard>>,
     /// Maps a client id to the index of its shard.
     pub owner: Owner,
@@ -181,51 +197,33 @@ impl Mailboxes for Inboxes {
 }
 
 impl Cluster {
-    /// Begins to tell the peers that this node is starting. The result belongs into [`ClusterMailboxes::start_notices`].
-    ///
-    /// # Errors
-    /// When the secret or a certificate cannot be used, or there is no thread.
-    pub fn announce_start(
-        settings: &ClusterSettings,
-        name: &str,
-        directory: &Path,
-    ) -> anyhow::Result<StartNotices> {
-        let core = core_settings(
-            settings,
-            name,
-            directory,
-            credentials(&Files::of(settings))?,
-        )?;
-        let mut activity = Activity::new();
-        StartNotices::begin(core, move || activity.has_worked())
-            .context("cannot start the thread that tells the peers of this start")
-    }
-
     /// Starts the cluster thread. `ready` gets one message when clients may connect: the node is a member, has announced its
     /// rows, holds a lease and has waited for its peers' retained messages, or it is cut off and has `minority-start`. If
     /// the node can never become ready, `ready` is dropped and the broker drains.
     ///
     /// # Errors
-    /// When something that the cluster needs cannot be used, such as an address, the Raft directory, the secret, a
-    /// certificate or the roster file.
+    /// When something that the cluster needs cannot be used, such as an address, the Raft directory or the roster file.
     pub fn start(
         settings: &ClusterSettings,
+        Starting {
+            files,
+            core,
+            notices,
+        }: Starting,
         roster_file: Option<&Path>,
         replication: Option<Arc<Replication>>,
-        node: Node<'_>,
-        mut mailboxes: ClusterMailboxes,
+        node: Node,
+        mailboxes: ClusterMailboxes,
         ready: mpsc::Sender<()>,
     ) -> anyhow::Result<Self> {
-        let files = Files::of(settings);
-        let credentials = credentials(&files)?;
+        let credentials = core.credentials.clone();
         let roster_file = roster_file.map(RosterFile::open).transpose()?;
         let roster = roster_file.as_ref().map(RosterFile::roster);
         let (cpu, shards) = (node.cpu, node.inboxes.len());
-        let core = core_settings(settings, node.name, node.directory, credentials.clone())?;
         let member = member(node, &mailboxes, settings, ready)?;
         let mut extensions = CoreExtensions::default();
         (extensions.roster, extensions.replication) = (roster, replication);
-        extensions.start_notices = mailboxes.start_notices.take();
+        extensions.start_notices = Some(notices);
         extensions.timing = RaftTiming::new(settings.raft_timeout);
         extensions.join_policy = JoinPolicy {
             needs_majority: settings.bootstrap_majority,
@@ -384,7 +382,7 @@ impl Cluster {
 /// # Errors
 /// When there are no random numbers, or too many shards.
 pub fn member(
-    node: Node<'_>,
+    node: Node,
     mailboxes: &ClusterMailboxes,
     settings: &ClusterSettings,
     ready: mpsc::Sender<()>,

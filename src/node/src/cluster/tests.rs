@@ -31,10 +31,9 @@ impl Alone {
         let args = corqtt_settings::args::parse(flags.iter().map(Into::into)).expect("flags");
         let settings = Settings::load(&args, []).expect("settings");
         let settings = settings.cluster.expect("it is of a cluster");
+        let starting = Starting::begin(&settings, name, &directory.join(name)).expect("a thread");
         let (sender, inbox) = mailbox::blocking();
         let node = Node {
-            name,
-            directory: &directory.join(name),
             inboxes: vec![sender],
             owner: Arc::new(|_| 0),
             connect_timeout: Duration::from_secs(20),
@@ -47,8 +46,8 @@ impl Alone {
         let mailboxes = ClusterMailboxes::new().expect("mailboxes");
         let claims = mailboxes.claims.clone();
         let (ready, _) = mpsc::channel();
-        let cluster =
-            Cluster::start(&settings, None, None, node, mailboxes, ready).expect("it starts");
+        let cluster = Cluster::start(&settings, starting, None, None, node, mailboxes, ready)
+            .expect("it starts");
         Self {
             cluster,
             claims,
