@@ -579,7 +579,8 @@ fn a_node_that_comes_back_at_another_address_is_found_by_who_it_is() {
     for at in 0..3 {
         let known = nodes[at].settings.directory.join("members");
         nodes[at].wait_until(|_| {
-            std::fs::read_to_string(&known).is_ok_and(|known| known.lines().count() == 2)
+            // two addresses of each peer
+            std::fs::read_to_string(&known).is_ok_and(|known| known.lines().count() == 4)
         });
         nodes[at].stop();
         nodes[at].settings.gossip = free_address();

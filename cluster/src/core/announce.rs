@@ -17,7 +17,7 @@ use super::event::{CoreEvent, OwnRows, Provide};
 use super::local_node::LocalNode;
 use super::pace::Pace;
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
-use super::starting::StartNotices;
+use super::starts::StartNotices;
 use super::surroundings::Presence;
 use crate::entry::{Delta, Entry, Incarnation, Rows};
 use crate::gossip::NodeMetadata;

@@ -25,7 +25,7 @@ use super::metrics::{LinkTotals, Statistics};
 use super::recovery;
 use super::settings::{Bootstrap, CoreError, CoreExtensions, CoreSettings, failed};
 use super::shared::{Shared, ToSettle};
-use super::starting::StartNotices;
+use super::starts::StartNotices;
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
 use crate::carrier::Carrier;

@@ -11,7 +11,7 @@ use compact_str::CompactString;
 use corqtt_quic::{Identity, InvalidIdentity};
 
 use super::roster::Roster;
-use super::starting::StartNotices;
+use super::starts::StartNotices;
 use crate::entry::Timeouts;
 use crate::gossip::Tags;
 use crate::raft::RaftTiming;

@@ -22,7 +22,7 @@ use super::not_ready::JoinFailures;
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
-use super::starting::Starts;
+use super::starts::Starts;
 use super::strangers::Strangers;
 use crate::carrier::Carrier;
 use crate::entry::{Entry, NodeId, Timeouts};

@@ -4,19 +4,19 @@
 //! The node has no links yet, so each *notice* is the hello of a link that the peer then closes. A notice only delays an
 //! adoption and `holder-timeout`. The node still counts as dead, so no lease or will depends on it.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::local_node::{draw, member_of};
 use super::peer_cache::PeerCache;
 use super::settings::CoreSettings;
 use super::shared::Shared;
+use super::starts::StartNotices;
 use super::surroundings::{Real, Surroundings};
 use crate::entry::NodeId;
 use crate::raft::{RaftTiming, network};
@@ -26,16 +26,6 @@ use crate::threads::lock;
 const NOTICE: u8 = 0x81;
 /// Notices follow each other after a tenth of `dead-node-timeout`, or after this time.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
-/// Until a node has served again, its notices count for this many times `dead-node-timeout`, and from this many processes.
-const TIMEOUTS_MAX: u32 = 30;
-const PROCESSES_MAX: u8 = 2;
-
-/// Ends the notices when it is dropped.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct StartNotices {
-    _stop: oneshot::Sender<()>,
-}
 
 impl StartNotices {
     /// Sends notices from a thread of its own. `has_progressed` says whether the start has got on since its last call.
@@ -94,21 +84,6 @@ impl StartNotices {
     }
 }
 
-/// The members that have sent notices since they last served.
-#[derive(Debug, Default)]
-pub(super) struct Starts(BTreeMap<NodeId, Start>);
-
-#[derive(Debug)]
-struct Start {
-    first_at: Instant,
-    /// The last notice that counted.
-    counted_at: Instant,
-    heard_at: Instant,
-    /// The random number of the last process, and how many there were.
-    process: u64,
-    processes: u8,
-}
-
 impl Shared {
     /// Returns false unless `hello` is a notice.
     pub(super) fn handle_notice(&self, hello: &[u8]) -> bool {
@@ -116,49 +91,25 @@ impl Shared {
         let Some(Ok((node, process))) = notice else {
             return false;
         };
-        let Some(row) = self.raft.look(|tables| tables.node(node)) else {
-            return true;
-        };
-        let (now, wait_max) = (Instant::now(), TIMEOUTS_MAX * self.timeouts().dead_node);
-        let mut starts = lock(&self.starts);
-        let start = starts.0.entry(node).or_insert_with(|| {
-            log::info!(node = row.name.as_str(); "a node is starting: its sessions wait for it");
-            Start {
-                first_at: now,
-                counted_at: now,
-                heard_at: now,
-                process,
-                processes: 1,
-            }
-        });
-        if std::mem::replace(&mut start.process, process) != process {
-            start.processes = start.processes.saturating_add(1);
+        if let Some(row) = self.raft.look(|tables| tables.node(node)) {
+            let dead_node = self.timeouts().dead_node;
+            lock(&self.starts).handle_notice(node, &row.name, process, dead_node);
         }
-        if start.processes <= PROCESSES_MAX && now < start.first_at + wait_max {
-            start.counted_at = now;
-        } else if start.counted_at == start.heard_at {
-            log::warn!(node = row.name.as_str(); "a node starts too slowly or too often, and its sessions wait no longer; look at its log");
-        }
-        start.heard_at = now;
         true
     }
 
     /// Whether a notice of the node has counted within the last `time`.
     pub(super) fn is_starting(&self, node: NodeId, time: Duration) -> bool {
-        let starts = lock(&self.starts);
-        (starts.0.get(&node)).is_some_and(|start| start.counted_at.elapsed() < time)
+        lock(&self.starts).is_starting(node, time)
     }
 
     /// Forgets the starts of nodes that serve again, or were removed. A killed node's row stays live for a while.
     pub(super) fn forget_starts(&self) {
-        lock(&self.starts).0.retain(|node, start| {
-            self.raft
-                .look(|tables| tables.node(*node))
-                .is_some_and(|row| {
-                    !row.is_live
-                        || self.peers.link(*node).is_none()
-                        || start.heard_at.elapsed() < corqtt_quic::SILENCE_MAX
-                })
+        lock(&self.starts).retain(|node, silence| {
+            let row = self.raft.look(|tables| tables.node(node));
+            let may_be_starting =
+                self.peers.link(node).is_none() || silence < corqtt_quic::SILENCE_MAX;
+            row.is_some_and(|row| !row.is_live || may_be_starting)
         });
     }
 }

@@ -513,7 +513,7 @@ fn a_cursor_gives_each_client_its_own_rows_across_pages() {
         .flatten()
         .map(|key| (Table::Received, &key[..], Some(&value[..])));
     engine.commit(&mut all, true).expect("a commit");
-    let mut cursor = crate::cursor::Cursor::new(Table::Received);
+    let mut cursor = cursor::Cursor::new(Table::Received);
     // nobody asks for the rows of `b`
     for (client_id, count) in [
         ("A", 0),
