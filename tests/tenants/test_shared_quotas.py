@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A quota means the same on three nodes as on one."""
 
+import contextlib
 import os
 import random
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -13,8 +15,8 @@ from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
 from harness.http import Api
 from harness.redis import store_flags
-from harness.wire import PUBACK, SUBACK, persistent, properties, publish, subscribe
-from tenants.site import QUOTA_EXCEEDED, Clients, await_usage, listeners, put
+from harness.wire import PUBACK, PUBREC, SUBACK, Wire, connect, persistent, properties, publish, subscribe
+from tenants.site import QUOTA_EXCEEDED, Clients, await_usage, door, listeners, put
 
 SEEDS = range(int(os.environ.get("CORQTT_TEST_ROUNDS", "2")))
 # what a message counts beside its payload: its topic and its tenant's namespace
@@ -142,7 +144,7 @@ def test_what_was_on_its_way_to_a_killed_node_is_kept_whatever_the_quota_says(tm
         cluster.await_ready()
         first, _, last = cluster.nodes
         put(first, "acme", queued_bytes=100_000)
-        for node, name in ((first, "near"), (last, "far")):
+        for node, name in ((first, "near"), (last, "far"), (last, "other")):
             sleeper = clients.connect(node, "acme", name, **persistent(V5))
             sleeper.subscribe("t", 1)
             leave(sleeper)
@@ -158,12 +160,47 @@ def test_what_was_on_its_way_to_a_killed_node_is_kept_whatever_the_quota_says(tm
         assert 40 < sum(map(len, accepted)) < 128
         cluster.bring_back(2)
         cluster.await_ready()
-        sleeper = clients.connect(cluster.nodes[2], "acme", "far", **persistent(V5))
-        missing, arrived = {payload for own in accepted for payload in own}, []
-        while missing:
-            arrived.append(sleeper.expect_message().payload)
-            missing.discard(arrived[-1])
-        assert [[payload for payload in arrived if payload in own] for own in accepted] == accepted
+        for name in ("far", "other"):
+            sleeper = clients.connect(cluster.nodes[2], "acme", name, **persistent(V5))
+            missing, arrived = {payload for own in accepted for payload in own}, []
+            while missing:
+                arrived.append(sleeper.expect_message().payload)
+                missing.discard(arrived[-1])
+            # only QoS 1 may be repeated
+            arrived = arrived if qos == 2 else dict.fromkeys(arrived)
+            assert [[payload for payload in arrived if payload in own] for own in accepted] == accepted
+
+
+def test_a_session_whose_move_is_interrupted_gets_no_message_that_was_refused(tmp_path, clients):
+    with running(tmp_path, listeners=listeners(), store="fjall") as cluster:
+        cluster.await_ready()
+        cluster.await_copies()
+        third, old, new = cluster.nodes
+        put(new, "acme", queued_bytes=2000)
+        for node, name in ((old, "far"), (new, "near")):
+            sleeper = clients.connect(node, "acme", name, **persistent(V5))
+            sleeper.subscribe(name, 2)
+            leave(sleeper)
+        publisher = clients.connect(new, "acme", "publisher")
+        assert len(burst(publisher, [("near", bytes(20))] * 50)) < 50
+        # the move waits for the silent node, with its shadow subscribed
+        third.process.send_signal(signal.SIGSTOP)
+        with contextlib.closing(Wire(door(new, "acme"), V5)) as mover:
+            mover.send(connect(V5, "far", keep_alive=0, **persistent(V5)))
+            deadline = Deadline("the new node has a shadow")
+            while new.metric("corqtt_subscriptions") < 2:
+                deadline.pause()
+            old.kill()
+            publisher.send(publish(V5, "far", b"late".ljust(50), qos=2, pid=publisher.pid()))
+        third.process.send_signal(signal.SIGCONT)
+        is_accepted = publisher.expect(PUBREC).reason == 0
+        cluster.bring_back(1)
+        cluster.await_ready()
+        put(new, "acme", queued_bytes=0)
+        assert publisher.publish("far", b"end", qos=2).reason == 0
+        sleeper = clients.connect(new, "acme", "far", **persistent(V5))
+        expected = [b"late"] * is_accepted + [b"end"]
+        assert [sleeper.expect_message().payload.strip() for _ in expected] == expected
 
 
 def test_a_reader_gets_retained_messages_of_several_times_its_queued_bytes(nodes, clients):

@@ -71,18 +71,24 @@ impl Intake {
         let _ = self.began_at.set(index);
     }
 
-    /// Keeps QoS 0 messages of shared groups from being passed on to another node, if an earlier process may have delivered
-    /// them already. `applied` is the sender's applied index.
+    /// Adjusts a batch that may have been sent to an earlier process. `applied` is the sender's applied index.
+    ///
+    /// * QoS 0 messages of shared groups may have been delivered, and are not passed on to another node.
+    /// * QoS 2 messages have been acknowledged from the sender's outbox since. Refused, they would come again for everybody.
     pub(crate) fn confine_repeats(&self, batch: &mut Batch, applied: u64) {
         if self.began_at.get().is_some_and(|index| applied > *index) {
             return;
         }
         for item in &mut batch.items {
-            if let Item::Publish(publish) = item
-                && publish.qos == QoS::AtMostOnce
-                && !publish.groups.is_empty()
-            {
-                publish.passed_on = PASSED_ON_MAX;
+            let Item::Publish(publish) = item else {
+                continue;
+            };
+            match (publish.qos, &mut publish.label) {
+                (QoS::AtMostOnce, _) if !publish.groups.is_empty() => {
+                    publish.passed_on = PASSED_ON_MAX;
+                }
+                (QoS::ExactlyOnce, Some(label)) => Arc::make_mut(label).is_accepted = true,
+                _ => {}
             }
         }
     }

@@ -42,6 +42,12 @@ impl HandOvers {
         self.moving.contains_key(&session)
     }
 
+    /// Whether the session is a shadow with subscriptions.
+    pub(crate) fn is_shadow(&self, session: SessionSlot) -> bool {
+        let moving = self.moving.get(&session);
+        moving.is_some_and(|moving| !moving.filters.is_empty())
+    }
+
     /// The size of the longest queue whose pages are still arriving.
     pub(crate) fn longest_incoming_bytes(&self) -> u64 {
         let sizes = self.incoming.values().map(|(_, range)| range.bytes);

@@ -216,6 +216,8 @@ impl Shard {
         let (bytes, limit) = (outgoing.message().size() as u64, tenant.limit(quota));
         let keeps_up = state.is_connected() && state.message_bytes() == 0;
         let fits = match outgoing.is_accepted() {
+            // the old holder decides: it has the message too, so a refusal here would have it delivered twice
+            _ if self.hand_overs.is_shadow(session) => true,
             // it may have been acknowledged in a group's other member, or be a will
             true if is_for_group => tenant.used(quota) + bytes <= 2 * limit,
             // it was acknowledged in an outbox, which `outbox-bytes` bounds, or in a session that has moved
