@@ -131,8 +131,9 @@ def test_a_lone_bad_point_is_a_dead_letter_whatever_the_words(start, cloud, stat
     until(site.report, lambda report: report["out"]["messages"] == 2, "only the others are counted")
 
 
-def test_a_web_page_is_no_success(start, cloud):
-    cloud.answer = lambda _: (200, b"<html>Please log in</html>", {})
+@pytest.mark.parametrize("body", [b"<html>Please log in</html>", b"OK"])
+def test_a_web_page_is_no_success(start, cloud, body):
+    cloud.answer = lambda _: (200, body, {})
     site = start(cloud.sink())
     flood(site.broker, numbers(5))
     assert site.await_problem("web page")["queued"] == 5

@@ -187,9 +187,9 @@ impl Influx {
         let error = error.filter(|error| !error.is_empty());
         let text = error.map_or_else(|| String::from_utf8_lossy(&body), Into::into);
         let (status, text) = (response.status(), text.trim().to_owned());
-        if status.is_success() && text.starts_with('<') {
+        if status.is_success() && answer.is_null() && !text.is_empty() {
             let why = format!(
-                "status {status} with a web page, which InfluxDB does not send; check influxdb.url and any proxy"
+                "status {status} with text or a web page, which InfluxDB does not send; check influxdb.url and any proxy"
             );
             return Err(Failure::NotNow(why));
         } else if status.is_success() || matches!(status.as_u16(), 400 | 413 | 422) {
