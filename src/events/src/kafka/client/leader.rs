@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Produce requests to one broker, and what their answers, or the lack of one, mean for the records.
-//!
-//! A record is rejected only if it was alone in its request and the broker refused that record itself.
 
 use std::time::{Duration, Instant};
 
-use corqtt_platform::delivery::SizeLimit;
+use corqtt_platform::delivery::{self, SizeLimit, Verdict, judge};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
@@ -164,7 +162,7 @@ impl<'a> Leader<'a> {
                 outcomes.push(Outcome::Failed(failure));
                 continue;
             };
-            let outcome = outcome(answer, request.is_single_record());
+            let outcome = outcome(answer, request.records());
             if matches!(outcome, Outcome::Split) {
                 // an invalid record says nothing about later batches
                 let is_invalid = answer.error_code == ResponseError::InvalidRecord.code();
@@ -193,7 +191,7 @@ impl<'a> Leader<'a> {
                     return Ok(self.handle_refused_size(request, frame_bytes));
                 }
                 let is_huge = frame_bytes as usize > REQUEST_BYTES_MAX;
-                if is_huge && request.is_single_record() && self.takes_empty_request().await {
+                if is_huge && request.records() == 1 && self.takes_empty_request().await {
                     if closes + 1 == CLOSES_MAX {
                         return Ok(self.handle_refused_size(request, frame_bytes));
                     }
@@ -211,7 +209,7 @@ impl<'a> Leader<'a> {
     }
 
     fn handle_refused_size(&mut self, request: &Request, frame_bytes: u32) -> Answer {
-        let outcomes = if request.is_single_record() {
+        let outcomes = if rejects(request.records()) {
             self.is_unanswered = false;
             vec![Outcome::Rejected(format!(
                 "{} closes the connection at a request of {frame_bytes} bytes (socket.request.max.bytes)",
@@ -262,8 +260,13 @@ impl<'a> Leader<'a> {
     }
 }
 
+/// Whether a refusal of so many records rejects one. Kafka objects only to a record or to a size, so it needs no evidence.
+fn rejects(records: usize) -> bool {
+    judge(delivery::Answer::Invalid, records, false) == Verdict::SetAside
+}
+
 /// Only three codes blame a record. Every other one, known or not, is a [`Failure`].
-fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome {
+fn outcome(answer: &PartitionProduceResponse, records: usize) -> Outcome {
     use ResponseError as Code;
     let Some(code) = Code::try_from_code(answer.error_code) else {
         return Outcome::Stored;
@@ -274,8 +277,7 @@ fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome
     let message = message.or(answer.error_message.as_deref());
     match code {
         Code::MessageTooLarge | Code::RecordListTooLarge | Code::InvalidRecord => {
-            // Kafka objects only to a record or to a size, so no other record has to be accepted as evidence
-            match is_single_record {
+            match rejects(records) {
                 true => Outcome::Rejected(describe(code, message)),
                 false => Outcome::Split,
             }
@@ -293,10 +295,10 @@ fn outcome(answer: &PartitionProduceResponse, is_single_record: bool) -> Outcome
 mod tests {
     use super::*;
 
-    fn codes_that_reject(is_single_record: bool) -> Vec<i16> {
+    fn codes_that_reject(records: usize) -> Vec<i16> {
         let rejects = |code: &i16| {
             let answer = PartitionProduceResponse::default().with_error_code(*code);
-            matches!(outcome(&answer, is_single_record), Outcome::Rejected(_))
+            matches!(outcome(&answer, records), Outcome::Rejected(_))
         };
         (i16::MIN..=i16::MAX).filter(rejects).collect()
     }
@@ -305,7 +307,7 @@ mod tests {
     fn only_a_record_that_is_alone_and_too_large_or_invalid_is_rejected() {
         use ResponseError::{InvalidRecord, MessageTooLarge, RecordListTooLarge};
         let expected = [MessageTooLarge, RecordListTooLarge, InvalidRecord];
-        assert_eq!(codes_that_reject(true), expected.map(|code| code.code()));
-        assert!(codes_that_reject(false).is_empty());
+        assert_eq!(codes_that_reject(1), expected.map(|code| code.code()));
+        assert!(codes_that_reject(2).is_empty());
     }
 }

@@ -98,8 +98,8 @@ impl Request {
         self.bytes
     }
 
-    pub(super) fn is_single_record(&self) -> bool {
-        matches!(self.batches.as_slice(), [batch] if batch.records.len() == 1)
+    pub(super) fn records(&self) -> usize {
+        self.batches.iter().map(|batch| batch.records.len()).sum()
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
             let mut request = Request::new(10_000, 5000);
             assert_eq!(request.push(0, record(bytes)), Fit::Added);
             assert_eq!(request.push(1, record(1)), Fit::RequestFull);
-            assert!(request.is_single_record());
+            assert_eq!(request.records(), 1);
         }
     }
 }
