@@ -45,7 +45,7 @@ impl Starts {
     ) {
         let now = Instant::now();
         let start = self.0.entry(node).or_insert_with(|| {
-            log::info!(node = name; "a node is starting: its sessions wait for it");
+            log::info!(node = name; "a node is starting: no adoption of its sessions begins meanwhile");
             Start {
                 first_at: now,
                 counted_at: now,
