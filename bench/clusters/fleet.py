@@ -159,6 +159,7 @@ def three(directory: Path, program: Path, count: int) -> Figures:
         nodes, empty = cluster.nodes, memory(cluster.nodes)
         yield "filling", timed(lambda: devices.fill(nodes, count))
         await_equal_tables(cluster)
+        time.sleep(60)
         yield "memory for each device", f"{(memory(nodes) - empty) / count:,.0f} B"
         yield "the dashboard's lists", timed(lambda: lists(nodes[0], operator, "/api/v1/cluster"))
         yield "backup", timed(lambda: operator.back_up(nodes[0], directory / "backup"))
