@@ -42,6 +42,10 @@ const WINDOW_BYTES: u64 = 8 << 20;
 const STEP_ENTRIES: usize = 1024;
 /// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
+/// While so many copies of broadcasts wait for the own store, the peers are likely to be as busy. Their acks are cumulative, so
+/// an entry then waits only [`BROADCAST_STALL_MS`] for them, instead of `link-stall`.
+const BROADCAST_COPIES_MIN: usize = 16 * 1024;
+const BROADCAST_STALL_MS: u64 = 100;
 /// A warning is logged when the backlogs of all shards for one peer together reach these percentages of `outbox-bytes`.
 const WARNED_AT: [u64; 2] = [50, 80];
 
@@ -517,7 +521,15 @@ impl Outboxes {
                 let stream = &mut outbound[stream];
                 has_more |= steps(|| outbox.send_next(me, stream, persistence));
                 let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                has_more |= steps(|| outbox.spill_next(stalled_ms, me, persistence));
+                let is_busy = persistence.backlog().copies() >= BROADCAST_COPIES_MIN;
+                has_more |= steps(|| {
+                    let next = outbox.entries.get(outbox.spilled);
+                    let upto_ms = match is_busy && !next.is_some_and(Entry::may_be_doubled) {
+                        true => now_ms.saturating_sub(BROADCAST_STALL_MS),
+                        false => stalled_ms,
+                    };
+                    outbox.spill_next(upto_ms, me, persistence)
+                });
             } else {
                 has_more |= steps(|| outbox.spill_next(u64::MAX, me, persistence));
                 has_more |= steps(|| outbox.expire_next(now_ms, persistence, drops));
@@ -575,6 +587,15 @@ impl Entry {
 
     fn bytes(&self) -> u64 {
         (ENTRY_BYTES + self.record.message.size()) as u64
+    }
+
+    fn is_of_tenant(&self) -> bool {
+        namespace::without_marker(&self.record.message.topic).is_some()
+    }
+
+    /// Whether a [`Doubt`] could break exactly-once.
+    fn may_be_doubled(&self) -> bool {
+        self.record.message.qos == QoS::ExactlyOnce && self.is_of_tenant()
     }
 }
 
@@ -661,7 +682,7 @@ impl Outbox {
         if !std::mem::replace(&mut entry.is_accepted, true)
             && self.spilled < self.sent
             && entry.record.publisher != 0
-            && namespace::without_marker(&entry.record.message.topic).is_some()
+            && entry.is_of_tenant()
         {
             entry.doubt = Some(Doubt::Sent);
             self.doubts += 1;

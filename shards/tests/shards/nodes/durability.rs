@@ -10,6 +10,7 @@ use corqtt_session::Change;
 use corqtt_topics::Subscription;
 
 use super::*;
+use crate::broadcasts::{copies, is_enqueued};
 use crate::commits::{Recording, expect_silence};
 
 /// Flags of CONNECT; the will is of QoS 1.
@@ -492,6 +493,30 @@ fn what_a_linked_peer_does_not_keep_in_time_is_stored_and_acknowledged() {
     assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
     assert!(storing.store.batches().iter().flatten().any(is_posted));
     storing.member.broker.drain(publisher);
+}
+
+#[test]
+fn during_a_large_broadcast_an_entry_is_stored_long_before_link_stall() {
+    let storing = StoringNode::start(false);
+    let (broker, store) = (&storing.member.broker, &storing.store);
+    storing.member.offline_subscribers(100, "all");
+    let (mut commander, mut publisher) = (broker.client("c"), broker.client("p"));
+    store.hold_from(is_enqueued);
+    for id in 1..=600 {
+        commander.send(&publish_bytes(0x32, "all", id, b"x"));
+    }
+    store.await_that(|batches| batches.iter().any(|ops| copies(ops) > 0));
+    let waiting = 100 * 600 - copies(&store.batches().concat()) as u64;
+    wait_until(|| broker.metrics()[0].store_gathered == waiting);
+    publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
+    assert_eq!(storing.member.nodes[0].publish().2, "t/1");
+    // the store commits nothing meanwhile, so only the entry can add an operation
+    wait_until(|| broker.metrics()[0].store_gathered > waiting);
+    store.hold(false);
+    store.answer(broker);
+    assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+    assert!(store.batches().iter().flatten().any(is_posted));
+    storing.member.broker.drain((commander, publisher));
 }
 
 #[test]
