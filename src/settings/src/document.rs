@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use super::reloaded::Effect;
-use super::table::{ACTIONS, Preset, ROWS, Row};
+use super::reloaded::effect_of;
+use super::table::{ACTIONS, Effect, Preset, ROWS, Row};
 use super::value::{Dialect, Kind, Raw};
 
 /// What `--help` prints.
@@ -226,7 +226,7 @@ fn manual_row(text: &mut String, row: &Row) {
         takes,
         unit.to_owned(),
         meaning,
-        match Effect::of(&row.name()) {
+        match effect_of(&row.name()) {
             Effect::Restart => "restart",
             Effect::Sighup => "SIGHUP",
             Effect::NextConnect => "SIGHUP; for new connections",

@@ -3,77 +3,27 @@
 
 use serde_json::Value as Json;
 
+use super::table::{Effect, ROWS};
 use super::{Capabilities, LimitSettings, Settings};
 
-/// When a changed setting takes effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
-    Restart,
-    Sighup,
-    /// After SIGHUP, for the connections that begin from then on.
-    NextConnect,
-}
+const RELOADED_LISTS: [&str; 3] = ["mqtt.bridges", "sinks", "events.webhooks"];
 
 /// The keys that need no restart. The key of a list stands for the keys of its items too.
-const RELOADED: [(&str, Effect); 27] = {
-    use Effect::{NextConnect, Sighup};
-    [
-        ("mqtt.bridges", Sighup),
-        ("sinks", Sighup),
-        ("events.topics", Sighup),
-        ("events.webhooks", Sighup),
-        ("cluster.may-differ", Sighup),
-        ("log.enable", Sighup),
-        ("log.level", Sighup),
-        ("mqtt.limits.queue-messages", Sighup),
-        ("mqtt.limits.queue-bytes", Sighup),
-        ("mqtt.limits.queue-full", Sighup),
-        ("mqtt.limits.out-buffer", Sighup),
-        ("mqtt.limits.publish-rate", Sighup),
-        ("mqtt.limits.subscriptions", Sighup),
-        ("mqtt.limits.topic-levels", Sighup),
-        ("mqtt.limits.alias-bytes", Sighup),
-        (
-            "mqtt.options.capabilities.maximum-client-writes-pending",
-            Sighup,
-        ),
-        ("mqtt.options.capabilities.maximum-inflight", Sighup),
-        ("mqtt.options.capabilities.maximum-packet-size", NextConnect),
-        ("mqtt.options.capabilities.receive-maximum", NextConnect),
-        ("mqtt.options.capabilities.topic-alias-maximum", NextConnect),
-        ("mqtt.options.capabilities.maximum-qos", NextConnect),
-        (
-            "mqtt.options.capabilities.wildcard-sub-available",
-            NextConnect,
-        ),
-        ("mqtt.options.capabilities.sub-id-available", NextConnect),
-        (
-            "mqtt.options.capabilities.shared-sub-available",
-            NextConnect,
-        ),
-        (
-            "mqtt.options.capabilities.minimum-protocol-version",
-            NextConnect,
-        ),
-        ("mqtt.options.capabilities.maximum-keepalive", NextConnect),
-        (
-            "mqtt.options.capabilities.maximum-session-expiry-interval",
-            NextConnect,
-        ),
-    ]
-};
+fn reloaded() -> impl Iterator<Item = (&'static str, Effect)> {
+    let rows = ROWS.iter().filter(|row| row.effect != Effect::Restart);
+    let lists = RELOADED_LISTS.map(|list| (list, Effect::Sighup));
+    (rows.filter_map(|row| Some((row.key?, row.effect)))).chain(lists)
+}
 
-impl Effect {
-    pub(super) fn of(key: &str) -> Self {
-        let key = key.split_once("[]").map_or(key, |(list, _)| list);
-        let found = RELOADED.iter().find(|(listed, _)| *listed == key);
-        found.map_or(Self::Restart, |(_, effect)| *effect)
-    }
+pub(super) fn effect_of(key: &str) -> Effect {
+    let key = key.split_once("[]").map_or(key, |(list, _)| list);
+    let found = reloaded().find(|(listed, _)| *listed == key);
+    found.map_or(Effect::Restart, |(_, effect)| effect)
 }
 
 /// Replaces the parts of a document of the settings in force that SIGHUP applies with those that `newer` has.
 pub fn take_reloaded(document: &mut Json, newer: &Json) {
-    for (key, _) in RELOADED {
+    for (key, _) in reloaded() {
         let pointer = format!("/{}", key.replace('.', "/"));
         if let Some((old, new)) = document.pointer_mut(&pointer).zip(newer.pointer(&pointer)) {
             old.clone_from(new);
@@ -83,7 +33,7 @@ pub fn take_reloaded(document: &mut Json, newer: &Json) {
 
 /// The keys and blocks that SIGHUP applies, and that `document` has.
 pub(super) fn reloaded_keys(document: &Json) -> impl Iterator<Item = &'static str> {
-    let keys = RELOADED.into_iter().map(|(key, _)| key);
+    let keys = reloaded().map(|(key, _)| key);
     keys.filter(|key| {
         document
             .pointer(&format!("/{}", key.replace('.', "/")))

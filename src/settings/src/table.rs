@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The one table of settings: key, flag, kind, default and meaning of each.
+//! The one table of settings: key, flag, kind, default and meaning of each, and whether it reloads.
 //!
 //! Defaults, parsing, suggestions for typos, `--help` and `configs/corqtt.yml` all come from this table. The rows are in the
 //! order of the documentation, and the rows of one YAML block must be adjacent.
@@ -28,6 +28,17 @@ pub(super) struct Row {
     pub(super) unused: Option<&'static str>,
     /// 0 selects the default, as in comqtt.
     pub(super) zero_is_default: bool,
+    /// Not for the keys of a list's items, which reload as a whole or not at all.
+    pub(super) effect: Effect,
+}
+
+/// When a changed setting takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Restart,
+    Sighup,
+    /// After SIGHUP, for the connections that begin from then on.
+    NextConnect,
 }
 
 /// A setting's default.
@@ -129,6 +140,16 @@ impl Row {
         self
     }
 
+    const fn reloads(mut self) -> Self {
+        self.effect = Effect::Sighup;
+        self
+    }
+
+    const fn reloads_for_new_connections(mut self) -> Self {
+        self.effect = Effect::NextConnect;
+        self
+    }
+
     const fn unused(mut self, why: &'static str) -> Self {
         self.unused = Some(why);
         self
@@ -145,6 +166,7 @@ const fn key(key: &'static str, kind: Kind, default: Preset, meaning: &'static s
         meaning,
         unused: None,
         zero_is_default: false,
+        effect: Effect::Restart,
     }
 }
 
@@ -334,20 +356,20 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.limits.connections-per-ip", COUNT, Is("0"), "maximum open connections per IPv4 address or IPv6 /64; 0 = no limit"),
     key("mqtt.limits.connect-rate", COUNT, Is("0"), "CONNECT packets per second, with a burst of the same size; 0 = no limit"),
     key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT"),
-    key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit"),
-    key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit"),
+    key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit").reloads(),
+    key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit").reloads(),
     key("mqtt.limits.queued-bytes", SIZE, Derived("half of the free disk space and the store's size together, divided by cluster.replicas, and at least what is queued at start; with redis, memory-max"),
         "bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0 = no limit"),
     key("mqtt.limits.queue-full", Kind::Choice(QueueFull::CHOICES), Is("drop-oldest"),
-        "what happens to a message for a full queue"),
+        "what happens to a message for a full queue").reloads(),
     key("mqtt.limits.out-buffer", SIZE, Is("1MiB"),
-        "bytes waiting for a slow reader, beyond which QoS 0 is shed; unless this key is set, a reader that makes progress gets more; 0 = no limit"),
-    key("mqtt.limits.publish-rate", COUNT, Is("0"), "publishes per client and second, with a burst of the same size; a faster client is slowed down; 0 = no limit"),
-    key("mqtt.limits.subscriptions", COUNT, Is("0"), "subscriptions per client; 0 = no limit"),
-    key("mqtt.limits.topic-levels", number(0, 65_535), Is("128"), "maximum levels of a topic or filter; 0 = no limit, which lets a client keep a shard busy"),
+        "bytes waiting for a slow reader, beyond which QoS 0 is shed; unless this key is set, a reader that makes progress gets more; 0 = no limit").reloads(),
+    key("mqtt.limits.publish-rate", COUNT, Is("0"), "publishes per client and second, with a burst of the same size; a faster client is slowed down; 0 = no limit").reloads(),
+    key("mqtt.limits.subscriptions", COUNT, Is("0"), "subscriptions per client; 0 = no limit").reloads(),
+    key("mqtt.limits.topic-levels", number(0, 65_535), Is("128"), "maximum levels of a topic or filter; 0 = no limit, which lets a client keep a shard busy").reloads(),
     key("mqtt.limits.retained-messages", COUNT, Is("0"), "retained messages; 0 = no limit"),
     key("mqtt.limits.retained-bytes", SIZE, Is("0"), "bytes of retained messages; 0 = no limit"),
-    key("mqtt.limits.alias-bytes", SIZE, Is("64KiB"), "bytes of topic aliases per connection and direction; an alias counts as its topic plus 64; 0 = no limit"),
+    key("mqtt.limits.alias-bytes", SIZE, Is("64KiB"), "bytes of topic aliases per connection and direction; an alias counts as its topic plus 64; 0 = no limit").reloads(),
     key("mqtt.limits.memory-max", SIZE, Derived("half of the machine's or the cgroup's memory"),
         "memory for sessions, messages and connections; near it, queues that are not stored count as full, stalled connections are closed and new clients are refused; retained messages may use half of it, small ones three quarters; 0 = no limit"),
     key("mqtt.limits.store-bytes", SIZE, Is("0"),
@@ -368,26 +390,26 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.options.capabilities.maximum-message-expiry-interval", seconds(0, u32::MAX as u64), Is("0"),
         "longest time that a message is kept; 0 = unlimited; shortens retained messages only when named"),
     key("mqtt.options.capabilities.maximum-session-expiry-interval", seconds(0, u32::MAX as u64), Is("4294967295"),
-        "longest time that a session outlives its connection; 4294967295 = for ever"),
+        "longest time that a session outlives its connection; 4294967295 = for ever").reloads_for_new_connections(),
     key("mqtt.options.capabilities.maximum-client-writes-pending", number(0, u32::MAX as u64), Is("8192"),
-        "messages waiting to be written per connection, beyond which QoS 0 is shed; unless this key is set, a reader that makes progress gets more; 0 = no limit"),
+        "messages waiting to be written per connection, beyond which QoS 0 is shed; unless this key is set, a reader that makes progress gets more; 0 = no limit").reloads(),
     key("mqtt.options.capabilities.maximum-packet-size", bytes(0, 268_435_460), Is("16MiB"),
-        "largest packet accepted; unless this key is set, at most a quarter of memory-max, and 1MiB before login; 0 = the protocol limit"),
+        "largest packet accepted; unless this key is set, at most a quarter of memory-max, and 1MiB before login; 0 = the protocol limit").reloads_for_new_connections(),
     key("mqtt.options.capabilities.receive-maximum", number(1, 65_535), Is("1024"),
-        "QoS 1 and 2 publishes that a client may have unacknowledged").zero_is_default(),
-    key("mqtt.options.capabilities.topic-alias-maximum", number(0, 65_535), Is("65535"), "highest topic alias of a client, as far as alias-bytes has 320 bytes for each; 0 = no aliases in either direction"),
-    key("mqtt.options.capabilities.maximum-qos", number(0, 2), Is("2"), "highest QoS that clients may publish with"),
+        "QoS 1 and 2 publishes that a client may have unacknowledged").zero_is_default().reloads_for_new_connections(),
+    key("mqtt.options.capabilities.topic-alias-maximum", number(0, 65_535), Is("65535"), "highest topic alias of a client, as far as alias-bytes has 320 bytes for each; 0 = no aliases in either direction").reloads_for_new_connections(),
+    key("mqtt.options.capabilities.maximum-qos", number(0, 2), Is("2"), "highest QoS that clients may publish with").reloads_for_new_connections(),
     key("mqtt.options.capabilities.retain-available", Kind::Bool, Is("true"), "whether messages can be retained"),
-    key("mqtt.options.capabilities.wildcard-sub-available", Kind::Bool, Is("true"), "whether filters may have wildcards"),
-    key("mqtt.options.capabilities.sub-id-available", Kind::Bool, Is("true"), "whether subscription identifiers work"),
-    key("mqtt.options.capabilities.shared-sub-available", Kind::Bool, Is("true"), "whether shared subscriptions work"),
+    key("mqtt.options.capabilities.wildcard-sub-available", Kind::Bool, Is("true"), "whether filters may have wildcards").reloads_for_new_connections(),
+    key("mqtt.options.capabilities.sub-id-available", Kind::Bool, Is("true"), "whether subscription identifiers work").reloads_for_new_connections(),
+    key("mqtt.options.capabilities.shared-sub-available", Kind::Bool, Is("true"), "whether shared subscriptions work").reloads_for_new_connections(),
     key("mqtt.options.capabilities.minimum-protocol-version", number(3, 5), Is("3"),
-        "oldest protocol level accepted: 3 is MQTT 3.1, 4 is 3.1.1, 5 is 5.0").zero_is_default(),
+        "oldest protocol level accepted: 3 is MQTT 3.1, 4 is 3.1.1, 5 is 5.0").zero_is_default().reloads_for_new_connections(),
     key("mqtt.options.capabilities.maximum-clients", COUNT, Derived("mqtt.limits.connections"), "the same as mqtt.limits.connections"),
     key("mqtt.options.capabilities.maximum-inflight", number(1, 65_535), Is("8192"),
-        "unacknowledged QoS 1 and 2 messages sent to one client, if the client's Receive Maximum is not lower").zero_is_default(),
+        "unacknowledged QoS 1 and 2 messages sent to one client, if the client's Receive Maximum is not lower").zero_is_default().reloads(),
     key("mqtt.options.capabilities.maximum-keepalive", number(0, 65_535), Is("0"),
-        "longest keep-alive of an MQTT 5.0 client, in seconds; MQTT 3 clients keep their own; 0 = no limit"),
+        "longest keep-alive of an MQTT 5.0 client, in seconds; MQTT 3 clients keep their own; 0 = no limit").reloads_for_new_connections(),
     key("mqtt.options.capabilities.compatibilities.obscure-not-authorized", Kind::Bool, Is("false"),
         "answer unspecified error instead of not authorized").also("mqtt.options.compatibilities.obscure-not-authorized"),
     key("mqtt.options.capabilities.compatibilities.passive-client-disconnect", Kind::Bool, Is("false"),
@@ -465,7 +487,7 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.queue-depth", number(1, 1 << 20), Is("1024"), "gossip packets waiting to be handled; more are dropped").zero_is_default(),
     key("cluster.tags", Kind::Map, Preset::None, "labels of this node, shown in /cluster/ms; at most 400 bytes, counting 4 more per label"),
     key("cluster.may-differ", Kind::Texts, Preset::None,
-        "keys or blocks that are meant to differ between nodes, such as mqtt.listeners or sinks.archive, and so are no problem in the Overview"),
+        "keys or blocks that are meant to differ between nodes, such as mqtt.listeners or sinks.archive, and so are no problem in the Overview").reloads(),
     key("cluster.discovery-way", Kind::Choice(DISCOVERY_WAYS), Is("memberlist"), "how nodes find each other")
         .unused("nodes find each other by memberlist"),
     key("cluster.raft-impl", Kind::Choice(RAFT_IMPLS), Is("openraft"), "which raft")
@@ -489,7 +511,7 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.tls.node-key", Kind::Path, Preset::None, "PEM file with this node's private key"),
     key("cluster.tls.name", Kind::Text, Is("corqtt"), "DNS name that every node's certificate has"),
 
-    key("events.topics", Kind::Bool, Is("false"), "publish connects and disconnects below $SYS/brokers/NODE/clients/").flag("event-topics"),
+    key("events.topics", Kind::Bool, Is("false"), "publish connects and disconnects below $SYS/brokers/NODE/clients/").flag("event-topics").reloads(),
     key("events.path", Kind::Path, Derived("<storage-path>/events"), "directory of the webhooks' buffers, the dead letters, and a single broker's record of reported connections"),
     key("events.dead-letter-bytes", bytes(0, 1 << 50), Is("256MiB"), "dead letters of all bridges, sinks and webhooks on a node; beyond it the oldest are dropped"),
     key("events.webhooks[].name", Kind::Text, Preset::None, "name of the webhook in the API, the metrics and the log, and of its buffer"),
@@ -562,9 +584,9 @@ pub(super) const ROWS: &[Row] = &[
     key("redis.tls.client-cert", Kind::Path, Preset::None, "certificate that the broker shows to redis"),
     key("redis.tls.client-key", Kind::Path, Preset::None, "private key of that certificate"),
 
-    key("log.enable", Kind::Bool, Is("true"), "whether anything is logged").flag("log-enable"),
+    key("log.enable", Kind::Bool, Is("true"), "whether anything is logged").flag("log-enable").reloads(),
     key("log.level", Kind::Level, Is("info"), "how much is logged; the flag takes comqtt's numbers 0 to 7, and so does this key \
-         beside info-file, error-file, thirdparty-file or sampler, as in comqtt's older files").flag("level"),
+         beside info-file, error-file, thirdparty-file or sampler, as in comqtt's older files").flag("level").reloads(),
     key("log.format", Kind::Choice(LogFormat::CHOICES), Is("text"), "the form of a line"),
     key("log.env", Kind::Choice(LogFormat::CHOICES), Preset::None, "0 selects text, 1 JSON, unless log.format says otherwise")
         .flag("env"),
