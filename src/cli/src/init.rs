@@ -235,70 +235,40 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
     let names = |nodes: &[Node]| Vec::from_iter(nodes.iter().map(|node| &*node.name)).join(", ");
     let mut text = String::new();
     if !renewed.is_empty() {
-        let _ = writeln!(
-            text,
-            "Renewed the certificates of {}. Copy them to the nodes, which need no restart:",
-            names(renewed)
-        );
+        text += &format!("Renewed the certificates of {}. ", names(renewed));
+        text += "Copy them to the nodes, which need no restart:\n";
         for node in renewed {
-            let _ = writeln!(text, "{}'", copy(node, "server.pem server.key"));
+            text += &format!("{}'\n", copy(node, "server.pem server.key"));
         }
     }
     let Some(first) = new.first() else {
         return text.trim_end().to_owned();
     };
-    let _ = writeln!(
-        text,
-        "Wrote the folders of {} in {}. Keep it safe: it has the secrets.\n",
-        names(new),
-        quoted(directory)
-    );
+    let (new_names, folder) = (names(new), quoted(directory));
+    text += &format!("Wrote the folders of {new_names} in {folder}. ");
+    text += "Keep it safe: it has the secrets.\n\n";
     let mut whole = ".".to_owned();
     if directory.join(CLUSTER_FILE).exists() {
-        let _ = writeln!(
-            text,
-            "The settings of all nodes are in {}.",
-            path(CLUSTER_FILE)
-        );
+        text += &format!("The settings of all nodes are in {}.\n", path(CLUSTER_FILE));
         whole += &format!(" -C .. {CLUSTER_FILE}");
     }
-    let _ = writeln!(
-        text,
-        "Start each node with its folder. With the Debian package:"
-    );
+    text += "Start each node with its folder. With the Debian package:\n";
     for node in new {
-        let _ = writeln!(
-            text,
-            "{} && sudo systemctl restart --no-block corqtt'",
-            copy(node, &whole)
-        );
+        text += &copy(node, &whole);
+        text += " && sudo systemctl restart --no-block corqtt'\n";
     }
-    let _ = writeln!(
-        text,
-        "Without it: corqtt --conf={}\n",
-        path(&format!("{}/corqtt.yml", first.name))
-    );
+    let conf = path(&format!("{}/corqtt.yml", first.name));
+    text += &format!("Without it: corqtt --conf={conf}\n\n");
     let ports = record.ports(first);
-    let _ = write!(
-        text,
-        "Open TCP {} to MQTT clients, and TCP {} to operators.",
-        ports.mqtt, ports.http
-    );
+    let (mqtt, http, gossip) = (ports.mqtt, ports.http, ports.gossip);
+    text += &format!("Open TCP {mqtt} to MQTT clients, and TCP {http} to operators.");
     if record.is_cluster() {
-        let _ = write!(
-            text,
-            " Between the nodes, open TCP and UDP {}, and UDP {}.",
-            ports.gossip,
-            ports.gossip + 10_000
-        );
+        let links = gossip + 10_000;
+        text += &format!(" Between the nodes, open TCP and UDP {gossip}, and UDP {links}.");
     }
     if new.len() < record.nodes.len() {
-        let _ = write!(
-            text,
-            "\n\nThen:\n  corqtt ctl nodes --wait {}\n  corqtt ctl rebalance --wait",
-            names(new).replace(',', "")
-        );
-        return text;
+        text += "\n\nThen:\n  corqtt ctl nodes --wait ";
+        return text + &new_names.replace(',', "") + "\n  corqtt ctl rebalance --wait";
     } else if new.len() == 2 {
         text += "\nTwo nodes stop when either fails; it takes three to survive the loss of one.";
     }
@@ -315,12 +285,11 @@ fn next_steps(directory: &Path, record: &Record, renewed: &[Node], new: &[Node])
         "\n\nThen log in, and publish a first message:\n  \
          corqtt ctl login --url https://{}{} --wait < {}\n  \
          corqtt ctl status\n  \
-         mosquitto_pub -h {} -p {}{} -u {FIRST_USER} -P \"$(cat {})\" -t hello -m world",
-        first.with_port(ports.http),
+         mosquitto_pub -h {} -p {mqtt}{} -u {FIRST_USER} -P \"$(cat {})\" -t hello -m world",
+        first.with_port(http),
         trust("--ca-cert"),
         path(ADMIN_PASSWORD),
         first.address,
-        ports.mqtt,
         if has_ca {
             trust("--cafile")
         } else {
