@@ -3,6 +3,7 @@
 
 import contextlib
 import os
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,6 +12,7 @@ import pytest
 from cluster.sessions import HASTY, admitted, await_adoption, is_logged, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
+from harness.http import Api
 
 # three times dead-node-timeout
 SLOW_SECONDS = 9
@@ -51,10 +53,38 @@ def test_a_slow_start_keeps_its_sessions(own_cluster, end):
         until = time.monotonic() + SLOW_SECONDS
         while time.monotonic() < until:
             pipe.write(b" ")
+        members = Api(cluster.nodes[0]).get("/api/v1/cluster/nodes")
+        assert [member["name"] for member in members if member["starting"]] == ["node3"]
     assert is_logged(cluster, "a node is starting")
     assert resumed(cluster.nodes[2], V5, name).expect_message().payload == b"queued"
     assert not is_logged(cluster, "adopts the sessions")
     assert sum("store is restored" in line for line in list(cluster.nodes[2].lines)) == 1
+
+
+def test_a_node_that_crashes_late_in_each_start_is_adopted(own_cluster, tmp_path):
+    cluster = own_cluster(store="fjall", cluster=dict(HASTY))
+    name, node = queue_a_message(cluster), cluster.nodes[2]
+    # the harness removes the settings with the process
+    (conf := tmp_path / "node3.yml").write_text(node.conf.read_text())
+    command = [conf if word == str(node.conf) else word for word in node.process.args]
+    node.kill()
+
+    @contextlib.contextmanager
+    def start_until(text):
+        with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+            try:
+                yield next(line for line in process.stdout if text in line or "server started" in line)
+            finally:
+                process.kill()
+
+    for _ in range(3):
+        with start_until("cluster node created") as line:
+            assert "server started" not in line
+    with start_until("it pauses") as line:
+        assert "starts=3" in line
+        assert resumed(cluster.nodes[0], V5, name).expect_message().payload == b"queued"
+    cluster.bring_back(2)
+    assert not is_logged(cluster, "it pauses")
 
 
 def test_a_start_that_hangs_is_adopted(own_cluster):

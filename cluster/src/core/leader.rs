@@ -128,17 +128,18 @@ impl Shared {
         }
         let now = Instant::now();
         for row in &rows {
-            if let Some(incarnation) = row.boot
+            if let Some(boot) = row.boot
                 && !row.is_dead
                 && row.node != self.me
                 && self.silence(row.node, began, now) >= timeouts.dead_node
                 // long enough for a lease of the previous leader to end, and for links to return after a partition
                 && now >= since + timeouts.dead_node / 2
             {
-                log::warn!(node = row.name.as_str(); "a node is dead: nothing was heard of it");
+                let is_starting = self.is_starting(row.node, timeouts.dead_node);
+                log::warn!(node = row.name.as_str(), is_starting = is_starting; "a node is dead: nothing was heard of it");
                 let dead = Entry::NodeDead {
                     node: row.node,
-                    boot: incarnation,
+                    boot,
                 };
                 return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
             }
@@ -156,7 +157,7 @@ impl Shared {
                 && (was_down
                     || self.silence(node, since, now) >= holder_timeout
                         && !self.is_starting(node, holder_timeout));
-            if let Some(incarnation) = row.boot
+            if let Some(boot) = row.boot
                 && is_down != was_down
             {
                 if is_down {
@@ -164,22 +165,19 @@ impl Shared {
                 }
                 let down = Entry::HolderDown {
                     node,
-                    boot: incarnation,
+                    boot,
                     is_down,
                 };
                 return self.raft.propose_as_leader(&down, TRY_MAX).await.map(drop);
             }
         }
         if let Some(limit) = self.settings.forget_node
-            && let Some((node, incarnation)) = deaths.longer_than(limit, now)
+            && let Some((node, boot)) = deaths.longer_than(limit, now)
             && is_row(&node)
         {
             let (name, sessions) = (self.name_of(node), self.sessions_held_by(node));
             log::warn!(node = name.as_str(), sessions = sessions; "a node is removed from the cluster: it has been dead for node-forget-timeout");
-            let removed = Entry::NodeRemoved {
-                node,
-                boot: incarnation,
-            };
+            let removed = Entry::NodeRemoved { node, boot };
             let removed = self.raft.propose_as_leader(&removed, TRY_MAX);
             return removed.await.map(drop);
         }

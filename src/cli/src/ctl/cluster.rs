@@ -15,7 +15,7 @@ const STORES_ROUTE: &str = "/api/v1/cluster/stores";
 const REBALANCE_ROUTE: &str = "/api/v1/cluster/rebalance";
 const NODES: &[Column] = &[
     ("NODE", "/name", plain),
-    ("STATE", "/state", plain),
+    ("STATE", "", member_state),
     ("RAFT", "/raft", plain),
     ("ADDRESS", "/addr", plain),
     ("CLIENTS", "/clients", plain),
@@ -28,6 +28,13 @@ const REBALANCED: &[Column] = &[
     ("BEFORE", "/before", plain),
     ("CLIENTS", "/clients", plain),
 ];
+
+fn member_state(member: &Value) -> String {
+    match member["starting"] == true {
+        true => "starting".to_owned(),
+        false => plain(&member["state"]),
+    }
+}
 
 fn store_state(store: &Value) -> String {
     let found = ["adopted", "complete"]

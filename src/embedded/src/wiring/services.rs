@@ -12,6 +12,7 @@ use corqtt_bridges::MqttBridges;
 use corqtt_cluster::{forget_if_removed, set_raft_files_aside, verify_raft_directory};
 use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
+use corqtt_node::cluster::attempt::Attempt;
 use corqtt_node::cluster::{self, Cluster, ClusterMailboxes, Starting};
 use corqtt_node::{distinct, owner, spare_cpu};
 use corqtt_platform::logging::LogHandle;
@@ -54,6 +55,11 @@ pub(super) fn serve_during_start(
 pub(super) fn announce_start(settings: &ExtendedSettings) -> anyhow::Result<Option<Starting>> {
     let announce = |of| Starting::begin(of, &settings.node_name, &settings.raft_dir);
     settings.cluster.as_ref().map(announce).transpose()
+}
+
+pub(super) fn count_start(settings: &ExtendedSettings) -> Option<Attempt> {
+    let timeout = settings.cluster.as_ref()?.dead_node_timeout;
+    Some(Attempt::begin(&settings.raft_dir, timeout))
 }
 
 /// Clears the data of a node that was removed, and sets a damaged Raft directory aside.

@@ -130,18 +130,12 @@ impl Broker {
             let starting = services::announce_start(settings)?;
             services::prepare_raft(settings)?;
             let startup_server = services::serve_during_start(settings, http.as_ref())?;
-            let of_http = Vec::from_iter(http.iter().flat_map(|http| http.addresses()));
-            (
-                http,
-                startup_server,
-                starting,
-                addresses.chain(
-                    of_http
-                        .into_iter()
-                        .map(|address| ("http".to_owned(), address)),
-                ),
-            )
+            let of_http = http.iter().flat_map(|http| http.addresses());
+            let of_http = Vec::from_iter(of_http.map(|address| ("http".to_owned(), address)));
+            (http, startup_server, starting, addresses.chain(of_http))
         };
+        #[cfg(feature = "full")]
+        let attempt = services::count_start(settings);
         let addresses = addresses.collect();
         let (inboxes, receivers) =
             one_mailbox_each(config.shards).context("no file descriptor for a shard's inbox")?;
@@ -216,6 +210,8 @@ impl Broker {
         let mqtt_bridges = node.start_mqtt_bridges(admission.clone(), &events)?;
         let announce = node.announcement(&events, notifier.clone());
         let announce = move || {
+            #[cfg(feature = "full")]
+            drop(attempt);
             announce();
             // until now, systemd's start timeout keeps being extended
             drop(start_extension);

@@ -6,6 +6,7 @@
 //!  shards ◄─ inboxes ─── cluster thread: Member ◄── tables, peers
 //! ```
 
+pub mod attempt;
 pub mod roster;
 pub mod secrets;
 #[cfg(test)]

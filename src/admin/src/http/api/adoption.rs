@@ -51,6 +51,8 @@ pub(super) async fn adopt(
     let Some(holder) = proposer.last_copy(row.node) else {
         return Err(Failure::conflict(if !row.is_dead {
             format!("{name} is not dead; wait until /cluster/ms says so")
+        } else if proposer.is_starting(row.node) {
+            format!("{name} is starting; wait for it, or stop it to have its sessions adopted")
         } else if proposer.is_adopted(row.node) || proposer.is_adoptable(row.node) {
             format!(
                 "the store of {name} is adopted without this request; see /api/v1/cluster/stores"

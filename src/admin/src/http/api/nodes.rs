@@ -32,10 +32,12 @@ pub(super) async fn nodes(
 ) -> Result<Json<Vec<Member>>, Failure> {
     let mut draining = ask_all(&sources, &NodeRequest::Draining).await?;
     draining.retain(|answer| matches!(answer.result, Ok(Value::Bool(true))));
-    let status = sources.proposer()?.status();
+    let proposer = sources.proposer()?;
+    let status = proposer.status();
     let members = status.members.iter().map(|member| {
         let is_draining = draining.iter().any(|answer| member.row.name == answer.node);
-        Member::new(&status, member, is_draining)
+        let is_starting = !member.is_linked && proposer.is_starting(member.row.node);
+        Member::new(&status, member, is_draining, is_starting)
     });
     Ok(Json(members.collect()))
 }
@@ -195,7 +197,9 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
     let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
     if !force {
-        let loss = if proposer.last_copy(row.node).is_some() {
+        let loss = if proposer.is_starting(row.node) {
+            format!("{name} is starting, and has {sessions} sessions; wait for it, or stop it")
+        } else if proposer.last_copy(row.node).is_some() {
             format!(
                 "one copy of the store of {name} is left, with {sessions} sessions; save them with POST /api/v1/node/{name}/adopt, \
              or give them up with ?force=true"
@@ -288,10 +292,12 @@ pub(super) struct Member {
     tags: Value,
     /// It sends its clients to other nodes.
     draining: bool,
+    /// It has no links yet, but says that its start makes progress. Its sessions wait for it.
+    starting: bool,
 }
 
 impl Member {
-    fn new(status: &CoreStatus, member: &MemberStatus, draining: bool) -> Self {
+    fn new(status: &CoreStatus, member: &MemberStatus, draining: bool, starting: bool) -> Self {
         let row = &member.row;
         Self {
             name: row.name.to_string(),
@@ -309,6 +315,7 @@ impl Member {
             is_self: row.node == status.node,
             tags: json!(member.tags),
             draining,
+            starting,
         }
     }
 }

@@ -212,7 +212,10 @@ pub(super) async fn ask<T: DeserializeOwned>(
         .await
         .map_err(|error| Missing {
             is_unreachable: true,
-            ..Missing::silent(error)
+            ..match proposer.is_starting(member.node) {
+                true => Missing::silent("it is starting"),
+                false => Missing::silent(error),
+            }
         })?;
     let too_old = || Missing::silent("it runs a release without this API; upgrade it");
     serde_json::from_slice(&response.ok_or_else(too_old)?).map_err(unreadable)?
