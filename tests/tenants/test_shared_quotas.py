@@ -144,7 +144,9 @@ def test_what_was_on_its_way_to_a_killed_node_is_kept_whatever_the_quota_says(tm
         cluster.await_ready()
         first, _, last = cluster.nodes
         put(first, "acme", queued_bytes=100_000)
-        for node, name in ((first, "near"), (last, "far"), (last, "other")):
+        # a refusal for one of two sessions must not double QoS 2 for the other
+        far = ["far", "other"][:qos]
+        for node, name in [(first, "near"), *((last, name) for name in far)]:
             sleeper = clients.connect(node, "acme", name, **persistent(V5))
             sleeper.subscribe("t", 1)
             leave(sleeper)
@@ -160,14 +162,12 @@ def test_what_was_on_its_way_to_a_killed_node_is_kept_whatever_the_quota_says(tm
         assert 40 < sum(map(len, accepted)) < 128
         cluster.bring_back(2)
         cluster.await_ready()
-        for name in ("far", "other"):
+        for name in far:
             sleeper = clients.connect(cluster.nodes[2], "acme", name, **persistent(V5))
             missing, arrived = {payload for own in accepted for payload in own}, []
             while missing:
                 arrived.append(sleeper.expect_message().payload)
                 missing.discard(arrived[-1])
-            # only QoS 1 may be repeated
-            arrived = arrived if qos == 2 else dict.fromkeys(arrived)
             assert [[payload for payload in arrived if payload in own] for own in accepted] == accepted
 
 
