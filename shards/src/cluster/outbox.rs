@@ -485,12 +485,13 @@ impl Outboxes {
 
     /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall`, or whose
     /// peer is down or full, to the store. Also drops the oldest entries for a down or full peer if they have expired, and
-    /// the entries for removed peers.
+    /// the entries for removed peers. `queues_refuse`: a peer may refuse any entry, so none is acknowledged before `link-stall`.
     pub(super) fn advance(
         &mut self,
         me: ShardId,
         outbound: &mut OutboundStreams,
         now_ms: u64,
+        queues_refuse: bool,
         context: OutboxContext<'_>,
     ) {
         let OutboxContext {
@@ -521,10 +522,11 @@ impl Outboxes {
                 let stream = &mut outbound[stream];
                 has_more |= steps(|| outbox.send_next(me, stream, persistence));
                 let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                let is_busy = persistence.backlog().copies() >= BROADCAST_COPIES_MIN;
+                let hurries =
+                    !queues_refuse && persistence.backlog().copies() >= BROADCAST_COPIES_MIN;
                 has_more |= steps(|| {
                     let next = outbox.entries.get(outbox.spilled);
-                    let upto_ms = match is_busy && !next.is_some_and(Entry::may_be_doubled) {
+                    let upto_ms = match hurries && !next.is_some_and(Entry::may_be_doubled) {
                         true => now_ms.saturating_sub(BROADCAST_STALL_MS),
                         false => stalled_ms,
                     };

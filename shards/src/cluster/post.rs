@@ -5,7 +5,7 @@ use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::paging::Page;
 use corqtt_port::routes::CumulativeAck;
-use corqtt_session::DropReason;
+use corqtt_session::{DropReason, QueueFull};
 use corqtt_topics::{Publisher, ShardId, Stamp, StreamSet};
 
 use crate::cluster::outbox::{Entry, OutboxContext, Outboxes};
@@ -172,8 +172,9 @@ impl Shard {
     /// See [`Outboxes::advance`].
     pub(crate) fn advance_outboxes(&mut self) {
         let (me, now_ms) = (self.me, self.now.wall_ms);
+        let queues_refuse = self.limits.session().queue_full == QueueFull::Reject;
         let (outboxes, outbound, context) = self.outbox_parts();
-        outboxes.advance(me, outbound, now_ms, context);
+        outboxes.advance(me, outbound, now_ms, queues_refuse, context);
     }
 
     /// See [`Outboxes::read`].

@@ -6,7 +6,7 @@ use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 use corqtt_port::handover::{Ask, Fate, Filter, Reply, SessionCopy, Step};
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::{Op, Terms, Will};
-use corqtt_session::Change;
+use corqtt_session::{Change, QueueFull};
 use corqtt_topics::Subscription;
 
 use super::*;
@@ -495,9 +495,8 @@ fn what_a_linked_peer_does_not_keep_in_time_is_stored_and_acknowledged() {
     storing.member.broker.drain(publisher);
 }
 
-#[test]
-fn during_a_large_broadcast_an_entry_is_stored_long_before_link_stall() {
-    let storing = StoringNode::start(false);
+/// Sends a message to the peer while the store holds up a large broadcast. Returns both publishers, and how many operations wait.
+fn publish_beside_a_broadcast(storing: &StoringNode) -> (Client, Client, u64) {
     let (broker, store) = (&storing.member.broker, &storing.store);
     storing.member.offline_subscribers(100, "all");
     let (mut commander, mut publisher) = (broker.client("c"), broker.client("p"));
@@ -510,6 +509,31 @@ fn during_a_large_broadcast_an_entry_is_stored_long_before_link_stall() {
     wait_until(|| broker.metrics()[0].store_gathered == waiting);
     publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
     assert_eq!(storing.member.nodes[0].publish().2, "t/1");
+    (commander, publisher, waiting)
+}
+
+#[test]
+fn during_a_large_broadcast_a_refusal_for_a_full_queue_still_reaches_the_publisher() {
+    let rejects = |config: &mut Config| config.session.queue_full = QueueFull::Reject;
+    let storing = StoringNode::with(false, rejects);
+    let (member, store) = (&storing.member, &storing.store);
+    let (commander, mut publisher, waiting) = publish_beside_a_broadcast(&storing);
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_millis(300) {
+        assert_eq!(member.broker.metrics()[0].store_gathered, waiting);
+    }
+    member.ack(&member.nodes[0], SHARD, 1, 1, &[1]);
+    publisher.expect_end();
+    store.hold(false);
+    store.answer(&member.broker);
+    storing.member.broker.drain(commander);
+}
+
+#[test]
+fn during_a_large_broadcast_an_entry_is_stored_long_before_link_stall() {
+    let storing = StoringNode::start(false);
+    let (broker, store) = (&storing.member.broker, &storing.store);
+    let (commander, mut publisher, waiting) = publish_beside_a_broadcast(&storing);
     // the store commits nothing meanwhile, so only the entry can add an operation
     wait_until(|| broker.metrics()[0].store_gathered > waiting);
     store.hold(false);
