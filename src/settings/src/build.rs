@@ -94,20 +94,10 @@ impl Builder<'_> {
         let mut settings = Settings {
             raft_dir: raft_dir
                 .unwrap_or_else(|| PathBuf::from("data").join(&node_name).join("raft")),
-            shards: values.get("shards"),
-            cpus: values.get("cpus"),
-            comqtt_api: values.get("comqtt-api"),
-            runtime: values.get("runtime"),
-            leave: values.get("leave"),
             listeners,
             http,
             shared,
             limits,
-            capabilities: View::read(values),
-            compatibilities: View::read(values),
-            sys_topic_interval: values.get("mqtt.options.sys-topic-resend-interval"),
-            client_read_buffer_bytes: values.get("mqtt.options.client-read-buffer-size"),
-            client_write_buffer_bytes: values.get("mqtt.options.client-write-buffer-size"),
             storage,
             auth,
             redis: redis(values),
@@ -117,10 +107,9 @@ impl Builder<'_> {
             login,
             log,
             notices: std::mem::take(&mut self.notices),
-            missing: Vec::new(),
             named: values.shown(),
-            in_force: serde_json::Value::Null,
             node_name,
+            ..View::read(values)
         };
         settings.in_force = in_force::document(&settings, values);
         self.check_together(&settings);

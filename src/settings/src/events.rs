@@ -10,33 +10,39 @@ use url::Url;
 use super::choices::{BufferFull, EventName};
 use super::sources::EVERY_TENANT;
 use super::value::Secret;
+use super::view::view;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EventSettings {
-    pub has_topics: bool,
-    pub directory: PathBuf,
-    pub dead_letter_bytes: u64,
-    pub webhooks: Vec<WebhookSettings>,
+view! {
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct EventSettings {
+        pub has_topics: bool = "events.topics",
+        pub directory: PathBuf,
+        pub dead_letter_bytes: u64 = "events.dead-letter-bytes",
+        pub webhooks: Vec<WebhookSettings>,
+    }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WebhookSettings {
-    pub name: String,
-    pub url: Secret,
-    pub proxy: Option<Secret>,
-    pub selection: Selection,
-    pub secret_file: Option<PathBuf>,
-    pub headers: Vec<(String, Secret)>,
-    pub batch: usize,
-    pub concurrency: usize,
-    pub timeout: Duration,
-    pub ca_cert: Option<PathBuf>,
-    /// The client certificate and its key.
-    pub identity: Option<(PathBuf, PathBuf)>,
-    pub directory: PathBuf,
-    pub memory_bytes: u64,
-    pub disk_bytes: u64,
-    pub full: BufferFull,
+view! {
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct WebhookSettings {
+        pub name: String = "events.webhooks[].name" => Option::unwrap_or_default,
+        pub url: Secret = "events.webhooks[].url"
+            => |url: Option<String>| Secret::new(url.unwrap_or_default()),
+        pub proxy: Option<Secret> = "events.webhooks[].proxy",
+        pub selection: Selection,
+        pub secret_file: Option<PathBuf> = "events.webhooks[].secret-file",
+        pub headers: Vec<(String, Secret)>,
+        pub batch: usize = "events.webhooks[].batch",
+        pub concurrency: usize = "events.webhooks[].concurrency",
+        pub timeout: Duration = "events.webhooks[].timeout",
+        pub ca_cert: Option<PathBuf> = "events.webhooks[].tls.ca-cert",
+        /// The client certificate and its key.
+        pub identity: Option<(PathBuf, PathBuf)>,
+        pub directory: PathBuf,
+        pub memory_bytes: u64 = "events.webhooks[].buffer.memory-bytes",
+        pub disk_bytes: u64 = "events.webhooks[].buffer.disk-bytes",
+        pub full: BufferFull = "events.webhooks[].buffer.full",
+    }
 }
 
 /// The events that a sink takes.

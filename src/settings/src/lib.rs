@@ -81,53 +81,54 @@ pub use reloaded::{options_after_reload, take_reloaded};
 pub use unusable::is_member_directory;
 pub(crate) use value::read_bool;
 
-/// The broker's validated settings, with defaults filled in.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Settings {
-    /// Unique in a cluster. Defaults to the host name.
-    pub node_name: String,
-    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; at least 1 and at
-    /// most 64.
-    pub shards: Option<NonZeroUsize>,
-    /// The CPUs to pin the shards to, in the order of the shards. `None`: the process's CPU affinity decides.
-    pub cpus: Option<Vec<usize>>,
-    /// Makes some HTTP routes, such as `/api/v1/node/config`, answer as comqtt does.
-    pub comqtt_api: bool,
-    pub runtime: Runtime,
-    pub leave: Leave,
-    pub listeners: Vec<ListenerSettings>,
-    /// `None`: the HTTP listener is off.
-    pub http: Option<HttpSettings>,
-    pub shared: SharedSettings,
-    pub limits: LimitSettings,
-    pub capabilities: Capabilities,
-    pub compatibilities: Compatibilities,
-    pub sys_topic_interval: Duration,
-    /// Accepted for comqtt's files and not used, like the next field: buffers are sized as needed.
-    pub client_read_buffer_bytes: Option<u64>,
-    pub client_write_buffer_bytes: Option<u64>,
-    pub storage: StorageSettings,
-    pub auth: AuthSettings,
-    pub redis: RedisSettings,
-    /// None: no bridge.
-    pub bridge: Option<BridgeSettings>,
-    /// None: a single node.
-    pub cluster: Option<ClusterSettings>,
-    /// The directory of the node's cluster state. If it holds such state, the node refuses to start outside cluster mode.
-    pub raft_dir: PathBuf,
-    /// `None`: the dashboard is off.
-    pub dashboard: Option<DashboardSettings>,
-    pub login: LoginSettings,
-    pub log: LogSettings,
-    /// Messages about the settings, to be logged once logging has started.
-    pub notices: Vec<Notice>,
-    /// Always empty: every build has every feature.
-    #[expect(deprecated, reason = "a public field cannot be removed")]
-    pub missing: Vec<Missing>,
-    /// The settings that were set explicitly outside lists of blocks, in the order of the table, with secrets masked.
-    pub named: Vec<NamedSetting>,
-    /// The effective settings in the shape of the YAML file, with secrets masked.
-    pub in_force: serde_json::Value,
+view! {
+    /// The broker's validated settings, with defaults filled in.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct Settings {
+        /// Unique in a cluster. Defaults to the host name.
+        pub node_name: String,
+        /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; from 1 to 64.
+        pub shards: Option<NonZeroUsize> = "shards",
+        /// The CPUs to pin the shards to, in the order of the shards. `None`: the process's CPU affinity decides.
+        pub cpus: Option<Vec<usize>> = "cpus",
+        /// Makes some HTTP routes, such as `/api/v1/node/config`, answer as comqtt does.
+        pub comqtt_api: bool = "comqtt-api",
+        pub runtime: Runtime = "runtime",
+        pub leave: Leave = "leave",
+        pub listeners: Vec<ListenerSettings>,
+        /// `None`: the HTTP listener is off.
+        pub http: Option<HttpSettings>,
+        pub shared: SharedSettings as View,
+        pub limits: LimitSettings as View,
+        pub capabilities: Capabilities as View,
+        pub compatibilities: Compatibilities as View,
+        pub sys_topic_interval: Duration = "mqtt.options.sys-topic-resend-interval",
+        /// Accepted for comqtt's files and not used, like the next field: buffers are sized as needed.
+        pub client_read_buffer_bytes: Option<u64> = "mqtt.options.client-read-buffer-size",
+        pub client_write_buffer_bytes: Option<u64> = "mqtt.options.client-write-buffer-size",
+        pub storage: StorageSettings as View,
+        pub auth: AuthSettings as View,
+        pub redis: RedisSettings as View,
+        /// None: no bridge.
+        pub bridge: Option<BridgeSettings>,
+        /// None: a single node.
+        pub cluster: Option<ClusterSettings>,
+        /// The directory of the node's cluster state. If it holds such state, the node refuses to start outside cluster mode.
+        pub raft_dir: PathBuf,
+        /// `None`: the dashboard is off.
+        pub dashboard: Option<DashboardSettings>,
+        pub login: LoginSettings as View,
+        pub log: LogSettings as View,
+        /// Messages about the settings, to be logged once logging has started.
+        pub notices: Vec<Notice>,
+        /// Always empty: every build has every feature.
+        #[expect(deprecated, reason = "a public field cannot be removed")]
+        pub missing: Vec<Missing>,
+        /// The settings that were set explicitly outside lists of blocks, in the order of the table, with secrets masked.
+        pub named: Vec<NamedSetting>,
+        /// The effective settings in the shape of the YAML file, with secrets masked.
+        pub in_force: serde_json::Value,
+    }
 }
 
 /// One socket that clients connect to.
@@ -248,13 +249,15 @@ pub enum Limit {
     Max(u64),
 }
 
-/// How shared subscription groups pick the member that gets a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SharedSettings {
-    /// The strategy of every group that is not in `groups`.
-    pub strategy: GroupStrategy,
-    /// The strategies of individual groups, by group name.
-    pub groups: BTreeMap<String, GroupStrategy>,
+view! {
+    /// How shared subscription groups pick the member that gets a message.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct SharedSettings {
+        /// The strategy of every group that is not in `groups`.
+        pub strategy: GroupStrategy = "mqtt.shared.strategy",
+        /// The strategies of individual groups, by group name.
+        pub groups: BTreeMap<String, GroupStrategy>,
+    }
 }
 
 view! {
@@ -330,13 +333,15 @@ view! {
     }
 }
 
-/// Where sessions and messages are stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StorageSettings {
-    pub way: StorageWay,
-    /// The location of an embedded store.
-    pub path: PathBuf,
-    pub sync: StorageSync,
+view! {
+    /// Where sessions and messages are stored.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct StorageSettings {
+        pub way: StorageWay = "storage-way",
+        /// The location of an embedded store.
+        pub path: PathBuf,
+        pub sync: StorageSync = "storage-sync",
+    }
 }
 
 /// When an embedded store is flushed to disk.
@@ -500,19 +505,21 @@ view! {
     }
 }
 
-/// What is logged, in which form, and where to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogSettings {
-    pub level: Level,
-    pub format: LogFormat,
-    pub console: bool,
-    /// The file for lines of all levels.
-    pub file: Option<PathBuf>,
-    /// The file for lines below error level.
-    pub info_file: Option<PathBuf>,
-    /// The file for errors.
-    pub error_file: Option<PathBuf>,
-    pub rotation: Rotation,
+view! {
+    /// What is logged, in which form, and where to.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct LogSettings {
+        pub level: Level = "log.level",
+        pub format: LogFormat = "log.format",
+        pub console: bool,
+        /// The file for lines of all levels.
+        pub file: Option<PathBuf> = "log.filename",
+        /// The file for lines below error level.
+        pub info_file: Option<PathBuf> = "log.info-file",
+        /// The file for errors.
+        pub error_file: Option<PathBuf> = "log.error-file",
+        pub rotation: Rotation as View,
+    }
 }
 
 view! {

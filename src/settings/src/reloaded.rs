@@ -32,9 +32,7 @@ pub(super) fn reloaded_keys(document: &Json) -> impl Iterator<Item = &'static st
 pub(super) fn after_reload(before: &Settings, now: &Settings) -> Settings {
     let mut after = before.clone();
     take_reloaded(&mut after.in_force, &now.in_force);
-    after.log.level = now.log.level;
-    after.limits.take_reloaded(&now.limits);
-    after.capabilities.take_reloaded(&now.capabilities);
+    after.take_reloaded(now);
     after
 }
 

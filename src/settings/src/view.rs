@@ -17,13 +17,15 @@ pub(super) trait View {
 /// | `name: T = "key"` | that of the key |
 /// | `name: T = "key" \| "other"` | that of the first key that has one |
 /// | `name: T = "key" => convert` | what the function makes of the key's value |
+/// | `name: T as View` | another such struct |
 /// | `name: T` | `T::default()`, until `build` computes it from several settings |
 macro_rules! view {
     (@read $values:ident) => { Default::default() };
+    (@read $values:ident as $view:ident) => { $crate::view::$view::read($values) };
     (@read $values:ident $($key:literal)+) => { $values.first(&[$($key),+]) };
     (@read $values:ident $key:literal => $convert:expr) => { $values.converted($key, $convert) };
     ($(#[$meta:meta])* pub struct $name:ident {
-        $($(#[$field_meta:meta])* pub $field:ident: $type:ty $(= $($key:literal)|+ $(=> $convert:expr)?)?,)+
+        $($(#[$field_meta:meta])* pub $field:ident: $type:ty $(as $view:ident)? $(= $($key:literal)|+ $(=> $convert:expr)?)?,)+
     }) => {
         $(#[$meta])*
         pub struct $name {
@@ -32,10 +34,11 @@ macro_rules! view {
 
         impl $crate::view::View for $name {
             fn read(values: &$crate::layers::Values) -> Self {
-                Self { $($field: view!(@read values $($($key)+ $(=> $convert)?)?),)+ }
+                Self { $($field: view!(@read values $(as $view)? $($($key)+ $(=> $convert)?)?),)+ }
             }
 
             fn take_reloaded(&mut self, newer: &Self) {
+                $($($crate::view::$view::take_reloaded(&mut self.$field, &newer.$field);)?)+
                 $($(if $($crate::table::reloads($key))&&+ {
                     self.$field.clone_from(&newer.$field);
                 })?)+

@@ -11,6 +11,7 @@ use crate::choices::{Chosen, EventName};
 use crate::events::{EventSettings, Selection, WebhookSettings};
 use crate::layers::{Origin, Values};
 use crate::value::Secret;
+use crate::view::View;
 
 /// Each webhook has two threads and a file.
 const WEBHOOKS_MAX: usize = 32;
@@ -50,21 +51,20 @@ impl Builder<'_> {
             webhooks.push(webhook);
         }
         EventSettings {
-            has_topics: values.bool("events.topics"),
             directory,
-            dead_letter_bytes: values.get("events.dead-letter-bytes"),
             webhooks,
+            ..View::read(values)
         }
     }
 
     fn webhook(&mut self, item: &Item, directory: &Path) -> WebhookSettings {
         let values = &item.1;
         let path = |name| values.path(&key(name));
-        let [name, url] = ["name", "url"].map(|name| values.text(&key(name)).unwrap_or_default());
-        if !is_node_name(&name) {
+        let webhook = WebhookSettings::read(values);
+        if !is_node_name(&webhook.name) {
             self.refuse_webhook(item, "name", "a webhook needs a name of up to 128 letters, digits, dots, dashes and underscores, with no dot or dash first");
         }
-        if url.is_empty() {
+        if webhook.url.expose().is_empty() {
             self.refuse_webhook(item, "url", "a webhook needs a valid url");
         }
         let (certificate, own_key) = (path("tls.client-cert"), path("tls.client-key"));
@@ -75,9 +75,7 @@ impl Builder<'_> {
                 "client-cert and client-key must be named together",
             );
         }
-        let [memory_bytes, disk_bytes]: [u64; 2] =
-            ["buffer.memory-bytes", "buffer.disk-bytes"].map(|name| values.get(&key(name)));
-        if memory_bytes + disk_bytes == 0 {
+        if webhook.memory_bytes + webhook.disk_bytes == 0 {
             self.refuse_webhook(
                 item,
                 "buffer.disk-bytes",
@@ -85,22 +83,12 @@ impl Builder<'_> {
             );
         }
         WebhookSettings {
-            url: Secret::new(url),
-            proxy: values.get(&key("proxy")),
             selection: self.selection(item),
-            secret_file: path("secret-file"),
             headers: self.headers(item),
-            batch: values.get(&key("batch")),
-            concurrency: values.get(&key("concurrency")),
-            timeout: values.get(&key("timeout")),
-            ca_cert: path("tls.ca-cert"),
             identity: certificate.zip(own_key),
             directory: path("buffer.path")
-                .unwrap_or_else(|| directory.join("webhooks").join(&name)),
-            memory_bytes,
-            disk_bytes,
-            full: values.get(&key("buffer.full")),
-            name,
+                .unwrap_or_else(|| directory.join("webhooks").join(&webhook.name)),
+            ..webhook
         }
     }
 

@@ -3,25 +3,24 @@
 
 use super::Builder;
 use crate::LogSettings;
-use crate::choices::{LogFormat, LogOutput};
+use crate::choices::LogOutput;
 use crate::value::Level;
 use crate::view::View;
 
 impl Builder<'_> {
     pub(super) fn log(&mut self) -> LogSettings {
         let values = self.values;
-        let is_format_named =
-            values.named("log.format").is_some() && !values.overrides_file("log.env");
-        let format = if is_format_named {
-            values.get("log.format")
-        } else {
-            values
-                .get::<Option<_>>("log.env")
-                .unwrap_or(LogFormat::Text)
-        };
+        let mut log = LogSettings::read(values);
+        if !values.bool("log.enable") {
+            log.level = Level::Off;
+        }
+        if (values.named("log.format").is_none() || values.overrides_file("log.env"))
+            && let Some(format) = values.get("log.env")
+        {
+            log.format = format;
+        }
         let names = ["log.filename", "log.info-file", "log.error-file"];
-        let files = names.map(|name| values.path(name));
-        let named_a_file = files.iter().any(Option::is_some);
+        let named_a_file = names.iter().any(|name| values.path(name).is_some());
         let output = match values.get("log.output") {
             Some(LogOutput::Console) if names.iter().any(|name| values.overrides_file(name)) => {
                 LogOutput::Both
@@ -40,21 +39,10 @@ impl Builder<'_> {
             }
             _ => output,
         };
-        let [file, info_file, error_file] =
-            files.map(|file| file.filter(|_| output != LogOutput::Console));
-        let is_on = values.bool("log.enable");
-        LogSettings {
-            level: if is_on {
-                values.get("log.level")
-            } else {
-                Level::Off
-            },
-            format,
-            console: output != LogOutput::File,
-            file,
-            info_file,
-            error_file,
-            rotation: View::read(values),
+        if output == LogOutput::Console {
+            (log.file, log.info_file, log.error_file) = (None, None, None);
         }
+        log.console = output != LogOutput::File;
+        log
     }
 }

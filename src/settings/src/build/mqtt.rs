@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of the protocol: limits and shared groups.
 
-use std::collections::BTreeMap;
-
 use super::Builder;
 use crate::choices::{Chosen, GroupStrategy};
 use crate::view::View;
@@ -13,11 +11,10 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 impl Builder<'_> {
     pub(super) fn shared(&mut self) -> SharedSettings {
-        let values = self.values;
-        let mut groups = BTreeMap::new();
-        for (group, word) in values.map("mqtt.shared.groups") {
+        let mut shared = SharedSettings::read(self.values);
+        for (group, word) in self.values.map("mqtt.shared.groups") {
             if let Some(strategy) = GroupStrategy::find(|choice| choice.name() == word) {
-                groups.insert(group, strategy);
+                shared.groups.insert(group, strategy);
             } else {
                 let names = GroupStrategy::names();
                 let text =
@@ -25,8 +22,7 @@ impl Builder<'_> {
                 self.refuse("mqtt.shared.groups", text);
             }
         }
-        let strategy = values.get("mqtt.shared.strategy");
-        SharedSettings { strategy, groups }
+        shared
     }
 
     pub(super) fn limits(&mut self) -> LimitSettings {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of the store: which engine, where, and how Redis is reached.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use super::Builder;
 use crate::choices::StorageWay;
@@ -39,24 +39,24 @@ impl Builder<'_> {
             let text = "redis.sentinel.master-name and redis.sentinel.addrs must be named together";
             self.problems.push(Problem::new(text));
         }
-        let path = values
-            .path("storage-path")
-            .unwrap_or_else(|| PathBuf::from("data").join(node_name));
-        let mut way = values.get("storage-way");
+        let mut storage = StorageSettings {
+            path: (values.path("storage-path"))
+                .unwrap_or_else(|| Path::new("data").join(node_name)),
+            ..View::read(values)
+        };
         if values.named("storage-way").is_none()
             && let Some(named) = values.named("redis.options.addr").or(sentinels)
         {
-            way = StorageWay::Redis;
+            storage.way = StorageWay::Redis;
             let origin = &named.origin;
             let text = format!("{origin} selects the redis store, since storage-way is not named");
             self.note(log::Level::Info, text);
-        } else if values.named("storage-way").is_none() && path.join(REDB_FILE).exists() {
+        } else if values.named("storage-way").is_none() && storage.path.join(REDB_FILE).exists() {
             // redb was the default of earlier releases, and their stores must still open
-            way = StorageWay::Redb;
+            storage.way = StorageWay::Redb;
         }
-        self.warn_of_other_stores(way);
-        let sync = values.get("storage-sync");
-        StorageSettings { way, path, sync }
+        self.warn_of_other_stores(storage.way);
+        storage
     }
 
     /// Warns of the flags of a store that is not in use, and of their variables. Keys in the file are exempt: comqtt's files
