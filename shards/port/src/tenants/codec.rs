@@ -12,14 +12,18 @@ use std::fmt::Write;
 
 use corqtt_codec::namespace;
 
+use super::TenantState::{Active, Deleted, Suspended};
 use super::{Bucket, TenantRecord, TenantState, TotalsRecord};
 
 const RECORD_PREFIX: &str = "\0t1\0";
-const STATES: [(TenantState, &str); 3] = [
-    (TenantState::Active, "a"),
-    (TenantState::Suspended, "s"),
-    (TenantState::Deleted, "d"),
-];
+
+const fn letter(state: TenantState) -> &'static str {
+    match state {
+        Active => "a",
+        Suspended => "s",
+        Deleted => "d",
+    }
+}
 
 /// What is kept as an entry of the list of bans, and is no ban.
 pub trait Record: Sized {
@@ -50,7 +54,7 @@ impl Record for TenantRecord {
             changed_at_ms,
             ..
         } = self;
-        let state = STATES[self.state as usize - 1].1;
+        let state = letter(self.state);
         let quotas = self.quotas.map(|quota| quota.to_string()).join(",");
         format!("{RECORD_PREFIX}{name}\0{generation}\0{changed_at_ms}\0{state}\0{quotas}")
     }
@@ -65,7 +69,9 @@ impl Record for TenantRecord {
             name: Some(name).filter(|name| namespace::is_name(name))?.into(),
             generation: generation.parse().ok()?,
             changed_at_ms: changed_at_ms.parse().ok()?,
-            state: STATES.iter().find(|(_, letter)| *letter == state)?.0,
+            state: [Active, Suspended, Deleted]
+                .into_iter()
+                .find(|known| letter(*known) == state)?,
             quotas: quotas?.try_into().ok()?,
         })
     }
@@ -118,7 +124,7 @@ mod tests {
     fn a_tenant_of_version_1_is_read_and_written_unchanged() {
         let entry = "\0t1\0acme\x0030172583477117482\x001798425906000\0s\x001,2,3,4,5,6,0";
         let record = TenantRecord::of_entry(entry).expect("a record");
-        assert_eq!(record.state, TenantState::Suspended);
+        assert_eq!(record.state, Suspended);
         assert_eq!(record.quotas, [1, 2, 3, 4, 5, 6, 0]);
         assert_eq!(record.entry(), entry);
     }
