@@ -7,11 +7,14 @@ import threading
 import time
 
 import pytest
+import yaml
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
 from auth.service import Reply, Service
 from auth.sources import BOTH, Settings
-from harness import V311, certificates, unique
+from harness import DEADLINE, V311, certificates, unique
+from harness.cluster import Cluster
+from harness.wire import Wire, connect
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 PAGE = "<!DOCTYPE html>\n<html><body>Try again later</body></html>"
@@ -115,6 +118,32 @@ def test_a_rate_limit_loses_no_acknowledged_message(open_site, service):
     assert site.login(("ann", "pw")) == UNAVAILABLE
     del service.reply
     eventually(lambda: message_arrives_and_source_is(1), "a renewal has worked")
+
+
+def test_a_slow_login_does_not_take_over_a_later_connection_in_a_cluster(service, tmp_path):
+    is_asked, may_answer = threading.Event(), threading.Event()
+
+    def hold_the_slow_login(request):
+        if request.fields["password"] == "slow":
+            is_asked.set()
+            may_answer.wait(DEADLINE)
+        return Reply(200, "1")
+
+    service.reply = hold_the_slow_login
+    file = tmp_path / "source.yml"
+    file.write_text(yaml.safe_dump({**source(service).settings, "acl-mode": 0, "timeout": "1m"}))
+    auth = {"way": 1, "datasource": "http", "conf-path": str(file)}
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(1, directory=tmp_path, at_once=True, more={"auth": auth})
+        stack.callback(cluster.kill)
+        cluster.await_ready()
+        older, newer = (stack.enter_context(contextlib.closing(Wire(cluster.nodes[0], V311))) for _ in range(2))
+        older.send(connect(V311, "device", username="ann", password=b"slow"))
+        assert is_asked.wait(DEADLINE)
+        newer.connect("device", username="ann", password=b"quick")
+        may_answer.set()
+        older.expect_closed()
+        newer.expect_alive()
 
 
 def test_a_slow_service_may_use_up_a_password_and_is_not_asked_twice_for_long(open_site, service):

@@ -166,6 +166,12 @@ impl Shard {
             Some(refused) => return self.refuse_admitted(slot, connect, &admitted, &refused),
             None => {}
         }
+        // before the claim, because a granted claim ends the other connection
+        if self.is_outdated(slot, admitted.client_id(connect)) {
+            // before CONNACK there is no DISCONNECT
+            let why = "a later connection has its client id";
+            return self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
+        }
         match admitted
             .tenant
             .as_mut()
@@ -283,12 +289,6 @@ impl Shard {
         }
         let (client_id, number) = (admitted.client_id(connect), admitted.number);
         let username = admitted.owner(connect).username;
-        if number == 0 && self.is_outdated(slot, client_id) {
-            // before CONNACK there is no DISCONNECT
-            let why = "a later connection has its client id";
-            self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
-            return false;
-        }
         let forwards = self.persistence.forwards().len();
         let earlier = self.sessions.find(client_id);
         if let Some(existing) = earlier {
