@@ -134,6 +134,10 @@ class Page:
         blocks = self.blocks()
         return {heading: [block.code() for block in blocks if block.heading == heading] for heading in self.headings()}
 
+    def code_spans(self) -> list[str]:
+        """The code within sentences and table cells."""
+        return [part.content for token in self._tokens for part in token.children or () if part.type == "code_inline"]
+
     def code_blocks(self) -> list[Token]:
         """Fenced and indented blocks, in order."""
         return [token for token in self._tokens if token.type in ("fence", "code_block")]

@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The commands that task pages have in sentences and tables run as they are written, with their placeholders filled in."""
+
+import re
+
+import pytest
+
+from docs.examples import Examples
+from docs.test_examples import TASK_PAGES
+from harness import Deadline
+from harness.broker import ROOT
+
+PROGRAM = re.compile(
+    r"(corqtt|cargo|curl|docker|dpkg|helm|journalctl|kill|kubectl|mosquitto_\w+|openssl|python3|sha256sum|source|sudo|systemctl) "
+    r"|scripts/"
+)
+# Tables whose first column continues a command, with the start of their header.
+TABLES = {"ctl.md": ("| Command |", "corqtt ctl"), "tenants.md": ("| `corqtt ctl tenants` |", "corqtt ctl tenants")}
+PLACEHOLDERS = {"FILE": "users.yml", "USER": "admin", "FILTER": "a/#", "ACCESS": "read", "NAME": "acme", "NODE": "c02"}
+PLACEHOLDERS |= {"CLIENT": "archive", "SEARCH": "a", "TOPIC": "a/b", "COMMAND": "why"}
+
+# Each command, in the order in which it runs, and a pattern for what it prints.
+WITHOUT_A_BROKER = {
+    "corqtt --version": r"^corqtt \d",
+    "corqtt ctl COMMAND --help": "corqtt ctl why",
+    "source <(corqtt ctl completion bash)": "^$",
+    "corqtt passwd FILE USER": "added",
+    "corqtt passwd FILE USER --generate": r"(?m)^\S{20,}$",
+    "corqtt passwd FILE USER --acl 'FILTER=ACCESS'": "changed",
+    "corqtt passwd FILE USER --acl 'FILTER=ACCESS' --keep-password": "changed",
+    "corqtt passwd FILE USER --hash=scram": "changed",
+    "corqtt passwd FILE USER --tenant NAME": "changed",
+    "corqtt passwd FILE USER --delete": "deleted|removed",
+    "scripts/package.sh --help": "arm64",
+}
+ON_A_STOPPED_STORE = {"corqtt store load FILE": r"\d+ rows loaded", "corqtt store compact": "bytes before"}
+ON_A_CLUSTER = {
+    "corqtt ctl clients --sort queue": "archive",
+    "corqtt ctl clients --sort reconnects": "archive",
+    "corqtt ctl clients [SEARCH]": "archive",
+    "corqtt ctl top": "readings",
+    "corqtt ctl queue CLIENT": "reading 19",
+    "corqtt ctl queue CLIENT --purge": "dropped 20 messages",
+    "corqtt ctl kick CLIENT": "archive",
+    "corqtt ctl kick CLIENT --end-session": "ended the session of archive",
+    "corqtt ctl ban [CLIENT]": "banned archive",
+    "corqtt ctl retained [SEARCH]": "a/b",
+    "corqtt ctl retained --delete TOPIC": "deleted",
+    "corqtt ctl tenants add NAME": "added acme",
+    "corqtt ctl tenants list": "acme",
+    "corqtt ctl tenants show NAME": "acme",
+    "corqtt ctl tenants suspend NAME": "suspended",
+    "corqtt ctl tenants resume NAME": "resumed",
+    "corqtt ctl tenants delete NAME": "deleted",
+    "corqtt ctl drain NODE --wait": "c02",
+    "corqtt ctl drain NODE --undo": "c02",
+}
+TRACES = ("corqtt ctl trace CLIENT", "corqtt ctl trace --topic FILTER")
+LOGINS = ("corqtt ctl logout", "corqtt ctl login [USER]")
+TRIALS = ("corqtt --conf=FOLDER/corqtt.yml", "corqtt --conf=site/NAME/corqtt.yml")
+# Where other tests run a command, with arguments of their own.
+RUN_BY = {
+    "corqtt ctl dead-letters [SOURCE]": "docs/test_connect.py",
+    "corqtt ctl tenants set NAME": "docs/test_secure.py",
+    "corqtt ctl why CLIENT": "docs/test_operate.py",
+    "cargo build --release": "docs/test_readme.py",
+    "scripts/three-node.sh": "docs/test_readme.py",
+    "python3 presence.py localhost 1883": "events/test_topics.py",
+    "dpkg --purge corqtt": "package/test_packages.py",
+    "sha256sum --check": "package/test_packages.py",
+    "helm template": "deploy/chart.py",
+    "kill -9": "crash",
+}
+CANNOT_RUN = {
+    "docker compose up --detach --wait NODE": "the tests have no Docker daemon",
+    "docker kill --signal=HUP": "the tests have no Docker daemon",
+    "helm rollback": "the tests have no Kubernetes",
+    "helm uninstall": "the tests have no Kubernetes",
+    "kubectl rollout restart": "the tests have no Kubernetes",
+    "kubectl scale": "the tests have no Kubernetes",
+    "journalctl -u corqtt": "the tests have no systemd",
+}
+DECLARED = {*WITHOUT_A_BROKER, *ON_A_STOPPED_STORE, *ON_A_CLUSTER, *TRACES, *LOGINS, *TRIALS, *RUN_BY, *CANNOT_RUN}
+
+
+def inline_commands(name):
+    page = Examples(name).page
+    found = {span for span in page.code_spans() if PROGRAM.match(span)}
+    if name in TABLES:
+        header, start = TABLES[name]
+        table = page.path.read_text().split(header)[1].split("\n\n")[0]
+        first_cells = "".join(re.findall(r"^\| (.*?) \|", table, re.MULTILINE))
+        found |= {f"{start} {rest}" for rest in re.findall(r"`(.+?)`", first_cells)}
+    return found
+
+
+def filled(command, **values):
+    return re.sub(r"\[?\b([A-Z]{4,})\b]?", lambda found: (PLACEHOLDERS | values)[found[1]], command)
+
+
+def run_all(terminal, commands, typed=None, **values):
+    for command, pattern in commands.items():
+        printed = terminal.run(filled(command, **values), typed=typed)
+        assert re.search(pattern, printed), f"$ {command}\n{printed}"
+
+
+def test_each_command_in_a_sentence_or_a_table_has_a_test_or_a_reason():
+    inline = set().union(*map(inline_commands, TASK_PAGES))
+    blocks = [block.code() for name in TASK_PAGES for block in Examples(name).blocks if block.is_shell]
+    tested = " ".join(" ".join([*blocks, *DECLARED]).split()) + " "
+    # the first words of a tested command, such as `corqtt ctl drain`, only name it
+    assert sorted(command for command in inline if f"{command} " not in tested) == []
+    assert DECLARED - inline == set()
+    assert [test for test in RUN_BY.values() if not (ROOT / "tests" / test).exists()] == []
+
+
+def test_the_commands_that_need_no_broker(checkout):
+    run_all(checkout, WITHOUT_A_BROKER, typed="a password\na password\n")
+
+
+def test_the_commands_for_a_stopped_store(checkout):
+    checkout.serve()
+    checkout.run("mosquitto_pub -q 1 -r -t a -m b")
+    checkout.broker.interrupt()
+    checkout.run("corqtt store dump > store.dump && rm -r data")
+    run_all(checkout, ON_A_STOPPED_STORE, FILE="store.dump")
+    checkout.serve()
+    assert checkout.run("mosquitto_sub -t a -C 1") == "b\n"
+
+
+@pytest.mark.full
+def test_the_commands_for_a_cluster(site):
+    terminal = site.terminal
+    site.mqtt("pub", 1, "-r -t a/b -m on")
+    traces = [terminal.start(filled(command)) for command in TRACES]
+    deadline = Deadline("both traces show a packet")
+    while not all("PUBLISH" in trace.printed() for trace in traces):
+        site.mqtt("pub", 1, "-i archive -t a/c -m traced")
+        deadline.pause()
+    site.queue_messages(1)
+    run_all(terminal, ON_A_CLUSTER, typed="y\n")
+
+    logout, login = map(filled, LOGINS)
+    terminal.run(logout)
+    assert not terminal.succeeds("corqtt ctl nodes")
+    terminal.run(f"{login} < site/admin.password")
+    assert "c03" in terminal.run("corqtt ctl nodes")
+
+
+@pytest.mark.full
+def test_a_trial_on_one_machine(checkout):
+    anywhere, in_place = TRIALS
+    checkout.run("corqtt init site c01=127.0.0.1 c02=127.0.0.1 c03=127.0.0.1 && mv site/c03 elsewhere")
+    for command in (filled(in_place, NAME="c01"), filled(in_place, NAME="c02"), filled(anywhere, FOLDER="elsewhere")):
+        checkout.start(command)
+    checkout.wait_until("corqtt ctl login --url https://127.0.0.1:8080 --ca-cert site/ca.pem < site/admin.password")
+    checkout.wait_until("[ $(corqtt ctl --json nodes | jq length) = 3 ] && corqtt ctl status")
