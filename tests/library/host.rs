@@ -190,7 +190,10 @@ fn damage_stops_the_broker_and_a_new_start_repairs_it() {
         };
         let broker = start();
         let mut socket = connect(&broker);
-        let is_engine = |path: &Path| path.extension().is_some_and(|of| of == "redb");
+        let is_engine = |path: &Path| {
+            path.extension()
+                .is_some_and(|extension| extension == "redb")
+        };
         let files = fs::read_dir("store")
             .expect("the store")
             .flatten()
@@ -215,7 +218,7 @@ fn free_port() -> u16 {
     let is_free = |port: &u16| UdpSocket::bind(("127.0.0.1", *port)).is_ok();
     let drawn = || {
         TcpListener::bind("127.0.0.1:0")
-            .and_then(|of| of.local_addr())
+            .and_then(|listener| listener.local_addr())
             .expect("a port")
             .port()
     };

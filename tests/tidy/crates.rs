@@ -72,29 +72,35 @@ fn every_crate_is_in_the_architecture() {
     let members = members.map(|folder| if folder == "." { "src" } else { folder });
     assert_eq!(
         BTreeSet::from_iter(members),
-        documented().iter().map(|of| of.folder).collect()
+        documented().iter().map(|member| member.folder).collect()
     );
 }
 
 #[test]
 fn a_crate_uses_only_what_the_architecture_allows() {
     let crates = documented();
-    for of in &crates {
-        let (mut allowed, mut next) = (BTreeSet::new(), of.may_use.clone());
+    for member in &crates {
+        let (mut allowed, mut next) = (BTreeSet::new(), member.may_use.clone());
         while let Some(name) = next.pop() {
             let used = crates.iter().find(|other| other.name == name).expect(name);
             if allowed.insert(name) {
                 next.extend(&used.may_use);
             }
         }
-        let manifest = of.manifest();
-        let (_, dependencies) = manifest.split_once("\n[dependencies]").expect(of.folder);
+        let manifest = member.manifest();
+        let (_, dependencies) = manifest
+            .split_once("\n[dependencies]")
+            .expect(member.folder);
         let lines = dependencies
             .lines()
             .take_while(|line| !line.starts_with('['));
         for line in lines.filter_map(|line| line.strip_prefix("corqtt-")) {
             let name = line.split(['.', ' ']).next().expect(line);
-            assert!(allowed.contains(name), "{} may not use {name}", of.folder);
+            assert!(
+                allowed.contains(name),
+                "{} may not use {name}",
+                member.folder
+            );
         }
     }
 }
@@ -115,20 +121,20 @@ fn the_libraries_whose_files_we_parse_are_pinned_to_a_minor_version() {
 #[test]
 fn no_crate_is_too_long_to_read() {
     let sources = super::sources();
-    for of in documented() {
-        let root = of.source_folder();
+    for member in documented() {
+        let root = member.source_folder();
         let is_test = |path: &Path| path.to_string_lossy()[root.len()..].contains("tests");
-        let lines: usize = of
+        let lines: usize = member
             .files(&sources)
             .filter(|(path, _)| !is_test(path))
             .map(|(_, text)| super::lines_without_tests(text))
             .sum();
-        println!("{lines:6} {}", of.folder);
+        println!("{lines:6} {}", member.folder);
         assert!(lines > 0, "{root} has no code");
         assert!(
-            lines <= LINES_MAX || MAY_BE_LONGER.contains(&of.name),
+            lines <= LINES_MAX || MAY_BE_LONGER.contains(&member.name),
             "{} has {lines} lines without its tests: split it",
-            of.folder
+            member.folder
         );
     }
 }

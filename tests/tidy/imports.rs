@@ -15,10 +15,11 @@ pub(crate) type Module<'a> = Vec<&'a str>;
 fn modules_import_each_other_in_no_circle() {
     let sources = super::sources();
     let crates = super::crates::documented();
-    let is_checked = |of: &&Crate| !of.folder.starts_with("shards") && of.name != "bench";
-    for of in crates.iter().filter(is_checked) {
-        let root = of.source_folder();
-        let files = of.files(&sources).filter_map(|(path, text)| {
+    let is_checked =
+        |member: &&Crate| !member.folder.starts_with("shards") && member.name != "bench";
+    for member in crates.iter().filter(is_checked) {
+        let root = member.source_folder();
+        let files = member.files(&sources).filter_map(|(path, text)| {
             let module = module_of(path.strip_prefix(&root).ok()?);
             (!module.contains(&"tests")).then_some((module, text.as_str()))
         });

@@ -132,22 +132,29 @@ impl Wire {
         self.send(0xA2, &body);
     }
 
-    pub(super) fn publish(&mut self, packet_id: u16, topic: &str, qos: u8, retain: bool, of: &str) {
-        self.publish_with(u8::from(retain), packet_id, topic, qos, of);
+    pub(super) fn publish(
+        &mut self,
+        packet_id: u16,
+        topic: &str,
+        qos: u8,
+        retain: bool,
+        payload: &str,
+    ) {
+        self.publish_with(u8::from(retain), packet_id, topic, qos, payload);
     }
 
     /// Publishes with the DUP flag.
-    pub(super) fn publish_again(&mut self, packet_id: u16, topic: &str, qos: u8, of: &str) {
-        self.publish_with(0b1000, packet_id, topic, qos, of);
+    pub(super) fn publish_again(&mut self, packet_id: u16, topic: &str, qos: u8, payload: &str) {
+        self.publish_with(0b1000, packet_id, topic, qos, payload);
     }
 
-    fn publish_with(&mut self, flags: u8, packet_id: u16, topic: &str, qos: u8, of: &str) {
+    fn publish_with(&mut self, flags: u8, packet_id: u16, topic: &str, qos: u8, payload: &str) {
         let mut body = text(topic);
         if qos > 0 {
             body.extend(packet_id.to_be_bytes());
         }
         body.push(0);
-        body.extend(of.as_bytes());
+        body.extend(payload.as_bytes());
         self.send(0x30 | qos << 1 | flags, &body);
     }
 

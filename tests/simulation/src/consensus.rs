@@ -422,8 +422,8 @@ impl Replica {
                 .into_iter()
                 .partition(|each| each.due_ms <= now_ms);
             view.confirming = later;
-            let waiting = view.writing.iter().filter(|of| of.index.is_none());
-            shared.offered = waiting.filter_map(|of| of.what.entry()).collect();
+            let waiting = view.writing.iter().filter(|write| write.index.is_none());
+            shared.offered = waiting.filter_map(|write| write.what.entry()).collect();
             for confirming in due {
                 let _ = confirming.answer.send(Ok(confirming.index));
             }
@@ -511,7 +511,7 @@ impl Replica {
                     }
                 };
                 let own = view.writing.iter();
-                if let Some(at) = own.into_iter().position(|of| of.index == Some(index)) {
+                if let Some(at) = own.into_iter().position(|write| write.index == Some(index)) {
                     let writing = view.writing.remove(at);
                     answers.push((writing.answer, Agreed { index, answer }));
                 }
@@ -559,7 +559,10 @@ impl Replica {
             }
             shared.synced_ms = shared.synced_ms.max(shared.now_ms) + shared.sync_ms;
             let due_ms = shared.synced_ms + shared.dice.roll() % AGREE_MS;
-            let waiting = view.writing.iter().filter(|of| !of.answer.is_closed());
+            let waiting = view
+                .writing
+                .iter()
+                .filter(|write| !write.answer.is_closed());
             shared.waiting_peak = shared.waiting_peak.max(waiting.count() + 1);
             let is_from_peer = match &what {
                 Logged::Entry(bytes) => match decode_entry(bytes) {

@@ -56,15 +56,17 @@ fn present(world: &World) -> impl Iterator<Item = &Node> {
 
 /// The stores that a node writes to.
 fn stores_of(node: &Node) -> Vec<StoreStatus> {
-    let replication = node.proposer().and_then(|of| of.replication());
-    replication.map(|of| of.local_status()).unwrap_or_default()
+    let replication = node.proposer().and_then(|proposer| proposer.replication());
+    replication
+        .map(|replication| replication.local_status())
+        .unwrap_or_default()
 }
 
 /// Whether a node has adopted a store that two other voters could take over without it.
 pub(super) fn is_replaceable_adopter(node: &Node) -> bool {
     let own = format!("n{}", node.number);
     let has_voters =
-        |store: &StoreStatus| store.replicas.iter().filter(|of| of.votes).count() >= COPIES;
+        |store: &StoreStatus| store.replicas.iter().filter(|copy| copy.votes).count() >= COPIES;
     stores_of(node)
         .iter()
         .any(|store| store.node != own && has_voters(store))
@@ -76,11 +78,16 @@ fn why_incomplete(world: &World) -> Option<String> {
     for lost in world.nodes.iter().filter(|node| node.is_lost) {
         let name = format!("n{}", lost.number);
         let needs_it = |store: &StoreStatus| {
-            !store.is_adopted && store.replicas.iter().any(|of| of.node == name)
+            !store.is_adopted && store.replicas.iter().any(|copy| copy.node == name)
         };
-        let is_adopted = |node: &Node| node.proposer().is_some_and(|of| of.is_adopted(lost.id));
+        let is_adopted = |node: &Node| {
+            node.proposer()
+                .is_some_and(|proposer| proposer.is_adopted(lost.id))
+        };
         if !present(world).all(is_adopted)
-            || present(world).flat_map(stores_of).any(|of| needs_it(&of))
+            || present(world)
+                .flat_map(stores_of)
+                .any(|store| needs_it(&store))
         {
             return Some(format!("{name} is lost, and still needed"));
         }
@@ -105,7 +112,9 @@ fn why_incomplete(world: &World) -> Option<String> {
 /// Whether any one node may lose its disk now. That is all that the manual promises.
 pub(super) fn survive_loss(world: &World) -> bool {
     let has_voters = |node: &Node| {
-        let voters = node.proposer().map(|of| of.status().voters_reached());
+        let voters = node
+            .proposer()
+            .map(|proposer| proposer.status().voters_reached());
         voters.is_some_and(|(reached, all)| reached == all && all >= COPIES)
     };
     world.nodes[0].drive.is_none()
@@ -118,14 +127,15 @@ pub(super) fn survive_loss(world: &World) -> bool {
 pub(super) fn has_waiting_store(world: &World, owner: usize) -> bool {
     let (id, name) = (world.nodes[owner].id, format!("n{owner}"));
     let is_served = |node: &Node| {
-        node.proposer().is_some_and(|of| of.is_adopted(id))
-            || stores_of(node)
-                .iter()
-                .any(|of| of.node == name && of.replicas.iter().any(|copy| copy.state == "current"))
+        node.proposer()
+            .is_some_and(|proposer| proposer.is_adopted(id))
+            || stores_of(node).iter().any(|store| {
+                store.node == name && store.replicas.iter().any(|copy| copy.state == "current")
+            })
     };
     let keeps_damaged = |node: &Node| {
-        let replication = node.proposer().and_then(|of| of.replication());
-        replication.is_some_and(|of| of.damaged_copies() > 0)
+        let replication = node.proposer().and_then(|proposer| proposer.replication());
+        replication.is_some_and(|replication| replication.damaged_copies() > 0)
     };
     !present(world).any(is_served) && present(world).any(keeps_damaged)
 }

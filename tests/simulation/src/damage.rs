@@ -19,7 +19,7 @@ fn damage_copy(disk: &Disk, is_own: bool, owner: usize, dice: &mut Dice) -> bool
     );
     let is_its = |path: &Path| match path.strip_prefix(&replicas) {
         Ok(below) => {
-            (below.iter().next()).is_some_and(|of| of.to_string_lossy().ends_with(&suffix))
+            (below.iter().next()).is_some_and(|folder| folder.to_string_lossy().ends_with(&suffix))
         }
         Err(_) => is_own,
     };

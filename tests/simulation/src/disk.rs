@@ -104,7 +104,8 @@ impl Disk {
 
     pub(super) fn files_with_bytes(&self) -> Vec<PathBuf> {
         let state = self.state();
-        let has_bytes = |file: &Option<usize>| file.is_some_and(|of| state.files[&of].has_bytes());
+        let has_bytes =
+            |file: &Option<usize>| file.is_some_and(|number| state.files[&number].has_bytes());
         let found = state.names.iter().filter(|(_, file)| has_bytes(file));
         found.map(|(path, _)| path.clone()).collect()
     }
@@ -350,7 +351,7 @@ impl FileSystem for Disk {
         state.find(path)?;
         state.burn_fuse();
         let mut changes = state.journal.iter();
-        let last = changes.rposition(|(_, changed)| changed.iter().any(|of| of == path));
+        let last = changes.rposition(|(_, changed)| changed.iter().any(|other| other == path));
         state.commit_names(last.map_or(0, |last| last + 1));
         Ok(())
     }
@@ -450,7 +451,7 @@ mod tests {
         }
         assert!(
             left.iter()
-                .all(|of| of.as_ref().is_some_and(|of| of[0] == b'a'))
+                .all(|bytes| bytes.as_ref().is_some_and(|bytes| bytes[0] == b'a'))
         );
         Ok(())
     }

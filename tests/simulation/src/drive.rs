@@ -36,7 +36,7 @@ impl Drive {
     }
 
     pub(super) fn disk(&self) -> &Disk {
-        self.threads.map_or(&self.disk, |of| &of.disk)
+        self.threads.map_or(&self.disk, |threads| &threads.disk)
     }
 
     pub(super) const fn threads(&self) -> Option<&'static Threads> {

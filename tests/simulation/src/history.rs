@@ -108,14 +108,14 @@ impl History {
     pub(super) fn killed_ms(&self, connection: usize) -> Option<u64> {
         let Connection { node, start, .. } = self.connections[connection];
         let mut kills = self.kills.iter();
-        let found = kills.find(|(of, which, _)| (*of, *which) == (node, start))?;
+        let found = kills.find(|(other, which, _)| (*other, *which) == (node, start))?;
         Some(found.2)
     }
 
     /// Records a period in which a node had no lease.
     pub(super) fn note_cut_off(&mut self, node: usize, since_ms: u64, until_ms: u64) {
         let mut known = self.cut_offs.iter_mut().rev();
-        match known.find(|(of, ..)| *of == node) {
+        match known.find(|(other, ..)| *other == node) {
             Some((_, _, last_ms)) if *last_ms >= since_ms => *last_ms = until_ms,
             _ => self.cut_offs.push((node, since_ms, until_ms)),
         }
@@ -132,16 +132,16 @@ impl History {
     /// The beginning of the node's first period without a lease that overlaps `at_ms`.
     pub(super) fn cut_off_since_ms(&self, node: usize, at_ms: Range<u64>) -> Option<u64> {
         let mut known = self.cut_offs.iter();
-        let found = known.find(|(of, since_ms, until_ms)| {
-            *of == node && *since_ms < at_ms.end && *until_ms >= at_ms.start
+        let found = known.find(|(other, since_ms, until_ms)| {
+            *other == node && *since_ms < at_ms.end && *until_ms >= at_ms.start
         });
         found.map(|(_, since_ms, _)| *since_ms)
     }
 
     /// How often a connection received a message, not counting deliveries with the RETAIN flag.
     pub(super) fn times(&self, connection: usize, what: &What) -> usize {
-        let of = self.received.iter();
-        of.filter(|each| each.connection == connection && each.what == *what && !each.retain)
+        let all = self.received.iter();
+        all.filter(|each| each.connection == connection && each.what == *what && !each.retain)
             .count()
     }
 }

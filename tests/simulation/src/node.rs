@@ -147,7 +147,7 @@ impl Node {
             self.drive
                 .as_ref()
                 .and_then(Drive::threads)
-                .map(|of| of as _),
+                .map(|threads| threads as _),
         );
         super::log_as(self.number, now_ms);
     }
@@ -254,7 +254,7 @@ impl Node {
     pub(super) fn restarts(&self) -> bool {
         let threads = self.drive.as_ref().and_then(Drive::threads);
         self.process.as_ref().is_some_and(Process::is_refused)
-            || threads.is_some_and(|of| of.restarts())
+            || threads.is_some_and(|threads| threads.restarts())
     }
 
     /// Whether the node's process has crashed in the middle of a write, and has yet to be removed.
@@ -283,7 +283,11 @@ impl Node {
     }
 
     pub(super) fn pages_read(&self) -> usize {
-        self.pages_read + self.process.as_ref().map_or(0, |of| of.pages_read)
+        self.pages_read
+            + self
+                .process
+                .as_ref()
+                .map_or(0, |process| process.pages_read)
     }
 
     pub(super) fn connect(&self) -> std::io::Result<UnixStream> {
@@ -291,7 +295,9 @@ impl Node {
     }
 
     pub(super) fn report_full(&self, is_full: bool) {
-        self.process.iter().for_each(|of| of.report_full(is_full));
+        self.process
+            .iter()
+            .for_each(|process| process.report_full(is_full));
     }
 
     pub(super) fn ban(&self, entry: &str) {
@@ -326,7 +332,10 @@ impl Node {
 
     /// Whether the node runs and lacks a link to some peer.
     pub(super) fn lacks_link(&self) -> bool {
-        let linked = self.process.as_ref().map(|of| of.copies.linked_streams());
+        let linked = self
+            .process
+            .as_ref()
+            .map(|process| process.copies.linked_streams());
         linked.is_some_and(|linked| linked.len() < self.shared.peers)
     }
 
@@ -357,7 +366,7 @@ impl Node {
             let is_stalled = self
                 .drive
                 .as_ref()
-                .is_some_and(|of| now_ms < of.stalled_until_ms);
+                .is_some_and(|process| now_ms < process.stalled_until_ms);
             process.turn(age, now_ms, is_stalled, reaches, &mut self.dice);
             if !process.lease.is_current() {
                 self.cut_off_ms = now_ms;

@@ -75,7 +75,11 @@ impl Crowd {
 
     /// Why the cluster has not recovered from the crowd. `None` if it has, or if no crowd came.
     pub(super) fn why_unsettled(&self, world: &World) -> Option<String> {
-        let waiting = self.clients.iter().filter(|of| of.step.is_some()).count();
+        let waiting = self
+            .clients
+            .iter()
+            .filter(|client| client.step.is_some())
+            .count();
         let peak = world.log.waiting_peak();
         if self.clients.is_empty() {
             None

@@ -104,7 +104,8 @@ fn resume(world: &mut World, node: usize) -> anyhow::Result<()> {
 /// Every message that was accepted arrives, and first arrivals are in the order of publishing.
 fn check(world: &mut World) -> Option<String> {
     let publishes = world.history.publishes.iter().enumerate();
-    let accepted = publishes.filter(|(_, of)| of.answered.is_some_and(|(_, reason)| reason < 0x80));
+    let accepted =
+        publishes.filter(|(_, publish)| publish.answered.is_some_and(|(_, reason)| reason < 0x80));
     let accepted: Vec<What> = accepted.map(|(number, _)| What::Publish(number)).collect();
     world.turn_until(FOUNDED_MS, |world| {
         first_arrivals(world).len() >= accepted.len()

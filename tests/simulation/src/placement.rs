@@ -169,8 +169,10 @@ impl World {
         let received = &self.history.received;
         let wrong = cases.iter().filter_map(|case| {
             let times = subscribers.iter().map(|subscriber| {
-                let own = received.iter().filter(|of| of.connection == *subscriber);
-                own.filter(|of| Some(&of.what) == case.what.as_ref())
+                let own = received
+                    .iter()
+                    .filter(|each| each.connection == *subscriber);
+                own.filter(|each| Some(&each.what) == case.what.as_ref())
                     .count()
             });
             let times: Vec<usize> = times.collect();

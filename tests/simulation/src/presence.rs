@@ -97,18 +97,18 @@ impl Gossip {
     pub(super) fn report(&self, now_ms: u64, reaches: impl Fn(usize, usize) -> bool) {
         let mut inner = self.inner();
         let Inner { dice, members } = &mut *inner;
-        let advertised = members.iter().map(|(node, of)| {
+        let advertised = members.iter().map(|(node, member)| {
             let GossipSettings {
                 name,
                 card: metadata,
                 ..
-            } = &of.settings;
+            } = &member.settings;
             (
                 *node,
                 name.clone(),
-                of.address,
+                member.address,
                 metadata.clone(),
-                of.version,
+                member.version,
             )
         });
         let advertised: Vec<_> = advertised.collect();

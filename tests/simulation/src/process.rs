@@ -153,9 +153,9 @@ impl Process {
                 (writer, orphaned_stores) = (Some(stepped), disks.map(|disks| disks as _));
                 (Some(store), restored)
             }
-            (Backing::Files(of), Some(opened)) => {
-                let (store, restored) = SimulatedStore::start(opened, of, &owner, &inboxes)?;
-                threads = Some(of);
+            (Backing::Files(files), Some(opened)) => {
+                let (store, restored) = SimulatedStore::start(opened, files, &owner, &inboxes)?;
+                threads = Some(files);
                 (Some(store), restored)
             }
             _ => (None, Vec::new()),

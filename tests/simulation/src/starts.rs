@@ -71,7 +71,8 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     let device = world.connect(device_at(world.next_node(node)));
     let device = device.context("an open node takes connections")?;
     let has_come = |world: &World| {
-        (world.history.received.iter()).any(|of| of.connection == device && of.what == command)
+        (world.history.received.iter())
+            .any(|each| each.connection == device && each.what == command)
     };
     ensure!(
         world.turn_until(FOUNDED_MS, has_come),
@@ -82,8 +83,9 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
 
 fn play(world: &mut World, node: usize, start: Start) -> anyhow::Result<()> {
     let (id, starts) = (world.nodes[node].id, world.nodes[node].starts);
-    let is_adopted =
-        |world: &World| (world.nodes.iter().filter_map(Node::proposer)).any(|of| of.is_adopted(id));
+    let is_adopted = |world: &World| {
+        (world.nodes.iter().filter_map(Node::proposer)).any(|proposer| proposer.is_adopted(id))
+    };
     world.nodes[node].kill(world.now_ms);
     let down_ms = world.between((0, DEAD_MS / 2));
     world.turn_until(down_ms, |_| false);

@@ -118,7 +118,10 @@ impl Trouble {
     fn note_disturbances(&mut self) {
         let history = &mut self.world.history;
         for (payload, at_ms) in self.world.log.wills() {
-            if let Some(connection) = payload.strip_prefix('w').and_then(|of| of.parse().ok()) {
+            if let Some(connection) = payload
+                .strip_prefix('w')
+                .and_then(|number| number.parse().ok())
+            {
                 history.committed_wills.entry(connection).or_insert(at_ms);
             }
         }
@@ -130,9 +133,9 @@ impl Trouble {
         (self.world.dice.roll() % 3) as u8
     }
 
-    fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
-        let at = self.world.dice.roll() as usize % of.len().max(1);
-        of.get(at).copied()
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
+        let at = self.world.dice.roll() as usize % choices.len().max(1);
+        choices.get(at).copied()
     }
 
     /// One new client on each node publishes to all topics, and subscribes to the retained ones.
@@ -287,7 +290,8 @@ impl Trouble {
 
     fn wanted(&self, connection: usize) -> impl Iterator<Item = usize> {
         let all = self.world.history.subscriptions.iter().enumerate();
-        let own = all.filter(move |(_, of)| of.connection == connection && of.ended_ms.is_none());
+        let own =
+            all.filter(move |(_, each)| each.connection == connection && each.ended_ms.is_none());
         own.map(|(at, _)| at)
     }
 

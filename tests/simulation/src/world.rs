@@ -225,7 +225,7 @@ impl World {
             TENANTS.map(|name| TenantRecord::new(name, None, 1000, self.dice.roll()).entry());
         let has_all = |node: &Node| {
             node.proposer()
-                .is_some_and(|of| entries.iter().all(|entry| of.is_banned(entry)))
+                .is_some_and(|proposer| entries.iter().all(|entry| proposer.is_banned(entry)))
         };
         for _ in 0..FOUNDED_MS / 500 {
             entries.iter().for_each(|entry| self.nodes[0].ban(entry));
@@ -276,8 +276,8 @@ impl World {
     }
 
     /// Draws one of these.
-    pub(super) fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.dice.roll() as usize % of.len()]
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.dice.roll() as usize % choices.len()]
     }
 
     pub(super) fn chance(&mut self, one_in: u64) -> bool {
@@ -378,7 +378,7 @@ impl World {
             }
             let (proposer, retained) = node.proposer().zip(node.retained())?;
             let mut others = proposer.status().members.into_iter();
-            if others.any(|of| of.row.node != node.id && !of.is_linked) {
+            if others.any(|peer| peer.row.node != node.id && !peer.is_linked) {
                 return Some(format!("n{number} has no link to another node"));
             }
             let metrics = proposer.metrics();
@@ -387,7 +387,7 @@ impl World {
                 return Some(format!("n{number} knows {connected} clients of {live}"));
             }
             let tables = (metrics.routes, metrics.clients, metrics.wills, retained);
-            let (of, known) = first.get_or_insert_with(|| (number, tables.clone()));
+            let (first_node, known) = first.get_or_insert_with(|| (number, tables.clone()));
             if *known != tables {
                 let what = if known.0 != tables.0 {
                     "routes"
@@ -398,7 +398,7 @@ impl World {
                 } else {
                     "retained messages"
                 };
-                return Some(format!("n{of} and n{number} have other {what}"));
+                return Some(format!("n{first_node} and n{number} have other {what}"));
             }
         }
         self.unanswered()

@@ -107,10 +107,10 @@ impl Alone {
             self.inbox.wait(&mut messages, Some(left));
             for message in messages.drain(..) {
                 if let ToShard::Told(FromCluster::Ban {
-                    client_id: of,
+                    client_id: other,
                     banned,
                 }) = message
-                    && *of == *client_id
+                    && *other == *client_id
                 {
                     last = Some(banned);
                 }

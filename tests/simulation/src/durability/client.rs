@@ -207,12 +207,12 @@ impl Client {
     /// Updates the session by the outcome of a CONNECT, in the attempt that began with connection `first`. Returns
     /// whether a persistent session may have started fresh.
     fn learn(&mut self, connection: usize, first: usize, record: &mut Record, now_ms: u64) -> bool {
-        let of = &record.connections[connection];
+        let own = &record.connections[connection];
         let Some(accepted) = self.accepted.filter(|_| !ROLES[self.number].is_clean) else {
             self.session.reset();
             return false;
         };
-        if of.is_present || of.is_refused() {
+        if own.is_present || own.is_refused() {
             return false;
         }
         // the claim of a CONNECT that failed may have been applied all the same
@@ -221,14 +221,14 @@ impl Client {
                 .connections_of(self.number)
                 .filter(|(at, _)| *at >= accepted)
         };
-        let failed = since().find(|(at, of)| *at >= first || of.accepted_ms().is_none());
-        let asked_ms = failed.map_or(of.asked_ms, |(_, of)| of.asked_ms);
+        let failed = since().find(|(at, other)| *at >= first || other.accepted_ms().is_none());
+        let asked_ms = failed.map_or(own.asked_ms, |(_, other)| other.asked_ms);
         let timeouts = record.timeouts().filter(|(component, during)| {
             overlap(during, &(asked_ms..now_ms))
-                && since().any(|(_, of)| *component == Component::Node(of.node))
+                && since().any(|(_, other)| *component == Component::Node(other.node))
         });
         let allowed_ms = timeouts.map(|(_, during)| during.start.max(asked_ms)).min();
-        match (of.answered, allowed_ms) {
+        match (own.answered, allowed_ms) {
             (Some(_), _) => self.session.reset(),
             (None, Some(_)) => self.session.doubt(record),
             (None, None) => return false,

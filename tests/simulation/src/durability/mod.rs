@@ -266,7 +266,7 @@ impl Durability {
         broken.retain(|line| {
             !["connected:", "kept:", "wills-kept:"]
                 .iter()
-                .any(|of| line.starts_with(of))
+                .any(|start| line.starts_with(start))
         });
         broken
     }
@@ -325,8 +325,11 @@ impl Durability {
 
     fn summary(&self) -> String {
         let record = &self.record;
-        let arrivals = record.messages.iter().map(|of| of.arrivals.len());
-        let acknowledged = record.messages.iter().filter_map(|of| of.acked_ms());
+        let arrivals = record.messages.iter().map(|message| message.arrivals.len());
+        let acknowledged = record
+            .messages
+            .iter()
+            .filter_map(|message| message.acked_ms());
         let coverage = Coverage {
             faults: self.faults.fired,
             acknowledged: acknowledged.filter(|ms| *ms < record.healed_ms).count(),

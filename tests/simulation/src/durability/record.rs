@@ -146,17 +146,21 @@ impl Record {
         client: usize,
     ) -> impl DoubleEndedIterator<Item = (usize, &Connection)> {
         let all = self.connections.iter().enumerate();
-        all.filter(move |(_, of)| of.client == client)
+        all.filter(move |(_, connection)| connection.client == client)
     }
 
     /// A client's legitimate fresh starts.
     pub(super) fn fresh_of(&self, client: usize) -> impl Iterator<Item = &Fresh> {
         let all = self.fresh.iter();
-        all.filter(move |of| of.client == client && of.is_allowed)
+        all.filter(move |subscription| subscription.client == client && subscription.is_allowed)
     }
 
     pub(super) fn note_outage(&mut self, component: Component, step: Range<u64>) {
-        match self.outages.iter_mut().rfind(|(of, _)| *of == component) {
+        match self
+            .outages
+            .iter_mut()
+            .rfind(|(other, _)| *other == component)
+        {
             Some((_, known)) if known.end == step.start => known.end = step.end,
             _ => self.outages.push((component, step)),
         }
@@ -203,12 +207,14 @@ impl Record {
             // an earlier connection can get messages until the CONNECT that caused the fresh start has had its outcome
             let cause = &self.connections[fresh.connection];
             let latest_ms = cause.answered.map(|(at_ms, _)| at_ms).or(cause.ended_ms);
-            self.connections_of(fresh.client).any(|(at, of)| {
-                let until_ms = of
+            self.connections_of(fresh.client).any(|(at, connection)| {
+                let until_ms = connection
                     .ended_ms
                     .unwrap_or(u64::MAX)
                     .min(latest_ms.unwrap_or(fresh.since_ms));
-                at < fresh.connection && !of.is_refused() && matched.start <= until_ms + NOTICED_MS
+                at < fresh.connection
+                    && !connection.is_refused()
+                    && matched.start <= until_ms + NOTICED_MS
             })
         };
         let mut fresh = to.clients.iter().flat_map(|client| self.fresh_of(*client));

@@ -78,10 +78,14 @@ impl Audience {
 pub(super) fn audiences(topic: &str) -> Vec<Audience> {
     let mut all: Vec<Audience> = Vec::new();
     for (client, role) in ROLES.iter().enumerate() {
-        for &(filter, qos) in role.filters.iter().filter(|(of, _)| matches(of, topic)) {
+        for &(filter, qos) in role
+            .filters
+            .iter()
+            .filter(|(filter, _)| matches(filter, topic))
+        {
             match all
                 .iter_mut()
-                .find(|of| of.is_group() && of.filter == filter)
+                .find(|other| other.is_group() && other.filter == filter)
             {
                 Some(group) => group.clients.push(client),
                 None => all.push(Audience {

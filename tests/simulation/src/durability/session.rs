@@ -192,7 +192,7 @@ impl Session {
                     for fresh in record
                         .fresh
                         .iter_mut()
-                        .filter(|of| of.client == self.client)
+                        .filter(|subscription| subscription.client == self.client)
                     {
                         fresh.subscribed_ms = fresh.subscribed_ms.min(now_ms);
                     }

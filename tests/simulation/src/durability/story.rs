@@ -103,9 +103,9 @@ fn describe_message(record: &Record, message: &Message) -> String {
 /// A client's connections during `near`, with the nearest accepted ones before and after.
 fn describe_client(record: &Record, client: usize, near: &Range<u64>) -> String {
     let all = || record.connections_of(client);
-    let accepted = || all().filter(|(_, of)| of.accepted_ms().is_some());
-    let first = accepted().rfind(|(_, of)| of.asked_ms < near.start);
-    let last = accepted().find(|(_, of)| of.asked_ms > near.end);
+    let accepted = || all().filter(|(_, connection)| connection.accepted_ms().is_some());
+    let first = accepted().rfind(|(_, connection)| connection.asked_ms < near.start);
+    let last = accepted().find(|(_, connection)| connection.asked_ms > near.end);
     let described = first.map_or(0, |(at, _)| at)..=last.map_or(usize::MAX, |(at, _)| at);
     let described: Vec<_> = all().filter(|(at, _)| described.contains(at)).collect();
     let mut text = format!("{}:", ROLES[client].client_id);
@@ -123,21 +123,21 @@ fn describe_client(record: &Record, client: usize, near: &Range<u64>) -> String 
     text
 }
 
-fn describe_connection(of: &Connection) -> String {
-    let mut text = format!("@n{} asked {}", of.node, of.asked_ms);
-    match of.answered {
-        Some((at_ms, 0)) if of.is_present => text += &format!(" present {at_ms}"),
+fn describe_connection(connection: &Connection) -> String {
+    let mut text = format!("@n{} asked {}", connection.node, connection.asked_ms);
+    match connection.answered {
+        Some((at_ms, 0)) if connection.is_present => text += &format!(" present {at_ms}"),
         Some((at_ms, 0)) => text += &format!(" new {at_ms}"),
         Some((at_ms, reason)) => return format!("{text} refused {at_ms} {reason:#04x}"),
         None => {}
     }
-    let left = if of.has_sent_disconnect {
+    let left = if connection.has_sent_disconnect {
         "goodbye"
     } else {
         "left"
     };
-    text.extend(of.left_ms.map(|at_ms| format!(" {left} {at_ms}")));
-    text.extend(of.ended_ms.map(|at_ms| format!(" closed {at_ms}")));
-    text.extend(of.dismissed.map(|reason| format!(" {reason:#04x}")));
+    text.extend(connection.left_ms.map(|at_ms| format!(" {left} {at_ms}")));
+    text.extend(connection.ended_ms.map(|at_ms| format!(" closed {at_ms}")));
+    text.extend(connection.dismissed.map(|reason| format!(" {reason:#04x}")));
     text
 }

@@ -96,7 +96,7 @@ fn has_later_stamps(history: &History, earlier: usize, later: usize) -> bool {
 }
 
 /// Since when a connection's node had no lease, if it had none at some moment between CONNECT and CONNACK.
-fn cut_off_since_ms(history: &History, of: &Connection) -> Option<u64> {
-    let answered_ms = of.accepted_ms.or(of.ended_ms)?;
-    history.cut_off_since_ms(of.node, of.asked_ms..answered_ms + 1)
+fn cut_off_since_ms(history: &History, connection: &Connection) -> Option<u64> {
+    let answered_ms = connection.accepted_ms.or(connection.ended_ms)?;
+    history.cut_off_since_ms(connection.node, connection.asked_ms..answered_ms + 1)
 }

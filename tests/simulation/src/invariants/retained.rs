@@ -21,8 +21,13 @@ pub(super) fn check(history: &History) -> Vec<String> {
             given.entry(&each.topic).or_default().insert(node, number);
         }
     }
-    let probes = history.connections.iter().filter(|of| of.is_probe);
-    let nodes = probes.filter(|of| of.accepted_ms.is_some()).count();
+    let probes = history
+        .connections
+        .iter()
+        .filter(|connection| connection.is_probe);
+    let nodes = probes
+        .filter(|connection| connection.accepted_ms.is_some())
+        .count();
     for (topic, by_node) in &given {
         let mut numbers = by_node.values().copied();
         let first = numbers.next().unwrap_or_default();

@@ -17,7 +17,7 @@ pub(super) fn check(record: &Record) -> Vec<Finding> {
     let expected: Vec<_> = record.expected().collect();
     for (message, to) in expected
         .iter()
-        .filter(|(of, to)| !of.is_will && !to.is_group())
+        .filter(|(message, to)| !message.is_will && !to.is_group())
     {
         let Some(first) = message.deliveries(to).next() else {
             continue;
@@ -61,8 +61,8 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
 fn may_have_been_refused(record: &Record, message: &Message) -> bool {
     let is_full = |node: usize, owner: usize, at_ms: u64| {
         let mut fills = record.faults.iter().filter_map(|(ms, fault)| match fault {
-            Fault::Fill(of, Some(_)) if *of == node => (*ms <= at_ms).then_some(true),
-            Fault::Fill(of, None) if *of == node => {
+            Fault::Fill(filled, Some(_)) if *filled == node => (*ms <= at_ms).then_some(true),
+            Fault::Fill(filled, None) if *filled == node => {
                 (room_noticed_ms(record, node, owner, *ms) < at_ms).then_some(false)
             }
             _ => None,
@@ -75,7 +75,10 @@ fn may_have_been_refused(record: &Record, message: &Message) -> bool {
         _ => None,
     });
     unanswered.any(|&(at_ms, on)| {
-        let has_outage = record.outages.iter().any(|of| of.1.contains(&at_ms));
+        let has_outage = record
+            .outages
+            .iter()
+            .any(|outage| outage.1.contains(&at_ms));
         let owner = record.connections[on].node;
         let full = BTreeSet::from_iter(filled.clone().filter(|node| is_full(*node, owner, at_ms)));
         full.contains(&owner) || full.len() + usize::from(has_outage) >= 2
@@ -87,7 +90,7 @@ fn room_noticed_ms(record: &Record, node: usize, owner: usize, freed_ms: u64) ->
     let link = Component::Link(node.min(owner), node.max(owner));
     let usual = freed_ms..freed_ms + ROOM_NOTICED_MS;
     let mut outages = record.outages.iter();
-    let cut = outages.rfind(|(of, during)| *of == link && overlap(during, &usual));
+    let cut = outages.rfind(|(component, during)| *component == link && overlap(during, &usual));
     cut.map_or(usual.end, |(_, during)| during.end + LEASE_MAX_MS)
 }
 
@@ -96,14 +99,20 @@ fn room_noticed_ms(record: &Record, node: usize, owner: usize, freed_ms: u64) ->
 fn may_be_late(record: &Record, message: &Message, arrival: &Arrival) -> bool {
     let in_transit = message.sent_ms()..arrival.at_ms;
     let mut fresh = record.fresh_of(arrival.client);
-    let is_left_behind = fresh.any(|of| overlap(&in_transit, &(of.since_ms..of.subscribed_ms)));
+    let is_left_behind =
+        fresh.any(|session| overlap(&in_transit, &(session.since_ms..session.subscribed_ms)));
     // a node may match by its table from before the move until its lease ends
     let since_ms = in_transit.start.saturating_sub(LEASE_MAX_MS);
     let all = || record.connections_of(arrival.client);
-    let before = all().rfind(|(_, of)| of.accepted_ms().is_some_and(|at_ms| at_ms < since_ms));
-    let window = before.map_or(0, |(_, of)| of.asked_ms)..arrival.at_ms;
+    let before = all().rfind(|(_, connection)| {
+        connection
+            .accepted_ms()
+            .is_some_and(|at_ms| at_ms < since_ms)
+    });
+    let window = before.map_or(0, |(_, connection)| connection.asked_ms)..arrival.at_ms;
     let node = record.connections[arrival.connection].node;
-    let has_moved = all().any(|(_, of)| window.contains(&of.asked_ms) && of.node != node);
+    let has_moved = all()
+        .any(|(_, connection)| window.contains(&connection.asked_ms) && connection.node != node);
     is_left_behind
         || has_moved
             && record

@@ -22,7 +22,7 @@ fn overtakes(record: &Record, message: &Message, will: &Message, arrival: &Arriv
     if message.client != will.client || message.is_will {
         return false;
     }
-    let [old, new] = [will, message].map(|of| &record.connections[of.sent[0].1]);
+    let [old, new] = [will, message].map(|each| &record.connections[each.sent[0].1]);
     let is_ahead =
         |each: &Arrival| each.client == arrival.client && each.position < arrival.position;
     // messages that a fresh start left in the replaced session are forwarded late and out of order
@@ -36,10 +36,11 @@ fn overtakes(record: &Record, message: &Message, will: &Message, arrival: &Arriv
 
 /// A node without a lease admits clean sessions without asking the others. A node whose lease ends within `after_ms` of a
 /// CONNACK was cut off already, and has not replicated that the earlier wills are superseded.
-fn was_cut_off(record: &Record, of: &Connection, after_ms: u64) -> bool {
-    let connecting = of.asked_ms..of.accepted_ms().unwrap_or(of.asked_ms) + after_ms;
+fn was_cut_off(record: &Record, connection: &Connection, after_ms: u64) -> bool {
+    let connecting =
+        connection.asked_ms..connection.accepted_ms().unwrap_or(connection.asked_ms) + after_ms;
     let mut outages = record.outages.iter();
     outages.any(|(component, during)| {
-        *component == Component::Node(of.node) && overlap(during, &connecting)
+        *component == Component::Node(connection.node) && overlap(during, &connecting)
     })
 }

@@ -9,17 +9,17 @@ use super::super::story::Finding;
 
 pub(super) fn lost(record: &Record) -> Vec<Finding> {
     let found = record.expected().filter_map(|(message, to)| {
-        let of = connection(record, message)?;
-        let (accepted_ms, _) = of.accepted_ms().zip(of.ended_ms)?;
+        let sender = connection(record, message)?;
+        let (accepted_ms, _) = sender.accepted_ms().zip(sender.ended_ms)?;
         // CONNACK does not wait for the will's replication, so an outage just after it may lose the will
         let announcing = accepted_ms..accepted_ms + LEASE_MAX_MS;
         let mut outages = record.outages.iter();
         let is_unheard = outages.any(|(component, during)| {
-            *component == Component::Node(of.node) && overlap(during, &announcing)
+            *component == Component::Node(sender.node) && overlap(during, &announcing)
         });
-        let is_lost = !of.has_sent_disconnect
+        let is_lost = !sender.has_sent_disconnect
             && !is_unheard
-            && !may_be_superseded(record, of)
+            && !may_be_superseded(record, sender)
             && message.deliveries(&to).next().is_none()
             // the time of a will's publication is unknown, so any time after CONNACK counts
             && !record.is_given_up(message, &to, &(accepted_ms..u64::MAX));
@@ -30,9 +30,9 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
 
 pub(super) fn too_many(record: &Record) -> Vec<Finding> {
     let found = record.expected().filter_map(|(message, to)| {
-        let of = connection(record, message)?;
+        let sender = connection(record, message)?;
         // even after DISCONNECT a will may come, because the broker may not have read that packet
-        let is_due = of.ended_ms.is_some() && !of.is_refused();
+        let is_due = sender.ended_ms.is_some() && !sender.is_refused();
         // after a fresh start, the replaced session and the new one may each get a copy
         let is_fresh = to
             .clients
@@ -48,14 +48,14 @@ pub(super) fn too_many(record: &Record) -> Vec<Finding> {
 
 /// Whether the client was accepted again while a fault could hold up its will. Without a fault, the will precedes that
 /// CONNACK.
-fn may_be_superseded(record: &Record, of: &Connection) -> bool {
-    let others = record.connections_of(of.client).map(|(_, other)| other);
-    let others = others.filter(|other| !std::ptr::eq(*other, of));
+fn may_be_superseded(record: &Record, sender: &Connection) -> bool {
+    let others = record.connections_of(sender.client).map(|(_, other)| other);
+    let others = others.filter(|other| !std::ptr::eq(*other, sender));
     let mut back = others
         .filter_map(Connection::accepted_ms)
-        .filter(|at_ms| *at_ms >= of.asked_ms);
+        .filter(|at_ms| *at_ms >= sender.asked_ms);
     back.any(|back_ms| {
-        let window = of.asked_ms.saturating_sub(LEASE_MAX_MS)..back_ms;
+        let window = sender.asked_ms.saturating_sub(LEASE_MAX_MS)..back_ms;
         let slows = |(at_ms, fault): &(u64, Fault)| match fault {
             Fault::PacketLoss(1..)
             | Fault::SlowCommits(1..)
