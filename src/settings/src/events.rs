@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corqtt_codec::namespace;
-use url::Url;
 
 use super::choices::{BufferFull, EventName};
 use super::sources::EVERY_TENANT;
@@ -66,16 +65,5 @@ impl Selection {
         self.events
             .iter()
             .any(|name| matches!(name, EventName::Connected | EventName::Disconnected))
-    }
-}
-
-/// A URL's scheme, host and port. Many services have a token in the path or the query.
-pub fn without_secrets(url: &str) -> String {
-    match Url::parse(url).ok().filter(|url| url.origin().is_tuple()) {
-        Some(url) if url.path() == "/" && url.query().is_none() => {
-            url.origin().ascii_serialization()
-        }
-        Some(url) => url.origin().ascii_serialization() + "/***",
-        None => "***".to_owned(),
     }
 }

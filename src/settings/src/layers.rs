@@ -11,10 +11,9 @@ use corqtt_shards::Options;
 
 use super::encoding::{Comments, decode};
 use super::error::Problem;
-use super::events::without_secrets;
 use super::table::{self, Preset, ROWS, Row};
 use super::typed::{FromValue, typed};
-use super::value::{Dialect, Kind, Raw, Value};
+use super::value::{Dialect, Kind, Raw, Value, without_secrets};
 use super::yaml;
 use super::{NamedSetting, Notice, Program, paths};
 use crate::command_line::Args;

@@ -67,13 +67,13 @@ pub use choices::{
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
 pub use extended::{ExtendedSettings, StoredQueueLimits};
-pub use value::{Address, Cidr, Host, Level, Secret};
+pub use value::{Address, Cidr, Host, Level, Secret, without_secrets};
 
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
 
 pub use choices::{BufferFull, CertificateTenant, EventName};
-pub use events::{EventSettings, Selection, WebhookSettings, without_secrets};
+pub use events::{EventSettings, Selection, WebhookSettings};
 pub(crate) use nearest::{nearest, typo_distance_max};
 pub use program::Program;
 pub use quantity::bytes as read_size;

@@ -184,6 +184,17 @@ impl Level {
     }
 }
 
+/// A URL's scheme, host and port. Many services have a token in the path or the query.
+pub fn without_secrets(url: &str) -> String {
+    match Url::parse(url).ok().filter(|url| url.origin().is_tuple()) {
+        Some(url) if url.path() == "/" && url.query().is_none() => {
+            url.origin().ascii_serialization()
+        }
+        Some(url) => url.origin().ascii_serialization() + "/***",
+        None => "***".to_owned(),
+    }
+}
+
 /// Text that is shown as `***`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
