@@ -17,11 +17,12 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
-from mutants import ROOT, NotJudged, broken, build, judge_all
+from mutants import ROOT, NotJudged, broken, build, judge_all, run
 
 SESSION = "shards/session/src/"
 
 # name: (file, what stands there once, what takes its place, how scripts/crash.sh runs, what it has to count)
+# Where kills under load rarely hit the instant, the last two are a test that has to fail, and None.
 MUTANTS = {
     "acknowledged-before-kept": (
         "shards/src/flows/persist/commit.rs",
@@ -78,8 +79,8 @@ MUTANTS = {
         "shards/src/flows/mqtt/accept.rs",
         "let mut ended = self.persistence.is_ending(",
         "let mut ended = false && self.persistence.is_ending(",
-        "--crash-at=commit:5",
-        "revived",
+        "tests/crash/test_clean_start.py::test_a_clean_start_gets_no_connack",
+        None,
     ),
     "suback-before-the-subscription": (
         "shards/src/flows/mqtt/subscribe.rs",
@@ -131,6 +132,9 @@ def main():
     def judge(name, asked):
         file, old, new, flags, counted = MUTANTS[name]
         with broken(name, file, old, new):
+            if counted is None:
+                survived, last = run(flags, late=False)
+                return survived, f"{name}\t{'SURVIVED' if survived else 'found'}\t{last}"
             environment = {**os.environ, "CORQTT_BIN": str(build() / "corqtt")}
         store = [] if "--store" in flags else ["--store=redb"]
         # Most are found at once. Some need certain clients on one shard, and each new store spreads them differently.
