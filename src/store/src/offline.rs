@@ -337,7 +337,9 @@ pub(super) fn become_owner(
             // keep root's file access: with systemd's DynamicUser, only root may enter a directory above the store
             let mut sets = capabilities(None)?;
             let reads = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
-            sets.effective = sets.permitted & reads;
+            // a restore replaces the users file, which keeps its owner and mode, and may be root's
+            let assigns = CapabilitySet::CHOWN | CapabilitySet::FOWNER;
+            sets.effective = sets.permitted & (reads | assigns);
             set_capabilities(None, sets)
         })
         .with_context(|| format!("run this as the store's owner, user {}", owner.uid()))

@@ -19,7 +19,7 @@ const OTHER_STORE: &str = "a new store begins, and there is one of another node 
 pub(super) fn warn_of_directories(settings: &Settings, is_store: Option<fn(&Path) -> bool>) {
     let (name, path) = (&settings.node_name, &settings.storage.path);
     if let Some(other) = is_store.and_then(|is_store| of_another_name(path, name, is_store)) {
-        log::warn!(path:% = path.display(), other:% = other.display(); "{OTHER_STORE}");
+        log::warn!(path:% = path.display(), other:% = other.display(); "{OTHER_STORE}, unless storage-path is set");
     }
     let path = &settings.raft_dir;
     if let Some(other) = of_another_name(path, name, is_member_directory) {
@@ -50,7 +50,9 @@ fn of_another_name(path: &Path, name: &str, has_data: fn(&Path) -> bool) -> Opti
     if has_data(path) {
         return None;
     }
-    let own = path.ancestors().find(|above| above.ends_with(name))?;
+    // `corqtt init` gives a single broker the path `data/NAME`, and leaves its node name to the host
+    let is_own = |above: &&Path| above.ends_with(name) || above.parent() == Some("data".as_ref());
+    let own = path.ancestors().find(is_own)?;
     let below = path.strip_prefix(own).ok()?;
     let parent = own.parent()?;
     let siblings = std::fs::read_dir(Path::new(".").join(parent)).ok()?;
