@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`corqtt ctl` against a single broker. docs/test_runbooks.py and cluster/test_rebalance.py have the commands for clusters."""
+"""`corqtt ctl`, mostly against a single broker. docs/test_runbooks.py and cluster/test_rebalance.py have the commands for clusters."""
 
 import contextlib
 import json
@@ -17,7 +17,7 @@ from cluster.sessions import admitted, leave, sleeper
 from harness import DEADLINE, V5, Deadline
 from harness.backup import Operator, url
 from harness.broker import ROOT, SpawnedBroker
-from harness.cluster import free_ports
+from harness.cluster import Cluster, free_ports
 from harness.ctl import Ctl
 from harness.login import PASSWORD, dashboard_command
 from harness.receiver import Receiver
@@ -172,6 +172,7 @@ def test_webhooks_bridges_and_dead_letters(spawn, tmp_path):
             deadline.pause()
         assert "has dead letters" in ctl.run("status", status=1).stdout
         assert "not done after" in ctl.run("status", "--wait", "--timeout=0", status=7).stderr
+        assert "these sources have some: webhook/backend" in ctl.run("dead-letters", "backend", status=5).stderr
         first, _ = ctl.json("dead-letters", "webhook/backend")
         assert "failed again" in ctl.run("dead-letters", "webhook/backend", "--resend", status=1).stderr
         assert ctl.json("dead-letters", "webhook/backend", "--id", first["id"], "--delete", "--yes") == {"deleted": 1}
@@ -179,6 +180,29 @@ def test_webhooks_bridges_and_dead_letters(spawn, tmp_path):
         assert ctl.json("dead-letters", "webhook/backend", "--resend")["sent"] == 1
         ctl.run("dead-letters", "webhook/backend", status=5)
         broker.stop()
+
+
+def test_a_removal_names_the_events_and_dead_letters_that_would_stay_behind(tmp_path):
+    operator = Operator(tmp_path)
+    with contextlib.closing(Receiver().open()) as receiver, contextlib.ExitStack() as stack:
+        receiver.answer = lambda request: 400 if b"poison" in request.body else 503 if b"waits" in request.body else 200
+        settings = {"events": {"webhooks": [receiver.webhook(events=["client.connected"])]}} | operator.settings
+        cluster = Cluster(2, directory=tmp_path, at_once=True, more=settings)
+        stack.callback(cluster.kill)
+        cluster.await_ready()
+        ctl = Ctl(tmp_path, url(cluster.nodes[0]), "--token-file", operator.token_file)
+        assert "stay on its disk" not in ctl.run("remove", "node2", status=6).stderr
+
+        opened(cluster.nodes[1], client_id="poison")[0].close()
+        deadline = Deadline("the event is a dead letter")
+        while not ctl.json("dead-letters"):
+            opened(cluster.nodes[1])[0].close()
+            deadline.pause()
+        opened(cluster.nodes[1], client_id="waits")[0].close()
+        deadline = Deadline("the removal names the backlog")
+        while "events for the webhook backend" not in (said := ctl.run("remove", "node2", status=6).stderr):
+            deadline.pause()
+        assert "node2 has dead letters of webhook/backend" in said
 
 
 def test_a_saved_login_manages_users_and_goes_to_its_own_broker_only(spawn, tmp_path):

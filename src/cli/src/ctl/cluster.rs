@@ -9,7 +9,7 @@ use super::args::RebalanceOrder;
 use super::context::{Context, Progress, part};
 use super::exit::{self, Exit};
 use super::output::{Column, find, items, plain, print, print_table};
-use super::{login, status};
+use super::{login, receivers, status};
 
 const MEMBERS_ROUTE: &str = "/api/v1/cluster/nodes";
 const STORES_ROUTE: &str = "/api/v1/cluster/stores";
@@ -202,6 +202,7 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> Result<(
             "{node} cannot tell when it has left; for --wait, log in at another node"
         )));
     }
+    receivers::warn_of_undelivered(ctl, node);
     ctl.confirm(&format!(
         "{node} is running; it hands its sessions over, leaves the cluster for good and stops"
     ))?;

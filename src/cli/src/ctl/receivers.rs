@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `bridges`, `sinks`, `webhooks` and `dead-letters`: what the broker sends to other systems.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -12,6 +14,7 @@ use super::output::{Column, bytes, duration, items, payload, plain, print, print
 use crate::outcome::counted;
 
 const LETTERS_ROUTE: &str = "/api/v1/dead-letters";
+const WEBHOOKS_ROUTE: &str = "/api/v1/webhooks";
 pub(super) const BRIDGES: &[Column] = &[
     ("BRIDGE", "/name", plain),
     ("NODE", "/node", plain),
@@ -112,7 +115,38 @@ pub(super) fn try_sink(ctl: &Context, order: &SinkOrder) -> Result<()> {
 }
 
 pub(super) fn webhooks(ctl: &Context) -> Result<()> {
-    ctl.list(WEBHOOKS, items(&ctl.get("/api/v1/webhooks")?), 0)
+    ctl.list(WEBHOOKS, items(&ctl.get(WEBHOOKS_ROUTE)?), 0)
+}
+
+/// Names the webhooks' backlogs and the dead letters of a node that is to leave. It hands neither over.
+pub(super) fn warn_of_undelivered(ctl: &Context, node: &str) {
+    for (route, amount, name, what, command) in [
+        (
+            WEBHOOKS_ROUTE,
+            "backlog_bytes",
+            "name",
+            "events for the webhook",
+            "webhooks",
+        ),
+        (
+            LETTERS_ROUTE,
+            "count",
+            "source",
+            "dead letters of",
+            "dead-letters",
+        ),
+    ] {
+        // a node has to be removable even if these routes fail
+        let rows = ctl.get(route).unwrap_or_default();
+        for row in items(&rows).iter().filter(|row| row["node"] == node) {
+            if row[amount].as_u64() > Some(0) {
+                tell(&format!(
+                    "{node} has {what} {}, which stay on its disk when it leaves; see corqtt ctl {command}",
+                    plain(&row[name])
+                ));
+            }
+        }
+    }
 }
 
 pub(super) fn test_webhook(ctl: &Context, name: &str) -> Result<()> {
@@ -138,6 +172,7 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> Result<()> {
         return ctl.list(SOURCES, &sources, 0);
     };
     let id = order.id.map(|id| id.to_string());
+    let names = BTreeSet::from_iter(sources.iter().map(|row| plain(&row["source"])));
     sources.retain(|row| row["source"] == *source);
     let query = with_query("", &[("source", Some(source))]);
     let holders = Vec::from_iter(sources.iter().map(|row| Holder {
@@ -151,7 +186,11 @@ pub(super) fn dead_letters(ctl: &Context, order: &LetterOrder) -> Result<()> {
     let count = holders.iter().map(|holder| holder.count).sum();
     if holders.is_empty() {
         ctl.check_complete()?;
-        return Err(Exit::NotFound.because(format!("{source} has no dead letters")));
+        let hint = match Vec::from_iter(names).join(", ") {
+            names if names.is_empty() => names,
+            names => format!("; these sources have some: {names}"),
+        };
+        return Err(Exit::NotFound.because(format!("{source} has no dead letters{hint}")));
     } else if holders.len() > 1 && id.is_some() {
         return Err(Exit::Usage.because("several nodes have such letters, so --id needs --node"));
     }

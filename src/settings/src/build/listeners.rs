@@ -166,8 +166,8 @@ impl Builder<'_> {
     fn check_certificate_is_used(&mut self) {
         let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
         if encrypted.all(|name| self.values.get::<Option<Address>>(name).is_none()) {
-            let text = "no listener uses this certificate; name one with --tls=:8883 or --wss=:8084, and close those in the clear \
-                 with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
+            let text = "no listener uses this certificate; name one in mqtt.listeners, or with --tls=:8883 or --wss=:8084, and close \
+                 those in the clear with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did";
             self.refuse("mqtt.tls.server-cert", text);
         }
     }
