@@ -24,6 +24,10 @@ COMQTT.run_by(
     "inputs/test_examples.py::test_the_three_examples_form_a_cluster_once_the_third_has_another_http_port",
 )
 
+# Restarts the service so that it takes an administrator's token, which is in the file `token`.
+WITH_TOKEN = """corqtt dashboard token tokens test --role=admin > token; chown corqtt: tokens
+echo 'dashboard: {tokens-file: /etc/corqtt/tokens}' >> corqtt.yml; systemctl restart corqtt"""
+
 pytestmark = pytest.mark.servers(1)
 
 
@@ -33,7 +37,7 @@ def server(servers):
     return servers.terminal_on(1)
 
 
-@INSTALL.runs()
+@INSTALL.runs("corqtt health", "sudo cat", "Logins on loopback")
 def test_the_package_serves_has_a_first_password_and_can_lose_its_drop_in(server):
     server.run(*INSTALL["corqtt health"])
     [password] = INSTALL["sudo cat"]
@@ -45,6 +49,40 @@ def test_the_package_serves_has_a_first_password_and_can_lose_its_drop_in(server
     server.run(f"install -D /dev/null {drop_in}")
     server.run(*INSTALL["Logins on loopback"])
     assert not server.succeeds(f"test -e {drop_in}")
+
+
+@INSTALL.runs("Logins and TLS by hand")
+def test_logins_and_tls_by_hand(server):
+    users, settings, log_in = INSTALL["Logins and TLS by hand"]
+    server.run(users)
+    [certificate] = Examples("listeners.md")["-subj /CN=localhost"]
+    server.run(f"cd /etc/corqtt; export OPENSSL_CONF=/dev/null; {certificate.text}")
+    server.write(settings, "/etc/corqtt/corqtt.yml")
+    server.run(log_in)
+    assert not server.succeeds("mosquitto_pub -u ann -P change-me -t plant/boiler -m clear")
+    server.run(WITH_TOKEN)
+    server.run("corqtt ctl users add bob --generate --token-file token; grep bob users/mqtt.yml")
+
+
+def test_root_restores_the_users_into_a_file_of_its_own(server):
+    server.run("cd /etc/corqtt; corqtt passwd users.yml ann --generate")
+    server.run("echo 'auth: {way: username, datasource: file, conf-path: /etc/corqtt/users.yml}' > corqtt.yml")
+    server.run(WITH_TOKEN)
+    server.run("corqtt backup /var/lib/monday.backup --token-file token; corqtt passwd users.yml ann --delete")
+    server.run("systemctl stop corqtt; cd /var/lib/corqtt; mv data data.old")
+    assert "restored 1 MQTT user" in server.run("corqtt restore /var/lib/monday.backup --conf=/etc/corqtt/corqtt.yml")
+    assert server.run("grep -q ann /etc/corqtt/users.yml && stat -c '%U:%G %a' /etc/corqtt/users.yml") == "root:corqtt 640\n"
+
+
+@pytest.mark.parametrize("name", ["c01", "another"])
+def test_init_keeps_the_data_under_the_host_name_and_warns_under_another(servers, server, name):
+    server.run("mosquitto_pub -t a/b -m kept -q 1 -r")
+    servers.run(f"corqtt init site {name}=10.0.0.1")
+    copy = "tar -xC /etc/corqtt && chown -R corqtt: /etc/corqtt && systemctl restart corqtt"
+    servers.run(f"tar -cC site/{name} . | ssh 10.0.0.1 '{copy}'")
+    servers.run("corqtt ctl login --url https://10.0.0.1:8080 --ca-cert site/ca.pem < site/admin.password")
+    is_kept = name == "c01"
+    assert (len(servers.ctl("retained a/b")), "another node name" in servers.log(1)) == (is_kept, not is_kept)
 
 
 @PI.runs()
