@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`corqtt ctl`, mostly against a single broker. docs/test_runbooks.py and cluster/test_rebalance.py have the commands for clusters."""
+"""`corqtt ctl`, mostly with one broker. docs/test_runbooks.py and cluster/test_rebalance.py have the commands for clusters."""
 
 import contextlib
 import json
