@@ -15,10 +15,11 @@ from compatibility.write import fill_log
 from damage import kinds
 from damage.load import EVENTS, HEALING_SECONDS, LIMITS, scrub, send, store_queues, take_queue
 from damage.test_single import offline
-from harness import V5, Deadline
+from harness import DEADLINE, V5, Deadline
 from harness.broker import ExitedAtStart
 from harness.damage import flip
 from harness.redis import store_flags
+from harness.wire import CONNACK, Wire, connect, persistent
 
 SESSIONS, MESSAGES = 2, 1500
 QUICK = {"fjall-segment-flip-running"}
@@ -134,9 +135,11 @@ def test_sessions_wait_while_their_only_whole_copy_is_down(stopped):
     cluster.bring_back(1, 2)
     name = next(iter(topics[0]))
     for _ in throughout(20):
-        wire, connack = attempt(cluster.nodes[2], V5, name)
-        wire.close()
-        assert connack.reason == UNAVAILABLE
+        with contextlib.closing(Wire(cluster.nodes[2], V5)) as wire:
+            wire.send(connect(V5, name, **persistent(V5)))
+            # a CONNECT waits for an adoption for four times connect-timeout
+            connack = wire.receive(40 + DEADLINE)
+            assert (connack.kind, connack.reason) == (CONNACK, UNAVAILABLE)
     cluster.bring_back(0)
     await_healing(cluster)
     for name, topic in topics[0].items():
