@@ -1,11 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Persistent clients get their sessions while a node stops or has just been killed."""
+"""Persistent clients get their sessions while a node stops, has just been killed, or has lost a link."""
 
 import time
 
 import pytest
 
-from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed, sleeper
+from cluster.faults import cut_off, leader
+from cluster.sessions import (
+    ADOPTION_SECONDS,
+    HASTY,
+    admitted,
+    attempt,
+    await_adoption,
+    is_logged,
+    leave,
+    namespaces,
+    payloads_so_far,
+    resumed,
+    sleeper,
+)
+from cluster.testbed import running
 from harness import V5, Deadline, unique
 from harness.cluster import get, place_of
 from harness.wire import DISCONNECT, opened
@@ -103,3 +117,40 @@ def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_clus
     assert (connack.reason, connack.resumed) == (0, True)
     assert seconds is None or took <= seconds
     assert payloads_so_far(client, opened(old)[0], topic, 1) == [b"queued"]
+
+
+@pytest.mark.parametrize("is_at_leader", (False, pytest.param(True, marks=FULL)))
+def test_the_sessions_of_a_node_that_lost_only_its_link_to_the_leader_are_adopted(tmp_path, is_at_leader):
+    with namespaces(3) as network, running(tmp_path, network=network, cluster=dict(HASTY)) as cluster:
+        leads, topic = leader(cluster), unique("t/")
+        lost, third = (leads + 1) % 3, (leads + 2) % 3
+        with cluster.inside(lost):
+            name = sleeper(cluster.nodes[lost], topic)
+        place = leads if is_at_leader else third
+        with cluster.inside(place):
+            publisher, _ = opened(cluster.nodes[place])
+            assert publisher.publish(topic, b"before", qos=1).reason == 0
+            with cut_off(cluster, lost, 0, [leads]):
+                assert publisher.publish(topic, b"during", qos=1).reason == 0
+                await_adoption(cluster, lost)
+                client = resumed(cluster.nodes[place], V5, name)
+                assert payloads_so_far(client, publisher, topic, 1) == [b"before", b"during"]
+                leave(client)
+        cluster.await_copies(seconds=ADOPTION_SECONDS)
+        with cluster.inside(lost):
+            assert payloads_so_far(resumed(cluster.nodes[lost], V5, name), publisher, topic, 1) == []
+
+
+@FULL
+def test_without_copies_the_clients_of_a_node_that_lost_only_its_link_to_the_leader_get_new_sessions(tmp_path):
+    keys = HASTY | {"replicas": 1, "holder-timeout": "3s"}
+    with namespaces(3) as network, running(tmp_path, network=network, cluster=keys) as cluster:
+        leads = leader(cluster)
+        lost, third = (leads + 1) % 3, (leads + 2) % 3
+        with cluster.inside(lost):
+            name = sleeper(cluster.nodes[lost], unique("t/"))
+        with cut_off(cluster, lost, 0, [leads]), cluster.inside(third):
+            deadline = Deadline("the holder counts as down", ADOPTION_SECONDS)
+            while not is_logged(cluster, "has been silent for holder-timeout"):
+                deadline.pause()
+            assert not admitted(cluster.nodes[third], V5, name)[1].resumed

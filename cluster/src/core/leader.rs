@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -21,6 +22,8 @@ use crate::tick::{TICK, next_tick};
 
 /// A learner that lacks no more entries than this has caught up.
 const BEHIND_MAX: u64 = 1000;
+/// For this many `dead-node-timeout`s, gossip stands in for a member's link to the leader.
+const TIMEOUTS_WITHOUT_LINK: u32 = 2;
 
 /// What the leader judges the members by.
 struct View<'a> {
@@ -157,26 +160,39 @@ impl Shared {
         self.apply_replicas().await
     }
 
-    /// Declares a member dead that has been silent for `dead-node-timeout`.
+    /// A member's silence, counted from `since` at the earliest. A member that only gossip hears gets no lease and cannot
+    /// serve its sessions, so it counts as silent too after [`TIMEOUTS_WITHOUT_LINK`].
+    fn absence(&self, node: NodeId, since: Instant, view: &View<'_>) -> Duration {
+        let unlinked = self.link_silence(node, view.since, view.now);
+        let grace = TIMEOUTS_WITHOUT_LINK * view.timeouts.dead_node;
+        self.silence(node, since, view.now)
+            .max(unlinked.saturating_sub(grace))
+    }
+
+    /// Declares a member dead that has been absent for `dead-node-timeout`.
     fn next_death(&self, view: &View<'_>, began: Instant) -> Option<Entry> {
         let dead_node = view.timeouts.dead_node;
         for row in view.rows {
             if let Some(incarnation) = row.boot
                 && !row.is_dead
                 && row.node != self.me
-                && self.silence(row.node, began, view.now) >= dead_node
+                && self.absence(row.node, began, view) >= dead_node
                 // long enough for a lease of the previous leader to end, and for links to return after a partition
                 && view.now >= view.since + dead_node / 2
             {
                 let is_starting = self.is_starting(row.node, dead_node);
-                log::warn!(node = row.name.as_str(), is_starting = is_starting; "a node is dead: nothing was heard of it");
+                if self.is_heard(row.node) {
+                    log::warn!(node = row.name.as_str(); "a node is dead: gossip hears it, but it has no link to the leader; check the network between the two, and the UDP peer-port");
+                } else {
+                    log::warn!(node = row.name.as_str(), is_starting = is_starting; "a node is dead: nothing was heard of it");
+                }
                 return Some(Entry::death(row.node, incarnation));
             }
         }
         None
     }
 
-    /// Declares a member down that has been silent for `holder-timeout`, or takes that back.
+    /// Declares a member down that has been absent for `holder-timeout`, or takes that back.
     fn next_holder_change(&self, view: &View<'_>) -> Option<Entry> {
         // longer than a lease, so that the silent node has lost its lease before its clients get new sessions elsewhere
         let lease_bound = view.timeouts.lease.mul_f64(LEASES_TO_SETTLE);
@@ -184,10 +200,10 @@ impl Shared {
         for row in view.rows {
             let (node, was_down) = (row.node, self.raft.look(|tables| tables.is_down(row.node)));
             let is_down = node != self.me
-                && !self.is_heard(node)
+                && self.peers.link(node).is_none()
                 && !self.is_adoptable(node, view.rows)
                 && (was_down
-                    || self.silence(node, view.since, view.now) >= holder_timeout
+                    || self.absence(node, view.since, view) >= holder_timeout
                         && !self.is_starting(node, holder_timeout));
             if let Some(incarnation) = row.boot
                 && is_down != was_down
@@ -227,9 +243,9 @@ impl Shared {
         let member = |row: &NodeRow| Member {
             node: row.node,
             votes: voters.contains(&row.node),
-            // judged by silence, so a member that has not announced its rows yet counts as live
+            // judged by absence, so a member that has not announced its rows yet counts as live
             is_live: row.node == self.me
-                || self.silence(row.node, view.since, view.now) < view.timeouts.dead_node,
+                || self.absence(row.node, view.since, view) < view.timeouts.dead_node,
             // a stopping node that gives up its vote declares itself dead while still linked, and must not get the vote back
             has_caught_up: !row.is_dead && has_caught_up(row.node),
         };

@@ -255,6 +255,14 @@ impl Shared {
         if self.is_heard(node) {
             return Duration::ZERO;
         }
+        self.link_silence(node, since, now)
+    }
+
+    /// As [`Self::silence`], even if gossip shows the node alive.
+    pub(super) fn link_silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
+        if self.peers.link(node).is_some() {
+            return Duration::ZERO;
+        }
         let last = lock(&self.heard)
             .get(&node)
             .map_or(since, |at| since.max(*at));

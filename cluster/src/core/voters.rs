@@ -14,7 +14,7 @@ const VOTERS_MAX: usize = 5;
 pub(crate) struct Member {
     pub(crate) node: NodeId,
     pub(crate) votes: bool,
-    /// The member's present silence, counted from the leader's election at the earliest, is below `dead-node-timeout`.
+    /// The member's present absence, counted from the leader's election at the earliest, is below `dead-node-timeout`.
     pub(crate) is_live: bool,
     /// The member is not dead, and is the leader, or is linked and has replicated nearly all of the leader's log.
     pub(crate) has_caught_up: bool,
