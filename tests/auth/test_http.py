@@ -12,9 +12,10 @@ import yaml
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
 from auth.service import Reply, Service
 from auth.sources import BOTH, Settings
-from harness import DEADLINE, V311, certificates, unique
+from harness import DEADLINE, V311, certificates, unique, websocket
 from harness.cluster import Cluster
-from harness.wire import Wire, connect
+from harness.transport import listener
+from harness.wire import Wire, connect, opened, publish
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 PAGE = "<!DOCTYPE html>\n<html><body>Try again later</body></html>"
@@ -120,7 +121,9 @@ def test_a_rate_limit_loses_no_acknowledged_message(open_site, service):
     eventually(lambda: message_arrives_and_source_is(1), "a renewal has worked")
 
 
-def test_a_slow_login_does_not_take_over_a_later_connection_in_a_cluster(service, tmp_path):
+@contextlib.contextmanager
+def held_login(service, directory, transport):
+    """A cluster node, a connection whose login waits for the service, and the event that lets the service answer."""
     is_asked, may_answer = threading.Event(), threading.Event()
 
     def hold_the_slow_login(request):
@@ -130,20 +133,53 @@ def test_a_slow_login_does_not_take_over_a_later_connection_in_a_cluster(service
         return Reply(200, "1")
 
     service.reply = hold_the_slow_login
-    file = tmp_path / "source.yml"
+    file = directory / "source.yml"
     file.write_text(yaml.safe_dump({**source(service).settings, "acl-mode": 0, "timeout": "1m"}))
     auth = {"way": 1, "datasource": "http", "conf-path": str(file)}
-    with contextlib.ExitStack() as stack:
-        cluster = Cluster(1, directory=tmp_path, at_once=True, more={"auth": auth})
-        stack.callback(cluster.kill)
+    cluster = Cluster(1, directory=directory, at_once=True, more={"auth": auth}, listeners=[(transport, listener(transport))])
+    try:
         cluster.await_ready()
-        older, newer = (stack.enter_context(contextlib.closing(Wire(cluster.nodes[0], V311))) for _ in range(2))
-        older.send(connect(V311, "device", username="ann", password=b"slow"))
-        assert is_asked.wait(DEADLINE)
+        with contextlib.closing(Wire(cluster.nodes[0], V311)) as slow:
+            slow.send(connect(V311, "device", username="ann", password=b"slow"))
+            assert is_asked.wait(DEADLINE)
+            yield cluster.nodes[0], slow, may_answer
+    finally:
+        cluster.kill()
+
+
+def send_close_notify(wire):
+    wire.socket.setblocking(False)
+    with pytest.raises(ssl.SSLWantReadError):
+        wire.socket.unwrap()
+
+
+GOODBYES = {"tls": send_close_notify, "wss": lambda wire: wire.socket.send_frame(websocket.CLOSE)}
+
+
+@pytest.mark.parametrize("transport, says_goodbye", [("tcp", False), ("tls", False), ("ws", False), ("tls", True), ("wss", True)])
+def test_a_slow_login_does_not_take_over_a_later_connection_in_a_cluster(service, tmp_path, transport, says_goodbye):
+    with held_login(service, tmp_path, transport) as (node, older, may_answer), contextlib.closing(Wire(node, V311)) as newer:
+        if says_goodbye:
+            GOODBYES[transport](older)
         newer.connect("device", username="ann", password=b"quick")
         may_answer.set()
-        older.expect_closed()
+        node.await_line("a later connection has its client id")
+        if not says_goodbye:
+            older.expect_closed()
         newer.expect_alive()
+
+
+@pytest.mark.parametrize("transport", ["tcp", "tls", "wss"])
+def test_a_message_behind_a_slow_login_is_published_although_its_client_is_back(service, tmp_path, transport):
+    with held_login(service, tmp_path, transport) as (node, older, may_answer):
+        watcher, _ = opened(node, V311, username="ann", password=b"quick")
+        watcher.subscribe("t")
+        older.send(publish(V311, "t", b"early"))
+        newer, _ = opened(node, V311, "device", username="ann", password=b"quick")
+        may_answer.set()
+        assert watcher.expect_message().payload == b"early"
+        for wire in watcher, newer:
+            wire.close()
 
 
 def test_a_slow_service_may_use_up_a_password_and_is_not_asked_twice_for_long(open_site, service):

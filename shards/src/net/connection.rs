@@ -138,10 +138,10 @@ impl Connection {
         matches!(self.pending.as_deref(), Some(Pending::Held(_)))
     }
 
-    /// Whether the client has sent more than CONNECT. Assumed for a connection with layers, which may hold bytes.
+    /// Whether any input waits behind CONNECT, even if only the layers' own.
     pub(crate) fn has_more_than_connect(&self) -> bool {
         self.has_bytes_after_connect
-            || self.layers.is_some()
+            || self.layers.as_deref().is_some_and(Layered::has_input)
             || !matches!(self.carry, Carry::Empty)
             || self.unread_bytes() > 0
     }

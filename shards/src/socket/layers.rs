@@ -130,6 +130,11 @@ impl Layered {
         !self.ready.is_empty()
     }
 
+    /// Whether MQTT bytes, or the beginning of a record or frame, are buffered.
+    pub(crate) fn has_input(&self) -> bool {
+        self.has_ready() || self.transport.memory_bytes() > 0
+    }
+
     /// Whether there is something to send before closing: wrapped output, or a layer's closing message.
     pub(crate) fn has_goodbye(&self) -> bool {
         !self.unsent().is_empty() || self.transport.is_open()

@@ -238,9 +238,7 @@ impl Shard {
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.claim_deadline_ms(slot);
-        has_time
-            && (self.connections[slot].has_more_than_connect()
-                || !self.connections.has_hung_up(slot))
+        has_time && !self.is_abandoned(slot)
     }
 
     fn claim_granted(&mut self, slot: ConnectionSlot, claiming: Claiming, number: u64) -> bool {

@@ -258,9 +258,8 @@ impl Shard {
         None
     }
 
-    /// Whether this CONNECT must not take over the client's other, open connection. That holds if this connection has no
-    /// layers (such as TLS), nothing follows its CONNECT, and either the other connection's CONNECT was read later, or the
-    /// client has already closed this connection.
+    /// Whether this CONNECT must not take over the client's other, open connection. That holds if nothing follows this
+    /// CONNECT, and either the other connection's CONNECT was read later, or the client has already closed this connection.
     fn is_outdated(&mut self, slot: ConnectionSlot, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
@@ -271,8 +270,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let ahead = other.connect_number.wrapping_sub(connection.connect_number);
         let is_late = (1..=LATE_MAX).contains(&ahead);
-        !self.connections[slot].has_more_than_connect()
-            && (is_late || self.connections.has_hung_up(slot))
+        is_late && !self.has_more_than_connect(slot) || self.is_abandoned(slot)
     }
 
     /// Closes the client's older connection, and resumes, replaces or creates its session. Returns false if the client is

@@ -252,6 +252,28 @@ impl Shard {
         self.connections.read_socket(slot, into)
     }
 
+    /// Whether the client has sent more than CONNECT. Input in the socket goes through the layers first, because it may be
+    /// only a close_notify or a Close frame.
+    pub(crate) fn has_more_than_connect(&mut self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
+        let layers = connection.layers.as_deref();
+        if layers.is_some_and(|layers| !layers.wants_read()) && connection.unread_bytes() > 0 {
+            self.read_layered(slot, &mut []);
+            // the socket's event no longer announces what is buffered now
+            self.connections.make_ready(slot);
+        }
+        self.connections[slot].has_more_than_connect()
+    }
+
+    /// Whether the client has sent only CONNECT, and has then closed its socket or a layer.
+    pub(crate) fn is_abandoned(&mut self, slot: ConnectionSlot) -> bool {
+        if self.has_more_than_connect(slot) {
+            return false;
+        }
+        let layers = self.connections[slot].layers.as_deref();
+        layers.is_some_and(|layers| layers.is_ended) || self.connections.has_hung_up(slot)
+    }
+
     /// One read through the connection's layers, which may yield no MQTT bytes.
     fn read_layered(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let layers = self.connections[slot].layers.as_mut()?;
