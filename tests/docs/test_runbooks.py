@@ -108,6 +108,15 @@ def test_a_new_node_has_the_later_users_and_takes_the_place_of_one_that_leaves(s
 
 
 @pytest.mark.full
+def test_ctl_turns_away_from_a_node_that_is_cut_off(site):
+    assert [node["name"] for node in site.nodes().values() if node["self"]] == ["c01"]
+    site.run_on(1, "ip route add blackhole 10.0.0.2; ip route add blackhole 10.0.0.3")
+    deadline = Deadline("c01 is the node that does not answer", DEADLINE * 2)
+    while [line.partition(":")[0] for line in site.problems() if "it does not answer" in line] != ["c01"]:
+        deadline.pause()
+
+
+@pytest.mark.full
 @RUNBOOKS.runs("Replace a node that lost its disk", "Change a node's address")
 def test_a_node_returns_with_an_empty_disk_and_then_with_another_address(site):
     site.queue_messages(3)

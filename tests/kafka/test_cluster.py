@@ -4,7 +4,9 @@
 import collections
 
 from harness import V5
-from harness.cluster import Cluster
+from harness.backup import Operator, url
+from harness.cluster import Cluster, free_ports
+from harness.ctl import Ctl
 from harness.wire import disconnect, persistent
 from kafka.bridge import Bridge, await_sent, numbers_of, publish_numbered
 
@@ -47,3 +49,16 @@ def test_each_publish_is_in_kafka_once_and_each_client_in_order(kafka, client, t
         assert numbers_of(records, client_id) == list(range(COUNT))
         assert actions[client_id] == [(action, f"node{at % 3 + 1}") for action in ("connect", *["publish"] * COUNT, "disconnect")]
     assert sorted(action for action, _ in actions["s0"]) == ["connect", "connect", "disconnect", "disconnect", "subscribe"]
+
+
+def test_a_removal_names_the_records_that_would_stay_behind(client, tmp_path):
+    operator, bridge = Operator(tmp_path), Bridge(tmp_path, f"127.0.0.1:{free_ports(1)[0]}")
+    del bridge.settings["buffer"]
+    cluster = Cluster(2, directory=tmp_path, at_once=True, more=bridge.keys() | operator.settings)
+    try:
+        cluster.await_ready()
+        publish_numbered(client(cluster.nodes[1]), "load", range(3))
+        ctl = Ctl(tmp_path, url(cluster.nodes[0]), "--token-file", operator.token_file)
+        assert "node2 has records for the Kafka topic" in ctl.run("remove", "node2", status=6).stderr
+    finally:
+        cluster.kill()

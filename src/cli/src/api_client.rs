@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, IsTerminal, Read};
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -15,11 +16,14 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 
 use super::hints::with_commands;
 
 pub(super) const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// How long a node has to say that it is ready, before another one is preferred.
+const READY_MAX: Duration = Duration::from_secs(2);
 /// Longer than a broker waits for a silent peer, so that its own error arrives first.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const JSON_BYTES_MAX: u64 = 64 << 10;
@@ -151,6 +155,32 @@ impl ApiClient {
     pub(super) fn move_on(&self) -> bool {
         self.first.set((self.first.get() + 1) % self.urls.len());
         self.urls.len() > 1
+    }
+
+    /// Turns to a node that is ready, if there is one. A node that is cut off answers too, but takes the others for down.
+    pub(super) fn prefer_ready(&self) {
+        let find_ready = async |places: Range<usize>| {
+            let mut probes = JoinSet::from_iter(places.map(|place| {
+                let request = self.client.get(format!("{}/readyz", self.urls[place]));
+                let answer = request.timeout(READY_MAX).send();
+                async move { answer.await.ok()?.status().is_success().then_some(place) }
+            }));
+            loop {
+                if let Ok(Some(place)) = probes.join_next().await? {
+                    return Some(place);
+                }
+            }
+        };
+        let (first, count) = (self.first.get(), self.urls.len());
+        if count > 1
+            && self
+                .runtime
+                .block_on(find_ready(first..first + 1))
+                .is_none()
+        {
+            let ready = self.runtime.block_on(find_ready(0..count));
+            self.first.set(ready.unwrap_or(first));
+        }
     }
 
     /// Returns the login's token.

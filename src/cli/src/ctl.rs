@@ -55,6 +55,7 @@ fn run(Ctl { flags, command }: Ctl) -> anyhow::Result<()> {
     }
     let target = login::target(&flags, matches!(command, Command::Login { .. }))?;
     let mut ctl = Context::new(flags, target)?;
+    ctl.client.prefer_ready();
     let outcome = run_at_broker(&mut ctl, command);
     if !outcome
         .as_ref()

@@ -98,6 +98,9 @@ fn unready(ctl: &Context, members: &[Value], expected: &[String]) -> Result<Opti
             return Ok(Some(format!("the store of {name} lacks a current copy")));
         }
     }
+    if !members.iter().any(|member| member["raft"] == "leader") {
+        return Ok(Some("the cluster has no leader".to_owned()));
+    }
     // a drained node is never ready, so it cannot be asked about the voters
     let is_own_drain = |member: &Value| member["self"] == true && member["draining"] == true;
     if !members.iter().any(is_own_drain) {

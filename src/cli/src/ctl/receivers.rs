@@ -118,31 +118,43 @@ pub(super) fn webhooks(ctl: &Context) -> Result<()> {
     ctl.list(WEBHOOKS, items(&ctl.get(WEBHOOKS_ROUTE)?), 0)
 }
 
-/// Names the webhooks' backlogs and the dead letters of a node that is to leave. It hands neither over.
+/// Names the backlogs of webhooks and Kafka, and the dead letters, of a node that is to leave. It hands none of them over.
 pub(super) fn warn_of_undelivered(ctl: &Context, node: &str) {
-    for (route, amount, name, what, command) in [
+    for (route, amount, name, what, hint) in [
         (
             WEBHOOKS_ROUTE,
-            "backlog_bytes",
-            "name",
+            "/backlog_bytes",
+            "/name",
             "events for the webhook",
-            "webhooks",
+            "corqtt ctl webhooks",
+        ),
+        (
+            "/api/v1/system",
+            "/kafka/counters/waiting_bytes",
+            "/kafka/description",
+            "records for the Kafka",
+            "the dashboard's page System",
         ),
         (
             LETTERS_ROUTE,
-            "count",
-            "source",
+            "/count",
+            "/source",
             "dead letters of",
-            "dead-letters",
+            "corqtt ctl dead-letters",
         ),
     ] {
         // a node has to be removable even if these routes fail
-        let rows = ctl.get(route).unwrap_or_default();
+        let rows = ctl.get(route).unwrap_or_else(|error| {
+            tell(&format!(
+                "cannot tell what would stay on the disk of {node}; see {hint}: {error:#}"
+            ));
+            Value::Null
+        });
         for row in items(&rows).iter().filter(|row| row["node"] == node) {
-            if row[amount].as_u64() > Some(0) {
+            if row.pointer(amount).and_then(Value::as_u64) > Some(0) {
+                let name = row.pointer(name).map(plain).unwrap_or_default();
                 tell(&format!(
-                    "{node} has {what} {}, which stay on its disk when it leaves; see corqtt ctl {command}",
-                    plain(&row[name])
+                    "{node} has {what} {name}, which stay on its disk when it leaves; see {hint}"
                 ));
             }
         }
