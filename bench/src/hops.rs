@@ -226,7 +226,9 @@ impl Hops {
 }
 
 fn unnamed_file(dir: &Path) -> Result<File> {
-    let path = dir.join(format!("corqtt-bench-{}.hops", std::process::id()));
+    // the thread's id, since two runs may share a process
+    let thread = rustix::thread::gettid().as_raw_nonzero();
+    let path = dir.join(format!("corqtt-bench-{thread}.hops"));
     let file = File::create_new(&path).with_context(|| path.display().to_string())?;
     fs::remove_file(&path)?;
     Ok(file)
