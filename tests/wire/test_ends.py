@@ -99,7 +99,6 @@ def test_a_will_follows_what_its_client_published(wire):
 
 
 @at_once
-@pytest.mark.skipif(transport.CHOSEN != "tcp", reason="what lies below MQTT may hide that more is to come")
 def test_an_earlier_connection_does_not_end_a_later_one(spawn, wire):
     """[MQTT-3.1.4-2] [MQTT5-3.1.4-3]: also where it had to wait until the old one was heard out."""
     own = spawn(shards=1)
