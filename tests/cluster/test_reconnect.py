@@ -68,6 +68,26 @@ def test_clients_wait_for_the_election_and_the_adoption_and_their_wills_come_fir
 
 
 @pytest.mark.full
+def test_no_waiting_client_is_refused_at_the_moment_of_its_adoption(own_cluster):
+    """A claim is repeated every 1.5 s here. The clients arrive throughout that time, so some repeats meet the adoption."""
+    cluster = own_cluster(mqtt={"limits": {"connect-timeout": "2s"}}, cluster={"dead-node-timeout": "6s"})
+    leader, other, crashing = leader_first(cluster)
+    names = [f"kept{number}" for number in range(75)]
+    for name in names:
+        opened(crashing, V5, name, **persistent(V5))[0].close()
+    mark = other.log_mark()
+    crashing.kill()
+    other.await_line("link to a peer is down", since=mark)
+    with contextlib.ExitStack() as stack:
+        wires = []
+        for name in names:
+            wires.append(stack.enter_context(contextlib.closing(asking(leader, name, **persistent(V5)))))
+            time.sleep(1.5 / len(names))
+        connacks = [wire.expect(CONNACK) for wire in wires]
+    assert {(connack.reason, connack.resumed) for connack in connacks} == {(0, True)}
+
+
+@pytest.mark.full
 def test_the_wait_ends_with_0x88_at_four_times_connect_timeout(own_cluster):
     cluster = own_cluster(mqtt={"limits": {"connect-timeout": "2s"}}, cluster={"dead-node-timeout": "30s"})
     _, other, crashing = leader_first(cluster)

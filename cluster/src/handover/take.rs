@@ -30,12 +30,14 @@ impl HandOvers {
     /// the claim should be made again. A hand-over that exceeds `limit` continues, for the client's next attempt.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         self.pages.note_waiting(client_id);
+        let mut has_waited = false;
         let bringing = async {
             self.void_long_move(client_id).await;
             let taken = self.take(client_id).await;
             if taken != Err(HandOverError::Unreachable) || !self.awaits_adoption(client_id) {
                 return taken;
             }
+            has_waited = true;
             while self.awaits_adoption(client_id) {
                 sleep(ADOPTION_POLL).await;
             }
@@ -47,6 +49,8 @@ impl HandOvers {
             timeout(limit, bringing).await,
             Ok(Ok(()) | Err(HandOverError::Ended))
         );
+        // `limit` may have passed between the adoption and the next poll
+        let has_ended = has_ended || has_waited && !self.awaits_adoption(client_id);
         if has_ended {
             self.pages.forget_waiting(client_id);
         }
