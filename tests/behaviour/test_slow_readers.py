@@ -8,9 +8,21 @@ import time
 import pytest
 
 from harness import V5, V311, Deadline
+from harness.transport import CHOSEN, listener
 from harness.wire import PING, PINGRESP, PUBLISH, opened, properties, publish, subscribe
 
 BIRTH = bytes(50_000)
+
+
+@pytest.fixture
+def spawn(spawn):
+    """Over QUIC, publishers use TCP. The readers wait during a burst, and aioquic sends it so slowly that they count as stalled."""
+    transports = ("quic", "tcp") if CHOSEN == "quic" else (CHOSEN,)
+    return lambda **settings: spawn(listeners=[(each, listener(each)) for each in transports], **settings)
+
+
+def for_publishers(broker):
+    return broker.endpoints[-1]
 
 
 @pytest.fixture
@@ -48,7 +60,7 @@ def dropped(broker, reasons="out-buffer|writes-pending"):
 def test_a_burst_arrives_whole_and_before_a_later_message_of_qos_1(spawn, join, count, payload):
     broker = spawn()
     readers = [join(broker, "t", version=version, qos=1) for version in (V5, V311)]
-    burst(join(broker), "t", count, payload)
+    burst(join(for_publishers(broker)), "t", count, payload)
     for reader in readers:
         assert numbers(reader) == list(range(count))
     assert dropped(broker) == 0
@@ -56,7 +68,7 @@ def test_a_burst_arrives_whole_and_before_a_later_message_of_qos_1(spawn, join, 
 
 def test_messages_of_all_qos_keep_their_order_behind_qos_0(spawn, join):
     broker = spawn(shards=1)
-    reader, publisher = join(broker, "t", qos=2), join(broker)
+    reader, publisher = join(broker, "t", qos=2), join(for_publishers(broker))
     for number in range(400):
         publisher.publish("t", b"%06d" % number + BIRTH, qos=(0, 0, 0, 1, 0, 2)[number % 6])
     publisher.publish("t", b"end", qos=1)
@@ -69,7 +81,7 @@ def test_messages_of_all_qos_keep_their_order_behind_qos_0(spawn, join):
 def test_a_ping_does_not_wait_for_the_whole_burst(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")
-    burst(join(broker), "t", 1000)
+    burst(join(for_publishers(broker)), "t", 1000)
     reader.send(PING)
     before = 0
     while (found := reader.receive()).kind == PUBLISH:
@@ -80,7 +92,7 @@ def test_a_ping_does_not_wait_for_the_whole_burst(spawn, join):
 
 def test_a_retained_message_follows_the_older_live_ones_of_its_topic(spawn, join):
     broker = spawn(shards=1)
-    reader, publisher = join(broker, "t/#"), join(broker)
+    reader, publisher = join(broker, "t/#"), join(for_publishers(broker))
     burst(publisher, "t/burst", 400)
     for value in (b"old", b"new"):
         publisher.publish("t/state", value, qos=1, retain=True)
@@ -95,7 +107,7 @@ def test_a_retained_message_follows_the_older_live_ones_of_its_topic(spawn, join
 @pytest.mark.parametrize("shards", [1, 4])
 def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards):
     broker = spawn(conf="mqtt: {limits: {memory-max: 256MiB}}", shards=shards)
-    small, large, publisher = join(broker, "small"), join(broker, "large"), join(broker)
+    small, large, publisher = join(broker, "small"), join(broker, "large"), join(for_publishers(broker))
     burst(publisher, "small", 250)
     for _ in range(10):
         burst(publisher, "large", 200)
@@ -114,7 +126,7 @@ def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards
 def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn, join):
     broker = spawn(shards=1)
     stalled, slow = join(broker, "t", name="stalled"), join(broker, "t", qos=1)
-    burst(join(broker), "t", 600)
+    burst(join(for_publishers(broker)), "t", 600)
     deadline, found = Deadline("the stalled reader's messages are dropped", 60), []
     while not dropped(broker):
         # about 200 kB a second
@@ -132,7 +144,7 @@ def test_steady_readers_near_the_minimum_rate_lose_nothing_in_a_minute(spawn, jo
     broker, payload = spawn(shards=1), bytes(8000)
     # messages of 8 kB in each half second, and the messages that are read at once
     readers = [(join(broker, "t"), pace, fast) for pace in (1, 2, 4, 5, 7) for fast in (0, 500)]
-    burst(join(broker), "t", 2500, payload)
+    burst(join(for_publishers(broker)), "t", 2500, payload)
     for reader, _, fast in readers:
         for _ in range(fast):
             reader.expect_message()
@@ -147,7 +159,7 @@ def test_steady_readers_near_the_minimum_rate_lose_nothing_in_a_minute(spawn, jo
 def test_a_stop_does_not_wait_for_a_long_overflow_queue(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")
-    burst(join(broker), "t", 2000)
+    burst(join(for_publishers(broker)), "t", 2000)
     broker.terminate()
     arrived = 0
     while (found := reader.receive()).kind == PUBLISH:
@@ -160,7 +172,7 @@ def test_a_stop_does_not_wait_for_a_long_overflow_queue(spawn, join):
 def test_what_waits_for_a_reader_that_leaves_is_counted_and_freed(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")
-    burst(join(broker), "t", 600)
+    burst(join(for_publishers(broker)), "t", 600)
     reader.reset()
     deadline = Deadline("the memory is free")
     while broker.metric("corqtt_held_bytes") > 1 << 20:

@@ -15,8 +15,9 @@ from aioquic.quic.connection import QuicConnection
 
 from . import DEADLINE, certificates
 
-# aioquic takes whatever comes. Above this many bytes that a test has not read, no more datagrams are read.
-UNREAD_MAX = 1 << 20
+# How far the broker may send ahead of a stream's socket. It is as small as a new TCP window, since the broker takes
+# whatever fills a buffer for a reader's progress.
+WINDOW = 64 << 10
 
 
 class Refused(ConnectionError):
@@ -24,12 +25,27 @@ class Refused(ConnectionError):
 
 
 class Stream:
-    def __init__(self, number, sock):
-        self.number = number
+    def __init__(self, state, sock):
+        """`state` is aioquic's stream. Its own flow control, which grants credit for what merely arrived, is turned off."""
+        state.max_stream_data_local_window = 0
+        self._state = state
+        self._passed_on = 0
+        self.number = state.stream_id
         self.socket = sock
         self.unread = bytearray()
         self.reads = True
         self.is_ended = False
+
+    def pass_on(self):
+        """Writes to the socket, and grants the broker as many more bytes."""
+        try:
+            count = self.socket.send(self.unread)
+        except ConnectionError:
+            count = len(self.unread)
+        del self.unread[:count]
+        self._passed_on += count
+        if self._state.max_stream_data_local - self._passed_on <= WINDOW * 3 // 4:
+            self._state.max_stream_data_local = self._passed_on + WINDOW
 
     def hand_over(self):
         """After the QUIC connection's end, keeps the socket open until the test has read everything and closed it.
@@ -50,7 +66,9 @@ class Connection:
 
     def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None):
         authority = authority or certificates.authority()
-        configuration = QuicConfiguration(alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket)
+        configuration = QuicConfiguration(
+            alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket, max_stream_data=WINDOW
+        )
         configuration.load_verify_locations(str(authority.ca))
         if client:
             configuration.load_cert_chain(authority.file(f"{client}.pem"), authority.file(f"{client}.key"))
@@ -139,7 +157,7 @@ class Connection:
         sock.setblocking(False)
         number = self._quic.get_next_available_stream_id()
         self._quic.send_stream_data(number, first)
-        self._streams[number] = Stream(number, sock)
+        self._streams[number] = Stream(self._quic._streams[number], sock)
 
     def _run(self):
         with self._woken, self._wake:
@@ -159,8 +177,7 @@ class Connection:
     def _wait(self):
         with selectors.PollSelector() as selector:
             selector.register(self._woken, selectors.EVENT_READ)
-            if all(len(stream.unread) < UNREAD_MAX for stream in self._streams.values()):
-                selector.register(self._udp, selectors.EVENT_READ)
+            selector.register(self._udp, selectors.EVENT_READ)
             for stream in self._streams.values():
                 wanted = selectors.EVENT_READ * stream.reads | selectors.EVENT_WRITE * bool(stream.unread)
                 if wanted:
@@ -180,10 +197,7 @@ class Connection:
 
     def _copy(self, stream, mask):
         if mask & selectors.EVENT_WRITE:
-            try:
-                del stream.unread[: stream.socket.send(stream.unread)]
-            except ConnectionError:
-                stream.unread.clear()
+            stream.pass_on()
         if mask & selectors.EVENT_READ and stream.reads:
             data = b""
             with contextlib.suppress(ConnectionError):
@@ -225,6 +239,7 @@ def tcp_port_for(host, port):
         while True:
             sock, source = server.accept()
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, WINDOW // 4)
             Connection((host, port), source=source).carry(sock)
 
     threading.Thread(target=accept, daemon=True).start()
