@@ -2,6 +2,7 @@
 """QoS 0 for a reader that is behind: kept while it makes progress and memory is plentiful."""
 
 import contextlib
+import dataclasses
 import re
 import time
 
@@ -125,7 +126,9 @@ def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards
 @pytest.mark.full
 def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn, join):
     broker = spawn(shards=1)
-    stalled, slow = join(broker, "t", name="stalled"), join(broker, "t", qos=1)
+    # What fills a client's buffers counts as progress, and over QUIC they fill only after the burst.
+    stalled = join(dataclasses.replace(broker.endpoint, receive_buffer=4096), "t", name="stalled")
+    slow = join(broker, "t", qos=1)
     burst(join(for_publishers(broker)), "t", 600)
     deadline, found = Deadline("the stalled reader's messages are dropped", 60), []
     while not dropped(broker):

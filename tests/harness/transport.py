@@ -89,6 +89,8 @@ class Endpoint:
     port: int = 0
     path: str = None
     authority: certificates.Authority = None
+    # Of the client's TCP socket, in bytes.
+    receive_buffer: int = None
 
     @property
     def endpoint(self):
@@ -117,7 +119,14 @@ class Endpoint:
                 made.close()
                 raise
             return made
-        made = socket.create_connection((self.host, self.port), DEADLINE, source)
+        if self.receive_buffer:
+            made = socket.socket()
+            # After the handshake, segments would be larger than the buffer.
+            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self.receive_buffer)
+            made.settimeout(DEADLINE)
+            made.connect((self.host, self.port))
+        else:
+            made = socket.create_connection((self.host, self.port), DEADLINE, source)
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return made
 

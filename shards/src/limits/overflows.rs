@@ -19,8 +19,8 @@ use crate::slot::ConnectionSlot;
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_MS: u64 = 10_000;
 const SURPLUS_BYTES_MAX: u64 = 18 * PROGRESS_BYTES;
-/// What Linux's buffers take by default although the client reads nothing (bytes).
-const KERNEL_BYTES: u64 = 4608 << 10;
+/// What Linux's receive buffer takes by default although the client reads nothing (bytes).
+const RECEIVE_BUFFER_BYTES: u64 = 128 << 10;
 /// The memory of a message beside its topic, properties and payload, and of one queue's entry for it (bytes).
 const MESSAGE_BYTES: usize = 224;
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
@@ -49,13 +49,31 @@ pub(crate) struct Popped {
     pub(crate) retain: bool,
 }
 
+/// The state of a reader's socket, from which its progress follows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Written {
+    /// What the socket has taken so far.
+    pub(crate) bytes: u64,
+    pub(crate) send_buffer_bytes: u64,
+}
+
+impl Written {
+    /// The bytes that have left the socket since `earlier`. The kernel enlarges a full send buffer, which is no progress.
+    const fn since(self, earlier: Self) -> u64 {
+        let growth = self
+            .send_buffer_bytes
+            .saturating_sub(earlier.send_buffer_bytes);
+        (self.bytes - earlier.bytes).saturating_sub(growth)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Queue {
     entries: VecDeque<Entry>,
     /// The sizes of the messages.
     bytes: usize,
-    /// The bytes that the socket had taken when the current period began.
-    sent_before: u64,
+    /// The socket when the current period began.
+    written: Written,
     /// What the socket has taken beyond `PROGRESS_BYTES` for each past period.
     surplus_bytes: u64,
     /// The reader had made too little progress when the last period ended.
@@ -98,15 +116,22 @@ pub(crate) struct Overflows {
 }
 
 impl Overflows {
-    /// Whether the connection's reader may have more messages. `sent` is what its socket has taken so far.
-    pub(crate) fn admits(&mut self, key: ConnectionKey, sent: u64, now_ms: u64) -> bool {
+    /// Whether the connection's reader may have more messages. `written` is asked only for a new queue.
+    pub(crate) fn admits(
+        &mut self,
+        key: ConnectionKey,
+        written: impl FnOnce() -> Written,
+        now_ms: u64,
+    ) -> bool {
         let queue = self.queues.entry(ConnectionSlot::of(key));
         let queue = queue.or_insert_with(|| {
             self.periods.push_back((now_ms + PROGRESS_MS, key));
+            let written = written();
             Queue {
-                sent_before: sent,
-                surplus_bytes: sent
-                    .saturating_sub(KERNEL_BYTES)
+                written,
+                surplus_bytes: written
+                    .since(Written::default())
+                    .saturating_sub(RECEIVE_BUFFER_BYTES)
                     .clamp(PROGRESS_BYTES / 2, SURPLUS_BYTES_MAX),
                 ..Queue::default()
             }
@@ -196,7 +221,7 @@ impl Overflows {
     pub(crate) fn judge(
         &mut self,
         key: ConnectionKey,
-        sent: u64,
+        written: Written,
         has_output: bool,
         now_ms: u64,
     ) -> Pace {
@@ -206,7 +231,8 @@ impl Overflows {
             self.queues.remove(&slot);
             return Pace::CaughtUp;
         };
-        let taken = queue.surplus_bytes + sent - std::mem::replace(&mut queue.sent_before, sent);
+        let earlier = std::mem::replace(&mut queue.written, written);
+        let taken = queue.surplus_bytes + written.since(earlier);
         queue.is_slow = taken < PROGRESS_BYTES;
         queue.surplus_bytes = taken.saturating_sub(PROGRESS_BYTES).min(SURPLUS_BYTES_MAX);
         self.periods.push_back((now_ms + PROGRESS_MS, key));
@@ -341,13 +367,20 @@ mod tests {
         })
     }
 
+    const fn written(bytes: u64, send_buffer_bytes: u64) -> Written {
+        Written {
+            bytes,
+            send_buffer_bytes,
+        }
+    }
+
     fn readers<const N: usize>() -> (Overflows, [ConnectionSlot; N]) {
         let (mut overflows, slots) = (
             Overflows::default(),
             std::array::from_fn(ConnectionSlot::new),
         );
         for slot in slots {
-            assert!(overflows.admits(slot.key(0), 0, 0));
+            assert!(overflows.admits(slot.key(0), Written::default, 0));
         }
         assert!(overflows.begin_tending());
         (overflows, slots)
@@ -395,11 +428,36 @@ mod tests {
         for (period, (sent, pace)) in (1..).zip(periods) {
             let now_ms = period * PROGRESS_MS;
             assert_eq!(overflows.pop_due(now_ms), Some(key));
-            assert_eq!(overflows.judge(key, sent, true, now_ms), pace);
-            assert_eq!(overflows.admits(key, sent, now_ms), pace != Pace::Slow);
+            assert_eq!(overflows.judge(key, written(sent, 0), true, now_ms), pace);
+            let is_admitted = overflows.admits(key, Written::default, now_ms);
+            assert_eq!(is_admitted, pace != Pace::Slow);
         }
         assert_eq!(overflows.pop_due(u64::MAX), Some(key));
-        assert_eq!(overflows.judge(key, 0, false, 0), Pace::CaughtUp);
+        assert_eq!(
+            overflows.judge(key, written(0, 0), false, 0),
+            Pace::CaughtUp
+        );
         assert!(!overflows.continue_tending());
+    }
+
+    /// For how many periods a reader keeps its queue, if its socket goes from `first` to `later` and stays so.
+    fn periods_kept(first: Written, later: Written) -> usize {
+        let (mut overflows, key) = (Overflows::default(), ConnectionSlot::new(0).key(0));
+        assert!(overflows.admits(key, || first, 0));
+        (0..100)
+            .take_while(|_| overflows.judge(key, later, true, 0) == Pace::Progresses)
+            .count()
+    }
+
+    #[test]
+    fn a_growing_send_buffer_is_no_progress() {
+        let (first, later) = (written(3 << 20, 3 << 20), written(4 << 20, 4 << 20));
+        assert_eq!(periods_kept(first, later), 0);
+    }
+
+    #[test]
+    fn a_large_window_behind_a_small_send_buffer_counts_as_a_surplus() {
+        let socket = written((1024 + 208) << 10, 208 << 10);
+        assert_eq!(periods_kept(socket, socket), 14);
     }
 }

@@ -11,8 +11,9 @@ use corqtt_session::{Delivered, DropReason, Drops, Frame, Grant, Outgoing};
 use crate::access::table::Reading;
 use crate::event_loop::job::Job;
 use crate::event_loop::wheel::Timer;
-use crate::limits::overflows::Pace;
+use crate::limits::overflows::{Pace, Written};
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
+use crate::net::connections::Connections;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -82,9 +83,9 @@ impl Shard {
         if connection.listener == BRIDGE_LISTENER || self.gives_up_overflows() {
             return Err(reason);
         }
-        let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
-        let overflows = self.limits.overflows_mut();
-        let is_admitted = overflows.admits(key, sent, self.now.mono_ms);
+        let (key, overflows) = (self.connections.key(slot), self.limits.overflows_mut());
+        let socket = || written_to(&self.connections, slot);
+        let is_admitted = overflows.admits(key, socket, self.now.mono_ms);
         if overflows.begin_tending() {
             self.timers.schedule(self.now.mono_ms + 1, Timer::Overflows);
         }
@@ -205,10 +206,11 @@ impl Shard {
             // the buffer had little left, and is refilled now
             self.flush(slot);
         }
-        let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
+        let key = self.connections.key(slot);
+        let written = written_to(&self.connections, slot);
         let has_output = self.connections.output_len(slot) > 0;
         let overflows = self.limits.overflows_mut();
-        if overflows.judge(key, sent, has_output, self.now.mono_ms) == Pace::Slow
+        if overflows.judge(key, written, has_output, self.now.mono_ms) == Pace::Slow
             && let count @ 1.. = overflows.discard(slot)
         {
             self.note_overflow_size(slot);
@@ -276,10 +278,11 @@ impl Shard {
             self.connections.make_dirty(slot);
         }
     }
+}
 
-    fn bytes_sent_to(&self, slot: ConnectionSlot) -> u64 {
-        self.connections
-            .traffic(slot)
-            .map_or(0, |traffic| traffic.sent)
+fn written_to(connections: &Connections, slot: ConnectionSlot) -> Written {
+    Written {
+        bytes: connections.traffic(slot).map_or(0, |traffic| traffic.sent),
+        send_buffer_bytes: connections[slot].send_buffer_bytes(),
     }
 }
