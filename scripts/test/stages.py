@@ -257,7 +257,9 @@ def events(full: bool) -> Iterator[Job]:
 @stage
 def tenants(full: bool) -> Iterator[Job]:
     """isolation, quotas and the life of tenants, on one node and on three"""
-    yield pytest("tenants", Variant(2, "epoll"), without=full_only(full), workers=3)
+    # The full tier has a test that is three suites at once.
+    load = Load.EXCLUSIVE if full else Load.SUITE
+    yield pytest("tenants", Variant(2, "epoll"), load=load, without=full_only(full), workers=3)
 
 
 @stage

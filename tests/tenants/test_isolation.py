@@ -144,7 +144,7 @@ def test_no_packets_of_others_change_what_a_tenant_sees(start_node):
 @pytest.mark.timeout(900)
 def test_the_protocol_suites_pass_in_two_tenants_and_outside_at_once(start_cluster):
     cluster = start_cluster(mqtt={"options": {"capabilities": {"maximum-packet-size": 16 << 20}}})
-    command = [sys.executable, "-m", "pytest", "-q", "-n4", "--tb=short", "-c", "tests/pytest.ini", "tests/wire", "tests/behaviour"]
+    command = [sys.executable, "-m", "pytest", "-q", "-n2", "--tb=short", "-c", "tests/pytest.ini", "tests/wire", "tests/behaviour"]
     # a tenant has no statistics below $SYS/broker, and no HTTP interface of its own
     command += ["--ignore=tests/behaviour/test_system.py", "--ignore=tests/behaviour/test_http.py"]
     runs = []

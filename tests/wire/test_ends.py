@@ -85,7 +85,8 @@ def test_a_will_follows_what_its_client_published(wire):
     watchers = []
     for _ in range(1500):
         watcher = wire(V311)
-        watcher.connect()
+        # They send no pings, and the last may connect minutes after the first.
+        watcher.connect(keep_alive=0)
         watcher.subscribe(topic, 1)
         watchers.append(watcher)
     client = wire(V311)
