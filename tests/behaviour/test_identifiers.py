@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """How many copies a client gets when several of its subscriptions with Subscription Identifiers match."""
 
+import os
+
 import pytest
 
 from harness import V5
@@ -56,6 +58,7 @@ def test_the_setting_or_the_client_id_chooses_and_why_names_it(spawn, wire, sett
     assert all(word in found["text"] for word in ('"in/#"', '"in/+"', "mqtt.options.overlapping-subscriptions"))
 
 
+@pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep everything in memory")
 def test_each_copy_is_stored_for_a_session_that_was_restored(spawn, wire, tmp_path):
     def start():
         conf = "mqtt: {options: {overlapping-subscriptions: copy-per-identifier}}"

@@ -358,6 +358,8 @@ def test_subscriptions_are_limited(spawn, wire):
 
 @pytest.mark.parametrize(("conf", "wanted"), [(None, 204), (limits(alias_bytes="1MiB"), 3276)])
 def test_every_announced_alias_takes_a_topic_of_256_bytes_also_after_a_reload(spawn, wire, conf, wanted):
+    if wanted > 1000 and os.environ.get("CORQTT_TEST_DOUBLES"):
+        pytest.skip("the doubles take about 10 ms to allow each publish")
     own = spawn(conf=conf)
     client = wire(V5, own)
     assert client.connect().properties["topic_alias_maximum"] == wanted

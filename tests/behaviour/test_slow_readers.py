@@ -3,6 +3,7 @@
 
 import contextlib
 import dataclasses
+import os
 import re
 import time
 
@@ -13,6 +14,10 @@ from harness.transport import CHOSEN, listener
 from harness.wire import PING, PINGRESP, PUBLISH, opened, properties, publish, subscribe
 
 BIRTH = bytes(50_000)
+long_burst = pytest.mark.skipif(
+    bool(os.environ.get("CORQTT_TEST_DOUBLES")),
+    reason="the doubles take about 10 ms to allow each publish, so the readers would stall during the burst",
+)
 
 
 @pytest.fixture
@@ -57,7 +62,9 @@ def dropped(broker, reasons="out-buffer|writes-pending"):
     return sum(map(int, re.findall(series, broker.metrics_page(), re.MULTILINE)))
 
 
-@pytest.mark.parametrize(("count", "payload"), [(300, BIRTH), (60_000, bytes(150))], ids=["bytes", "messages"])
+@pytest.mark.parametrize(
+    ("count", "payload"), [(300, BIRTH), pytest.param(60_000, bytes(150), marks=long_burst)], ids=["bytes", "messages"]
+)
 def test_a_burst_arrives_whole_and_before_a_later_message_of_qos_1(spawn, join, count, payload):
     broker = spawn()
     readers = [join(broker, "t", version=version, qos=1) for version in (V5, V311)]
@@ -106,6 +113,7 @@ def test_a_retained_message_follows_the_older_live_ones_of_its_topic(spawn, join
 
 
 @pytest.mark.parametrize("shards", [1, 4])
+@long_burst
 def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards):
     broker = spawn(conf="mqtt: {limits: {memory-max: 256MiB}}", shards=shards)
     small, large, publisher = join(broker, "small"), join(broker, "large"), join(for_publishers(broker))
@@ -142,6 +150,7 @@ def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn
 
 
 @pytest.mark.full
+@long_burst
 def test_steady_readers_near_the_minimum_rate_lose_nothing_in_a_minute(spawn, join):
     """Some have read fast before, which makes their receive buffers grow and their windows open rarely."""
     broker, payload = spawn(shards=1), bytes(8000)
@@ -159,6 +168,7 @@ def test_steady_readers_near_the_minimum_rate_lose_nothing_in_a_minute(spawn, jo
     assert dropped(broker) == 0
 
 
+@long_burst
 def test_a_stop_does_not_wait_for_a_long_overflow_queue(spawn, join):
     broker = spawn(shards=1)
     reader = join(broker, "t")
