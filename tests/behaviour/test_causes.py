@@ -51,6 +51,11 @@ def remote_of(client):
     if transport.CHOSEN == "unix":
         return "remote=unix "
     host, port = getattr(client.socket, "below", client.socket).getsockname()
+    if transport.CHOSEN == "quic":
+        # aioquic is slow to import, and few runs need it
+        from harness.quic import udp_source
+
+        host, port = udp_source((host, port))
     return f"remote={host}:{port} "
 
 

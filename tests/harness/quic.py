@@ -13,11 +13,12 @@ from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 
-from . import DEADLINE, certificates
+from . import DEADLINE, Deadline, certificates
 
 # How far the broker may send ahead of a stream's socket. It is as small as a new TCP window, since the broker takes
 # whatever fills a buffer for a reader's progress.
 WINDOW = 64 << 10
+_UDP_SOURCES = {}
 
 
 class Refused(ConnectionError):
@@ -240,7 +241,17 @@ def tcp_port_for(host, port):
             sock, source = server.accept()
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, WINDOW // 4)
-            Connection((host, port), source=source).carry(sock)
+            connection = Connection((host, port), source=source)
+            _UDP_SOURCES[source] = connection.local_address
+            connection.carry(sock)
 
     threading.Thread(target=accept, daemon=True).start()
     return server.getsockname()[1]
+
+
+def udp_source(tcp_source):
+    """The address that the broker sees of this client of `tcp_port_for`."""
+    deadline = Deadline("the TCP connection is accepted")
+    while tcp_source not in _UDP_SOURCES:
+        deadline.pause()
+    return _UDP_SOURCES[tcp_source]
