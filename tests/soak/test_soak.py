@@ -53,6 +53,9 @@ def test_a_start_on_a_disk_without_room_loses_nothing(tmp_path, monkeypatch):
             filling = pool.submit(fill_disk, testbed, node, 15, SimpleNamespace(choice=min))
             testbed.until(lambda: "the store has no room" in node.log.read_text(errors="replace"), "the store is full")
             node.kill()
+            # a start would free a reserve that the broker had not yet released, and run on that space
+            for reserve in node.disk.rglob("RESERVE"):
+                reserve.unlink()
             testbed.until(lambda: not shutil.disk_usage(node.disk).free, "the reserve is taken")
             node.start()
         filling.result()
