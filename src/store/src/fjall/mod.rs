@@ -680,7 +680,11 @@ impl Engine for Fjall {
     fn reclaim_space(&mut self) -> Result<()> {
         self.limit_journal()?;
         let open = self.open.as_ref().ok_or_else(closed)?;
-        self.reclaimer.step(&open.database, &open.keyspaces)
+        match self.reclaimer.step(&open.database, &open.keyspaces) {
+            // the next commit fails too, and finds out why
+            Err(fjall::Error::Poisoned) => Ok(()),
+            stepped => Ok(stepped?),
+        }
     }
 
     fn compact(&mut self) -> Result<()> {

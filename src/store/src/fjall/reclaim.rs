@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use corqtt_port::integrity::{DamageFlag, Scan};
 use fjall::{AbstractTree, Database, Keyspace};
 
-use crate::engine::{Result, Row, Table};
+use crate::engine::{Row, Table};
 use crate::idle::{self, Idleness};
 use crate::reserve::{RESERVE_BYTES, Reserve, garbage_bytes_min};
 
@@ -124,7 +124,11 @@ impl Reclaimer {
     }
 
     /// Takes the next step of a cycle, or begins one. Does not wait.
-    pub(super) fn step(&mut self, database: &Database, keyspaces: &[Keyspace]) -> Result<()> {
+    pub(super) fn step(
+        &mut self,
+        database: &Database,
+        keyspaces: &[Keyspace],
+    ) -> fjall::Result<()> {
         if self.is_running() {
             return Ok(());
         }
@@ -137,7 +141,7 @@ impl Reclaimer {
             if self.left.is_empty() && self.idleness.is_idle() {
                 corqtt_platform::memory::trim();
             }
-            return Ok(release_files(database, keyspaces)?);
+            return release_files(database, keyspaces);
         }
         let next = self.left.last().map(|table| &keyspaces[*table as usize]);
         let keys = next.map_or(0, Keyspace::approximate_len);
@@ -251,4 +255,54 @@ pub(super) fn compact_all(database: &Database, keyspaces: &[Keyspace]) -> fjall:
         }
     }
     release_files(database, keyspaces)
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::PersistMode;
+
+    use super::*;
+    use crate::budget::Budget;
+    use crate::engine::{Engine, EngineError};
+    use crate::fjall::Fjall;
+
+    fn commit(engine: &mut Fjall) -> Result<(), EngineError> {
+        let row: Row<'_> = (Table::Sessions, b"key", Some(b"value"));
+        engine.commit(&mut [row].into_iter(), true)
+    }
+
+    fn until(mut is_true: impl FnMut() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !is_true() {
+            assert!(Instant::now() < deadline);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn a_flush_that_fails_during_a_cycle_counts_as_a_full_disk() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (path, options) = (directory.path(), Budget::default().into());
+        let mut engine = Fjall::open(path, options, DamageFlag::of(path)).expect("it opens");
+        commit(&mut engine).expect("there is room");
+        until(|| {
+            engine.reclaim_space().expect("there is room");
+            engine.reclaimer.thread.is_some()
+        });
+        until(|| !engine.reclaimer.is_running());
+
+        commit(&mut engine).expect("there is room");
+        let open = engine.opened().expect("it is open");
+        let keyspace = &open.keyspaces[Table::Sessions as usize];
+        let (tables, aside) = (keyspace.path().join("tables"), path.join("aside"));
+        std::fs::rename(&tables, &aside).expect("it is there");
+        keyspace.rotate_memtable().expect("only the flush fails");
+        until(|| open.database.persist(PersistMode::Buffer).is_err());
+        std::fs::rename(&aside, &tables).expect("it is there");
+
+        engine.reclaim_space().expect("the failure is not fatal");
+        assert!(matches!(commit(&mut engine), Err(EngineError::Full(_))));
+        assert!(engine.ready().expect("it opens again"));
+        commit(&mut engine).expect("there is room");
+    }
 }

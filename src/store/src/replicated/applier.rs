@@ -77,12 +77,17 @@ impl Applier {
     fn write(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
         self.engine.commit(rows, durable).inspect_err(|_| {
             reached("a replicated engine's commit fails");
-            // an engine without a log has nothing to catch up with
-            self.progress
-                .is_behind
-                .store(self.applied > 0, Ordering::Relaxed);
-            self.applied = self.synced();
+            self.return_to_checkpoint();
         })
+    }
+
+    /// After an error that may have closed the engine. The next step opens it, and applies the unsynced entries again.
+    pub(super) fn return_to_checkpoint(&mut self) {
+        // an engine without a log has nothing to catch up with
+        self.progress
+            .is_behind
+            .store(self.applied > 0, Ordering::Relaxed);
+        self.applied = self.synced();
     }
 
     /// Commits rows, and records that the engine has the log of the replica `own` up to `index`; with 0, that it has no log.

@@ -133,9 +133,11 @@ impl ReplicaEngine for Follower {
             stepped => stepped?,
         }
         if applier.engine.has_garbage()
-            && let Err(broken @ EngineError::Broken(_)) = applier.engine.reclaim_space()
+            && let Err(error @ (EngineError::Broken(_) | EngineError::Full(_))) =
+                applier.engine.reclaim_space()
         {
-            return Err(broken.into());
+            applier.return_to_checkpoint();
+            return Err(error.into());
         }
         Ok(applier.applied())
     }
