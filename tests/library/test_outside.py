@@ -29,11 +29,12 @@ LEFT_OUT = {
 
 def build(folder, program, dependencies):
     """Returns the program's binary. All crates share one target folder, and take turns in it."""
-    outside.write(folder, program, dependencies, "[profile.dev]\ndebug = false\nincremental = false")
     target = TARGET / "test-outside"
     target.mkdir(parents=True, exist_ok=True)
     with (target / "turn.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        # Cargo would take a source that is older than the last build for that build's program.
+        outside.write(folder, program, dependencies, "[profile.dev]\ndebug = false\nincremental = false")
         subprocess.run(["cargo", "build", "--quiet", f"--target-dir={target}"], cwd=folder, check=True)
         return shutil.copy(target / "debug/outside", folder)
 
