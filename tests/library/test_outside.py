@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from api.routes import eventually
 from harness import V5
 from harness.broker import TARGET
 from harness.wire import opened
@@ -49,7 +50,8 @@ def test_a_program_of_0_3_0_without_default_features_has_everything(spawn, tmp_p
     subscriber.subscribe("t", 0)
     publisher.publish("t", b"delivered")
     assert subscriber.expect_message().payload == b"delivered"
-    assert broker.metric("corqtt_connections") == 2
+    # /metrics may reuse what the shards said up to 100 ms before
+    eventually(lambda: broker.metric("corqtt_connections"), lambda count: count == 2, "two connections")
     subscriber.close()
     publisher.close()
 
