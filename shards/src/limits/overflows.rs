@@ -14,7 +14,7 @@ use corqtt_session::{Grant, SHARED_PAYLOAD_BYTES_MIN};
 
 use crate::slot::ConnectionSlot;
 
-/// A reader makes progress if its socket takes `PROGRESS_BYTES` for each period of `PROGRESS_MS`. TCP opens a full window in
+/// A reader makes progress if its socket sends `PROGRESS_BYTES` for each period of `PROGRESS_MS`. TCP opens a full window in
 /// steps of 100 KB to 2 MB, so a surplus counts for later periods, and the manual promises this only from 16 KiB/s on.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_MS: u64 = 10_000;
@@ -49,32 +49,14 @@ pub(crate) struct Popped {
     pub(crate) retain: bool,
 }
 
-/// The state of a reader's socket, from which its progress follows.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Written {
-    /// What the socket has taken so far.
-    pub(crate) bytes: u64,
-    pub(crate) send_buffer_bytes: u64,
-}
-
-impl Written {
-    /// The bytes that have left the socket since `earlier`. The kernel enlarges a full send buffer, which is no progress.
-    const fn since(self, earlier: Self) -> u64 {
-        let growth = self
-            .send_buffer_bytes
-            .saturating_sub(earlier.send_buffer_bytes);
-        (self.bytes - earlier.bytes).saturating_sub(growth)
-    }
-}
-
 #[derive(Debug, Default)]
 struct Queue {
     entries: VecDeque<Entry>,
     /// The sizes of the messages.
     bytes: usize,
-    /// The socket when the current period began.
-    written: Written,
-    /// What the socket has taken beyond `PROGRESS_BYTES` for each past period.
+    /// The bytes that the socket had sent when the current period began.
+    sent_before: u64,
+    /// What the socket has sent beyond `PROGRESS_BYTES` for each past period.
     surplus_bytes: u64,
     /// The reader had made too little progress when the last period ended.
     is_slow: bool,
@@ -116,21 +98,20 @@ pub(crate) struct Overflows {
 }
 
 impl Overflows {
-    /// Whether the connection's reader may have more messages. `written` is asked only for a new queue.
+    /// Whether the connection's reader may have more messages. For a new queue, `sent` gives what has left its socket.
     pub(crate) fn admits(
         &mut self,
         key: ConnectionKey,
-        written: impl FnOnce() -> Written,
+        sent: impl FnOnce() -> u64,
         now_ms: u64,
     ) -> bool {
         let queue = self.queues.entry(ConnectionSlot::of(key));
         let queue = queue.or_insert_with(|| {
             self.periods.push_back((now_ms + PROGRESS_MS, key));
-            let written = written();
+            let sent = sent();
             Queue {
-                written,
-                surplus_bytes: written
-                    .since(Written::default())
+                sent_before: sent,
+                surplus_bytes: sent
                     .saturating_sub(RECEIVE_BUFFER_BYTES)
                     .clamp(PROGRESS_BYTES / 2, SURPLUS_BYTES_MAX),
                 ..Queue::default()
@@ -221,7 +202,7 @@ impl Overflows {
     pub(crate) fn judge(
         &mut self,
         key: ConnectionKey,
-        written: Written,
+        sent: u64,
         has_output: bool,
         now_ms: u64,
     ) -> Pace {
@@ -231,8 +212,9 @@ impl Overflows {
             self.queues.remove(&slot);
             return Pace::CaughtUp;
         };
-        let earlier = std::mem::replace(&mut queue.written, written);
-        let taken = queue.surplus_bytes + written.since(earlier);
+        // `sent` is a lower bound, which falls when the send buffer grows
+        let before = std::mem::replace(&mut queue.sent_before, sent);
+        let taken = queue.surplus_bytes + sent.saturating_sub(before);
         queue.is_slow = taken < PROGRESS_BYTES;
         queue.surplus_bytes = taken.saturating_sub(PROGRESS_BYTES).min(SURPLUS_BYTES_MAX);
         self.periods.push_back((now_ms + PROGRESS_MS, key));
@@ -367,20 +349,13 @@ mod tests {
         })
     }
 
-    const fn written(bytes: u64, send_buffer_bytes: u64) -> Written {
-        Written {
-            bytes,
-            send_buffer_bytes,
-        }
-    }
-
     fn readers<const N: usize>() -> (Overflows, [ConnectionSlot; N]) {
         let (mut overflows, slots) = (
             Overflows::default(),
             std::array::from_fn(ConnectionSlot::new),
         );
         for slot in slots {
-            assert!(overflows.admits(slot.key(0), Written::default, 0));
+            assert!(overflows.admits(slot.key(0), || 0, 0));
         }
         assert!(overflows.begin_tending());
         (overflows, slots)
@@ -428,36 +403,19 @@ mod tests {
         for (period, (sent, pace)) in (1..).zip(periods) {
             let now_ms = period * PROGRESS_MS;
             assert_eq!(overflows.pop_due(now_ms), Some(key));
-            assert_eq!(overflows.judge(key, written(sent, 0), true, now_ms), pace);
-            let is_admitted = overflows.admits(key, Written::default, now_ms);
-            assert_eq!(is_admitted, pace != Pace::Slow);
+            assert_eq!(overflows.judge(key, sent, true, now_ms), pace);
+            assert_eq!(overflows.admits(key, || sent, now_ms), pace != Pace::Slow);
         }
         assert_eq!(overflows.pop_due(u64::MAX), Some(key));
-        assert_eq!(
-            overflows.judge(key, written(0, 0), false, 0),
-            Pace::CaughtUp
-        );
+        assert_eq!(overflows.judge(key, 0, false, 0), Pace::CaughtUp);
         assert!(!overflows.continue_tending());
     }
 
-    /// For how many periods a reader keeps its queue, if its socket goes from `first` to `later` and stays so.
-    fn periods_kept(first: Written, later: Written) -> usize {
+    #[test]
+    fn a_large_window_that_was_filled_before_counts_as_a_surplus() {
         let (mut overflows, key) = (Overflows::default(), ConnectionSlot::new(0).key(0));
-        assert!(overflows.admits(key, || first, 0));
-        (0..100)
-            .take_while(|_| overflows.judge(key, later, true, 0) == Pace::Progresses)
-            .count()
-    }
-
-    #[test]
-    fn a_growing_send_buffer_is_no_progress() {
-        let (first, later) = (written(3 << 20, 3 << 20), written(4 << 20, 4 << 20));
-        assert_eq!(periods_kept(first, later), 0);
-    }
-
-    #[test]
-    fn a_large_window_behind_a_small_send_buffer_counts_as_a_surplus() {
-        let socket = written((1024 + 208) << 10, 208 << 10);
-        assert_eq!(periods_kept(socket, socket), 14);
+        assert!(overflows.admits(key, || 1 << 20, 0));
+        let kept = (0..100).take_while(|_| overflows.judge(key, 1 << 20, true, 0) != Pace::Slow);
+        assert_eq!(kept.count(), 14);
     }
 }

@@ -11,7 +11,7 @@ use corqtt_session::{Delivered, DropReason, Drops, Frame, Grant, Outgoing};
 use crate::access::table::Reading;
 use crate::event_loop::job::Job;
 use crate::event_loop::wheel::Timer;
-use crate::limits::overflows::{Pace, Written};
+use crate::limits::overflows::Pace;
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
 use crate::net::connections::Connections;
 use crate::shard::Shard;
@@ -84,8 +84,8 @@ impl Shard {
             return Err(reason);
         }
         let (key, overflows) = (self.connections.key(slot), self.limits.overflows_mut());
-        let socket = || written_to(&self.connections, slot);
-        let is_admitted = overflows.admits(key, socket, self.now.mono_ms);
+        let sent = || bytes_sent_to(&self.connections, slot);
+        let is_admitted = overflows.admits(key, sent, self.now.mono_ms);
         if overflows.begin_tending() {
             self.timers.schedule(self.now.mono_ms + 1, Timer::Overflows);
         }
@@ -207,10 +207,10 @@ impl Shard {
             self.flush(slot);
         }
         let key = self.connections.key(slot);
-        let written = written_to(&self.connections, slot);
+        let sent = bytes_sent_to(&self.connections, slot);
         let has_output = self.connections.output_len(slot) > 0;
         let overflows = self.limits.overflows_mut();
-        if overflows.judge(key, written, has_output, self.now.mono_ms) == Pace::Slow
+        if overflows.judge(key, sent, has_output, self.now.mono_ms) == Pace::Slow
             && let count @ 1.. = overflows.discard(slot)
         {
             self.note_overflow_size(slot);
@@ -280,9 +280,8 @@ impl Shard {
     }
 }
 
-fn written_to(connections: &Connections, slot: ConnectionSlot) -> Written {
-    Written {
-        bytes: connections.traffic(slot).map_or(0, |traffic| traffic.sent),
-        send_buffer_bytes: connections[slot].send_buffer_bytes(),
-    }
+/// The bytes that must have left a socket. What fits into its send buffer, which the kernel enlarges, is no progress.
+fn bytes_sent_to(connections: &Connections, slot: ConnectionSlot) -> u64 {
+    let written = connections.traffic(slot).map_or(0, |traffic| traffic.sent);
+    written.saturating_sub(connections[slot].send_buffer_bytes())
 }
