@@ -134,7 +134,7 @@ def test_the_largest_queue_is_cut_at_a_quarter_of_memory_max(spawn, join, shards
 @pytest.mark.full
 def test_a_reader_without_progress_loses_its_queue_and_a_slow_one_does_not(spawn, join):
     broker = spawn(shards=1)
-    # What fills a client's buffers counts as progress, and over QUIC they fill only after the burst.
+    # What fills the kernel's buffers counts as progress. With those of loopback, that alone would last a minute or more.
     stalled = join(dataclasses.replace(broker.endpoint, receive_buffer=4096), "t", name="stalled")
     slow = join(broker, "t", qos=1)
     burst(join(for_publishers(broker)), "t", 600)

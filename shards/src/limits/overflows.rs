@@ -14,13 +14,13 @@ use corqtt_session::{Grant, SHARED_PAYLOAD_BYTES_MIN};
 
 use crate::slot::ConnectionSlot;
 
-/// A reader makes progress if its socket sends `PROGRESS_BYTES` for each period of `PROGRESS_MS`. TCP opens a full window in
+/// A reader makes progress if its socket takes `PROGRESS_BYTES` for each period of `PROGRESS_MS`. TCP opens a full window in
 /// steps of 100 KB to 2 MB, so a surplus counts for later periods, and the manual promises this only from 16 KiB/s on.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_MS: u64 = 10_000;
 const SURPLUS_BYTES_MAX: u64 = 18 * PROGRESS_BYTES;
-/// What Linux's receive buffer takes by default although the client reads nothing (bytes).
-const RECEIVE_BUFFER_BYTES: u64 = 128 << 10;
+/// What Linux's buffers take by default although the client reads nothing (bytes).
+const KERNEL_BYTES: u64 = 4608 << 10;
 /// The memory of a message beside its topic, properties and payload, and of one queue's entry for it (bytes).
 const MESSAGE_BYTES: usize = 224;
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
@@ -54,9 +54,9 @@ struct Queue {
     entries: VecDeque<Entry>,
     /// The sizes of the messages.
     bytes: usize,
-    /// The bytes that the socket had sent when the current period began.
+    /// The bytes that the socket had taken when the current period began.
     sent_before: u64,
-    /// What the socket has sent beyond `PROGRESS_BYTES` for each past period.
+    /// What the socket has taken beyond `PROGRESS_BYTES` for each past period.
     surplus_bytes: u64,
     /// The reader had made too little progress when the last period ended.
     is_slow: bool,
@@ -98,21 +98,15 @@ pub(crate) struct Overflows {
 }
 
 impl Overflows {
-    /// Whether the connection's reader may have more messages. For a new queue, `sent` gives what has left its socket.
-    pub(crate) fn admits(
-        &mut self,
-        key: ConnectionKey,
-        sent: impl FnOnce() -> u64,
-        now_ms: u64,
-    ) -> bool {
+    /// Whether the connection's reader may have more messages. `sent` is what its socket has taken so far.
+    pub(crate) fn admits(&mut self, key: ConnectionKey, sent: u64, now_ms: u64) -> bool {
         let queue = self.queues.entry(ConnectionSlot::of(key));
         let queue = queue.or_insert_with(|| {
             self.periods.push_back((now_ms + PROGRESS_MS, key));
-            let sent = sent();
             Queue {
                 sent_before: sent,
                 surplus_bytes: sent
-                    .saturating_sub(RECEIVE_BUFFER_BYTES)
+                    .saturating_sub(KERNEL_BYTES)
                     .clamp(PROGRESS_BYTES / 2, SURPLUS_BYTES_MAX),
                 ..Queue::default()
             }
@@ -212,9 +206,7 @@ impl Overflows {
             self.queues.remove(&slot);
             return Pace::CaughtUp;
         };
-        // `sent` is a lower bound, which falls when the send buffer grows
-        let before = std::mem::replace(&mut queue.sent_before, sent);
-        let taken = queue.surplus_bytes + sent.saturating_sub(before);
+        let taken = queue.surplus_bytes + sent - std::mem::replace(&mut queue.sent_before, sent);
         queue.is_slow = taken < PROGRESS_BYTES;
         queue.surplus_bytes = taken.saturating_sub(PROGRESS_BYTES).min(SURPLUS_BYTES_MAX);
         self.periods.push_back((now_ms + PROGRESS_MS, key));
@@ -355,7 +347,7 @@ mod tests {
             std::array::from_fn(ConnectionSlot::new),
         );
         for slot in slots {
-            assert!(overflows.admits(slot.key(0), || 0, 0));
+            assert!(overflows.admits(slot.key(0), 0, 0));
         }
         assert!(overflows.begin_tending());
         (overflows, slots)
@@ -404,18 +396,10 @@ mod tests {
             let now_ms = period * PROGRESS_MS;
             assert_eq!(overflows.pop_due(now_ms), Some(key));
             assert_eq!(overflows.judge(key, sent, true, now_ms), pace);
-            assert_eq!(overflows.admits(key, || sent, now_ms), pace != Pace::Slow);
+            assert_eq!(overflows.admits(key, sent, now_ms), pace != Pace::Slow);
         }
         assert_eq!(overflows.pop_due(u64::MAX), Some(key));
         assert_eq!(overflows.judge(key, 0, false, 0), Pace::CaughtUp);
         assert!(!overflows.continue_tending());
-    }
-
-    #[test]
-    fn a_large_window_that_was_filled_before_counts_as_a_surplus() {
-        let (mut overflows, key) = (Overflows::default(), ConnectionSlot::new(0).key(0));
-        assert!(overflows.admits(key, || 1 << 20, 0));
-        let kept = (0..100).take_while(|_| overflows.judge(key, 1 << 20, true, 0) != Pace::Slow);
-        assert_eq!(kept.count(), 14);
     }
 }

@@ -151,10 +151,4 @@ impl Connection {
         let unread = |fd| rustix::io::ioctl_fionread(fd).ok();
         self.fd.as_ref().and_then(unread).unwrap_or(0)
     }
-
-    /// The size that the kernel gives the socket's send buffer now.
-    pub(crate) fn send_buffer_bytes(&self) -> u64 {
-        let size = |fd| rustix::net::sockopt::socket_send_buffer_size(fd).ok();
-        self.fd.as_ref().and_then(size).unwrap_or(0) as u64
-    }
 }

@@ -13,7 +13,6 @@ use crate::event_loop::job::Job;
 use crate::event_loop::wheel::Timer;
 use crate::limits::overflows::Pace;
 use crate::net::connection::{BRIDGE_LISTENER, Stage};
-use crate::net::connections::Connections;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -83,8 +82,8 @@ impl Shard {
         if connection.listener == BRIDGE_LISTENER || self.gives_up_overflows() {
             return Err(reason);
         }
-        let (key, overflows) = (self.connections.key(slot), self.limits.overflows_mut());
-        let sent = || bytes_sent_to(&self.connections, slot);
+        let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
+        let overflows = self.limits.overflows_mut();
         let is_admitted = overflows.admits(key, sent, self.now.mono_ms);
         if overflows.begin_tending() {
             self.timers.schedule(self.now.mono_ms + 1, Timer::Overflows);
@@ -206,8 +205,7 @@ impl Shard {
             // the buffer had little left, and is refilled now
             self.flush(slot);
         }
-        let key = self.connections.key(slot);
-        let sent = bytes_sent_to(&self.connections, slot);
+        let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
         let has_output = self.connections.output_len(slot) > 0;
         let overflows = self.limits.overflows_mut();
         if overflows.judge(key, sent, has_output, self.now.mono_ms) == Pace::Slow
@@ -278,10 +276,10 @@ impl Shard {
             self.connections.make_dirty(slot);
         }
     }
-}
 
-/// The bytes that must have left a socket. What fits into its send buffer, which the kernel enlarges, is no progress.
-fn bytes_sent_to(connections: &Connections, slot: ConnectionSlot) -> u64 {
-    let written = connections.traffic(slot).map_or(0, |traffic| traffic.sent);
-    written.saturating_sub(connections[slot].send_buffer_bytes())
+    fn bytes_sent_to(&self, slot: ConnectionSlot) -> u64 {
+        self.connections
+            .traffic(slot)
+            .map_or(0, |traffic| traffic.sent)
+    }
 }
