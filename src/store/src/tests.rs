@@ -1319,7 +1319,7 @@ fn a_commit_that_the_power_cut_tore_is_whole_or_none() {
 
 /// An engine in memory whose failures the test controls.
 #[derive(Clone, Default)]
-struct FakeEngine(Arc<(Mutex<EngineState>, Condvar)>);
+pub(crate) struct FakeEngine(Arc<(Mutex<EngineState>, Condvar)>);
 
 #[derive(Default)]
 struct EngineState {
@@ -1343,6 +1343,7 @@ struct EngineState {
     reserve: Option<PathBuf>,
     is_broken: bool,
     is_unreachable: bool,
+    fails_reclaim: bool,
     is_closed: bool,
     used_bytes: u64,
     /// Calls of `probe_space` and of `used_bytes`.
@@ -1360,6 +1361,10 @@ impl FakeEngine {
     fn with_state(&self, change: impl FnOnce(&mut EngineState)) {
         change(&mut self.0.0.lock().expect("no panic"));
         self.0.1.notify_all();
+    }
+
+    pub(crate) fn fail_next_reclaim(&self) {
+        self.with_state(|state| state.fails_reclaim = true);
     }
 
     /// Polls the engine's state until `look` returns a value.
@@ -1488,6 +1493,11 @@ impl Engine for FakeEngine {
     }
 
     fn reclaim_space(&mut self) -> engine::Result<()> {
+        let mut state = self.0.0.lock().expect("no panic");
+        if std::mem::take(&mut state.fails_reclaim) {
+            state.is_closed = true;
+            return Err(EngineError::Full("full".to_owned()));
+        }
         Ok(())
     }
 

@@ -81,8 +81,17 @@ impl Applier {
         })
     }
 
+    /// Reclaiming flushes the engine, which closes it if the disk is full.
+    pub(super) fn reclaim_space(&mut self) -> Result<()> {
+        self.engine.reclaim_space().inspect_err(|error| {
+            if matches!(error, EngineError::Broken(_) | EngineError::Full(_)) {
+                self.return_to_checkpoint();
+            }
+        })
+    }
+
     /// After an error that may have closed the engine. The next step opens it, and applies the unsynced entries again.
-    pub(super) fn return_to_checkpoint(&mut self) {
+    fn return_to_checkpoint(&mut self) {
         // an engine without a log has nothing to catch up with
         self.progress
             .is_behind
@@ -224,5 +233,25 @@ impl Source {
             &tables,
             is_replicated,
         )?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::FakeEngine;
+
+    #[test]
+    fn unsynced_entries_are_applied_again_after_reclaiming_has_closed_the_engine() {
+        let engine = FakeEngine::default();
+        let mut applier = Applier::new(Box::new(engine.clone())).expect("it is open");
+        applier.checkpoint(&[], Some(1), 1).expect("there is room");
+        applier.commit(&[], 2).expect("there is room");
+        applier.reclaim_space().expect("there is room");
+        assert_eq!((applier.applied(), applier.is_behind()), (2, false));
+
+        engine.fail_next_reclaim();
+        assert!(applier.reclaim_space().is_err());
+        assert_eq!((applier.applied(), applier.is_behind()), (1, true));
     }
 }

@@ -134,9 +134,8 @@ impl ReplicaEngine for Follower {
         }
         if applier.engine.has_garbage()
             && let Err(error @ (EngineError::Broken(_) | EngineError::Full(_))) =
-                applier.engine.reclaim_space()
+                applier.reclaim_space()
         {
-            applier.return_to_checkpoint();
             return Err(error.into());
         }
         Ok(applier.applied())

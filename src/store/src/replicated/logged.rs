@@ -281,7 +281,7 @@ impl Engine for Logged {
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
-        self.applier().engine.reclaim_space()
+        self.applier().reclaim_space()
     }
 
     fn compact(&mut self) -> Result<()> {
