@@ -26,10 +26,11 @@ class Refused(ConnectionError):
 
 
 class Stream:
-    def __init__(self, state, sock):
+    def __init__(self, state, sock, window):
         """`state` is aioquic's stream. Its own flow control, which grants credit for what merely arrived, is turned off."""
         state.max_stream_data_local_window = 0
         self._state = state
+        self._window = window
         self._passed_on = 0
         self.number = state.stream_id
         self.socket = sock
@@ -45,8 +46,8 @@ class Stream:
             count = len(self.unread)
         del self.unread[:count]
         self._passed_on += count
-        if self._state.max_stream_data_local - self._passed_on <= WINDOW * 3 // 4:
-            self._state.max_stream_data_local = self._passed_on + WINDOW
+        if self._state.max_stream_data_local - self._passed_on <= self._window * 3 // 4:
+            self._state.max_stream_data_local = self._passed_on + self._window
 
     def hand_over(self):
         """After the QUIC connection's end, keeps the socket open until the test has read everything and closed it.
@@ -65,10 +66,10 @@ class Stream:
 class Connection:
     """One QUIC connection, driven by a thread of its own."""
 
-    def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None):
+    def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None, window=WINDOW):
         authority = authority or certificates.authority()
         configuration = QuicConfiguration(
-            alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket, max_stream_data=WINDOW
+            alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket, max_stream_data=window
         )
         configuration.load_verify_locations(str(authority.ca))
         if client:
@@ -78,6 +79,7 @@ class Connection:
         self.ended = None
         self._quic = QuicConnection(configuration=configuration, session_ticket_handler=self.tickets.put)
         self._address = address
+        self._window = window
         self._udp = self._bind(source)
         self._streams = {}
         self._closes_when_idle = False
@@ -158,7 +160,7 @@ class Connection:
         sock.setblocking(False)
         number = self._quic.get_next_available_stream_id()
         self._quic.send_stream_data(number, first)
-        self._streams[number] = Stream(self._quic._streams[number], sock)
+        self._streams[number] = Stream(self._quic._streams[number], sock, self._window)
 
     def _run(self):
         with self._woken, self._wake:

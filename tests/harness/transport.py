@@ -124,6 +124,8 @@ class Endpoint:
             # After the handshake, segments would be larger than the buffer.
             made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self.receive_buffer)
             made.settimeout(DEADLINE)
+            if source:
+                made.bind(source)
             made.connect((self.host, self.port))
         else:
             made = socket.create_connection((self.host, self.port), DEADLINE, source)

@@ -4,6 +4,7 @@
 import os
 import shutil
 import socket
+import time
 
 import pytest
 
@@ -40,6 +41,25 @@ def test_messages_travel_between_quic_and_tcp(spawn, version, qos):
             receiver.subscribe(topic, qos)
             sender.publish(topic, payload, qos=qos)
             assert receiver.expect_message().payload == payload
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("window", [1 << 20, 4 << 20])
+def test_a_slow_reader_that_grants_credit_in_large_steps_loses_nothing(spawn, window):
+    """It reads 16 KiB a second, and grants credit after each quarter of its window."""
+    broker, address = start(spawn)
+    with Connection(address, window=window) as connection:
+        reader, publisher = client(broker, connection, keep_alive=0), client(broker, keep_alive=0)
+        reader.subscribe("t", 0)
+        # slowly enough for the window to fill before the broker has to queue
+        for _ in range(2500):
+            publisher.publish("t", bytes(8192), qos=1)
+            time.sleep(0.004)
+        for _ in range(70):
+            reader.expect_message()
+            time.sleep(0.5)
+        for _ in range(2500 - 70):
+            reader.expect_message()
 
 
 def test_each_stream_is_a_connection_of_its_own(spawn):

@@ -19,8 +19,6 @@ use crate::slot::ConnectionSlot;
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_MS: u64 = 10_000;
 const SURPLUS_BYTES_MAX: u64 = 18 * PROGRESS_BYTES;
-/// What Linux's buffers take by default although the client reads nothing (bytes).
-const KERNEL_BYTES: u64 = 4608 << 10;
 /// The memory of a message beside its topic, properties and payload, and of one queue's entry for it (bytes).
 const MESSAGE_BYTES: usize = 224;
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
@@ -98,15 +96,22 @@ pub(crate) struct Overflows {
 }
 
 impl Overflows {
-    /// Whether the connection's reader may have more messages. `sent` is what its socket has taken so far.
-    pub(crate) fn admits(&mut self, key: ConnectionKey, sent: u64, now_ms: u64) -> bool {
+    /// Whether the connection's reader may have more messages. `sent` is what its socket has taken so far, and
+    /// `kernel_bytes` how much of that it takes although the client reads nothing.
+    pub(crate) fn admits(
+        &mut self,
+        key: ConnectionKey,
+        sent: u64,
+        kernel_bytes: impl FnOnce() -> u64,
+        now_ms: u64,
+    ) -> bool {
         let queue = self.queues.entry(ConnectionSlot::of(key));
         let queue = queue.or_insert_with(|| {
             self.periods.push_back((now_ms + PROGRESS_MS, key));
             Queue {
                 sent_before: sent,
                 surplus_bytes: sent
-                    .saturating_sub(KERNEL_BYTES)
+                    .saturating_sub(kernel_bytes())
                     .clamp(PROGRESS_BYTES / 2, SURPLUS_BYTES_MAX),
                 ..Queue::default()
             }
@@ -347,7 +352,7 @@ mod tests {
             std::array::from_fn(ConnectionSlot::new),
         );
         for slot in slots {
-            assert!(overflows.admits(slot.key(0), 0, 0));
+            assert!(overflows.admits(slot.key(0), 0, || 0, 0));
         }
         assert!(overflows.begin_tending());
         (overflows, slots)
@@ -396,7 +401,10 @@ mod tests {
             let now_ms = period * PROGRESS_MS;
             assert_eq!(overflows.pop_due(now_ms), Some(key));
             assert_eq!(overflows.judge(key, sent, true, now_ms), pace);
-            assert_eq!(overflows.admits(key, sent, now_ms), pace != Pace::Slow);
+            assert_eq!(
+                overflows.admits(key, sent, || 0, now_ms),
+                pace != Pace::Slow
+            );
         }
         assert_eq!(overflows.pop_due(u64::MAX), Some(key));
         assert_eq!(overflows.judge(key, 0, false, 0), Pace::CaughtUp);

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use corqtt_codec::Version;
 use corqtt_session::Output;
 use corqtt_transport::Carry;
+use rustix::net::{AddressFamily, sockopt};
 
 use crate::access::privileges::Privileges;
 use crate::event_loop::wheel::Earliest;
@@ -19,6 +20,8 @@ const _: () = assert!(size_of::<Connection>() <= 144);
 
 /// In place of a listener's index: the connection is one of this broker's bridges.
 pub(crate) const BRIDGE_LISTENER: u16 = u16::MAX;
+/// What Linux lets a TCP connection's buffers grow to by default.
+const TCP_BUFFER_BYTES: u64 = 4608 << 10;
 
 /// Where a connection stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,5 +153,13 @@ impl Connection {
     pub(crate) fn unread_bytes(&self) -> u64 {
         let unread = |fd| rustix::io::ioctl_fionread(fd).ok();
         self.fd.as_ref().and_then(unread).unwrap_or(0)
+    }
+
+    /// What the kernel's buffers take although the client reads nothing. A QUIC stream is relayed through a Unix socket.
+    pub(crate) fn kernel_bytes(&self) -> u64 {
+        let is_unix = |fd: &&OwnedFd| sockopt::socket_domain(fd) == Ok(AddressFamily::UNIX);
+        let unix = self.fd.as_ref().filter(is_unix);
+        let size = unix.and_then(|fd| sockopt::socket_send_buffer_size(fd).ok());
+        size.map_or(TCP_BUFFER_BYTES, |size| size as u64)
     }
 }

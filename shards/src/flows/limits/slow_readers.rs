@@ -84,7 +84,8 @@ impl Shard {
         }
         let (key, sent) = (self.connections.key(slot), self.bytes_sent_to(slot));
         let overflows = self.limits.overflows_mut();
-        let is_admitted = overflows.admits(key, sent, self.now.mono_ms);
+        let is_admitted =
+            overflows.admits(key, sent, || connection.kernel_bytes(), self.now.mono_ms);
         if overflows.begin_tending() {
             self.timers.schedule(self.now.mono_ms + 1, Timer::Overflows);
         }
