@@ -100,3 +100,23 @@ def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_rese
         pass
     wire = resumed(broker, V5, name)
     assert [number_of(wire.expect_message()) for _ in range(500)] == list(range(500))
+
+
+@pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
+def test_queues_get_the_room_that_is_freed_after_a_start_on_a_nearly_full_disk(spawn, small_disk, store):
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - 40 * MIB)
+    broker = spawn(arguments=store_flags(store, small_disk / "store"))
+    assert broker.metric("corqtt_store_queued_max_bytes") < 24 * MIB
+    client_id, (publisher, _) = sleeper(broker, "large"), opened(broker)
+    filler.unlink()
+    deadline = Deadline("the default of queued-bytes rises")
+    while broker.metric("corqtt_store_queued_max_bytes") < 100 * MIB:
+        deadline.pause()
+
+    count = 48 * MIB // len(BODY)
+    for number in range(count):
+        assert publisher.publish("large", b"%04d" % number + BODY, qos=1).reason == 0
+    assert broker.metric("corqtt_store_queued_max_bytes") < 140 * MIB
+    wire = resumed(broker, V5, client_id)
+    assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))

@@ -279,6 +279,7 @@ const UNKNOWN: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct QueueUsage {
     queued_bytes: AtomicU64,
+    raised_limit: AtomicU64,
     unwritten_bytes: AtomicU64,
     longest_bytes: Box<[AtomicU64]>,
     is_unwritable: AtomicBool,
@@ -289,6 +290,7 @@ impl QueueUsage {
     pub fn new(shards: usize) -> Self {
         Self {
             queued_bytes: AtomicU64::new(0),
+            raised_limit: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
             is_unwritable: AtomicBool::new(false),
@@ -329,6 +331,20 @@ impl QueueUsage {
     pub fn change_unwritten_bytes(&self, before: u64, after: u64) {
         let change = after.wrapping_sub(before);
         self.unwritten_bytes.fetch_add(change, Ordering::Relaxed);
+    }
+
+    /// `queued-bytes` in force. Its default rises above that of the start when the disk gains room.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn limit(&self, at_start: &PagingLimits) -> u64 {
+        let raised = self.raised_limit.load(Ordering::Relaxed);
+        raised.max(at_start.queued_bytes_max)
+    }
+
+    #[doc(hidden)]
+    pub fn raise_limit(&self, bytes: u64) {
+        self.raised_limit.store(bytes, Ordering::Relaxed);
     }
 
     /// The last part of `queued-bytes`, which is kept for the shorter queues.

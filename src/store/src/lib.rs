@@ -467,6 +467,8 @@ pub struct Opened {
     /// `memory-max` in bytes; 0 for no limit.
     memory_max: u64,
     limits: PagingLimits,
+    /// The number of stores that share the disk, if `queued-bytes` is derived from its room.
+    stores_on_disk: Option<u8>,
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
@@ -731,6 +733,7 @@ fn begin(
         hash_seed,
         memory_max: 0,
         limits,
+        stores_on_disk: None,
         left: Vec::new(),
         #[cfg(feature = "full")]
         local: None,

@@ -51,7 +51,10 @@ impl Opened {
         self.limits.queued_bytes_max = match limits.node_bytes {
             Limit::Max(bytes) => bytes,
             // a default never trims what is queued already
-            Limit::Derived if derived > 0 => derived.max(self.index.queues.bytes()),
+            Limit::Derived if derived > 0 => {
+                self.stores_on_disk = Some(stores);
+                derived.max(self.index.queues.bytes())
+            }
             Limit::Derived | Limit::None => 0,
         };
     }

@@ -142,6 +142,8 @@ pub(crate) struct Writer {
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
     headroom_bytes: u64,
+    /// The number of stores that share the disk, if `queued-bytes` is derived from its room.
+    stores_on_disk: Option<u8>,
     outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
     checks_above: Option<u32>,
@@ -184,6 +186,7 @@ impl Writer {
             calendar: store.calendar,
             reserve: store.reserve,
             headroom_bytes: 0,
+            stores_on_disk: store.stores_on_disk,
             metrics,
             counters,
             stored_counters: store.counters,

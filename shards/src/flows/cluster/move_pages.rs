@@ -125,12 +125,11 @@ impl Shard {
     /// Whether `queued-bytes` leaves room for another node's queue. With `drop-oldest`, the longest queues make room.
     fn has_queue_room(&self) -> bool {
         let pager = self.persistence.pager();
-        let limit = pager.limits().queued_bytes_max;
-        limit == 0
+        pager.limits().queued_bytes_max == 0
             || self.limits.session().queue_full == QueueFull::DropOldest
             || pager
                 .usage()
-                .is_some_and(|usage| usage.queued_bytes() < limit)
+                .is_some_and(|usage| usage.queued_bytes() < usage.limit(pager.limits()))
     }
 
     fn stage(

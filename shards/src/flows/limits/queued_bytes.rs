@@ -26,8 +26,8 @@ impl Shard {
     #[inline]
     pub(crate) fn watch_queued_bytes(&mut self) {
         let pager = self.persistence.pager();
-        let limit = pager.limits().queued_bytes_max;
         if let Some(usage) = pager.usage() {
+            let limit = usage.limit(pager.limits());
             if usage.is_near(limit) {
                 self.enforce_queued_bytes(usage.queued_bytes(), limit, usage.longest_bytes());
             } else if self.limits.queue_scan().is_active() {

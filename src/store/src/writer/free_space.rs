@@ -27,5 +27,20 @@ impl Writer {
         metrics.disk_free_bytes.store(free, Ordering::Relaxed);
         metrics.disk_bytes.store(total, Ordering::Relaxed);
         metrics.disk_low.store(is_low.into(), Ordering::Relaxed);
+        self.raise_queue_limit(free);
+    }
+
+    /// Lets the default of `queued-bytes` follow a disk that gains room, as after a start on a nearly full one. It never falls,
+    /// since that would drop acknowledged messages. The store's own rows count as room, so writing them does not change it.
+    fn raise_queue_limit(&self, free_bytes: u64) {
+        let Some(stores) = self.stores_on_disk else {
+            return;
+        };
+        let room = free_bytes + self.metrics.used_bytes.load(Ordering::Relaxed);
+        let (derived, limit) = (room / 2 / u64::from(stores), &self.metrics.queued_bytes_max);
+        if derived > limit.load(Ordering::Relaxed) {
+            limit.store(derived, Ordering::Relaxed);
+            self.usage.raise_limit(derived);
+        }
     }
 }

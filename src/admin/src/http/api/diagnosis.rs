@@ -361,7 +361,7 @@ fn describe(problem: &Problem) -> (&'static str, String) {
         "not-authorized" => ("denied", "denied by its access rules"),
         "queue-full-oldest" | "queue-full-new" | "queue-full-rejected" => (
             "queue-full",
-            "its queue is full; see queue-messages and queue-bytes",
+            "its queue is full; see queue-messages, queue-bytes and queued-bytes",
         ),
         "out-buffer" | "writes-pending" => ("slow-reader", "it reads too slowly for QoS 0"),
         "offline" => ("dropped", "QoS 0 is not queued for an offline client"),
