@@ -147,6 +147,7 @@ install_previous() {
 }
 
 # Without rustup's library for arm64, this takes conda-forge's Rust, which is one version behind.
+# The code must therefore use nothing that only the newest version has.
 install_arm64() {
   local triple=aarch64-unknown-linux-gnu rust=$TARGET/tools/rust-arm64
   if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then

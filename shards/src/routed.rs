@@ -147,7 +147,7 @@ impl FormerCopy {
         }
     }
 
-    #[inline]
+    #[cold]
     pub(crate) fn receipt(self) -> Receipt {
         match self {
             Self::None => Receipt::default(),

@@ -201,7 +201,6 @@ impl Shard {
             // not count there
             outgoing.set_receipt(Receipt::default());
             if qos == QoS::AtLeastOnce && routed.former_copy != FormerCopy::None {
-                std::hint::cold_path();
                 outgoing.set_receipt(routed.former_copy.receipt());
             }
         } else if !self.may_store(session, qos, outgoing, routed) {
