@@ -411,7 +411,8 @@ def arm64(_full: bool) -> Iterator[Job]:
         ("small", "memory", "test_arm64.py", native),
     ):
         # Under emulation, a new fjall store takes five seconds of CPU, so few brokers can start at once.
-        job = pytest(folder, Variant(2, "epoll", store), needs=needs, without=["doubles", "full"], arguments=["-k", selected], workers=2)
+        variant = Variant(2, "epoll", store)
+        job = pytest(folder, variant, needs=needs, without=["doubles", "full"], arguments=["-k", selected], workers=2)
         yield dataclasses.replace(job, name=f"arm64-{folder}", env={**job.env, **env})
 
 
