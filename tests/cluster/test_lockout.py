@@ -136,9 +136,12 @@ def test_the_sessions_of_a_node_that_lost_only_its_link_to_the_leader_are_adopte
                 client = resumed(cluster.nodes[place], V5, name)
                 assert payloads_so_far(client, publisher, topic, 1) == [b"before", b"during"]
                 leave(client)
-        cluster.await_copies(seconds=ADOPTION_SECONDS)
+        # the copies are complete before the node has restarted, and it listens on another port afterwards
+        returned = cluster.nodes[lost]
+        returned.await_lines(lambda _: returned.starts == 2, "the node begins anew", ADOPTION_SECONDS)
+        cluster.await_copies(lost, ADOPTION_SECONDS)
         with cluster.inside(lost):
-            assert payloads_so_far(resumed(cluster.nodes[lost], V5, name), publisher, topic, 1) == []
+            assert payloads_so_far(resumed(returned, V5, name), publisher, topic, 1) == []
 
 
 @FULL
