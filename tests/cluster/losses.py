@@ -78,7 +78,7 @@ def small_disks(parent, places, **settings):
 def fill(directory):
     """Takes all free space of a small disk, and returns the file that has it."""
     path = directory / "filler"
-    with contextlib.suppress(OSError), path.open("wb", buffering=0) as file:
+    with contextlib.suppress(OSError), path.open("ab", buffering=0) as file:
         while True:
             file.write(bytes(1 << 20))
     return path

@@ -296,6 +296,14 @@ impl Task {
                 .writer
                 .update(|progress| progress.lacks_room = lacks_room);
         }
+        // this replica is none of the followers, so the majority has to do without it
+        let is_current = |id| replica.followers().get(&id).is_some_and(|to| to.is_current);
+        let has_adopter = is_majority(members, |id| is_current(id) && has_room(id));
+        if has_adopter != replica.writer.progress().borrow().has_adopter {
+            replica
+                .writer
+                .update(|progress| progress.has_adopter = has_adopter);
+        }
     }
 
     /// How long entries have been uncommitted without any follower gaining on them.

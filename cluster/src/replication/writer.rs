@@ -55,6 +55,8 @@ pub(super) struct Progress {
     pub(super) committed: u64,
     /// No majority has room on its disks.
     pub(super) lacks_room: bool,
+    /// The other voters are current and have room, and are a majority without this replica.
+    pub(super) has_adopter: bool,
     /// The node is stopping, and no majority is in reach.
     pub(super) is_stranded: bool,
     /// The store has stopped appending by itself, so Raft may start.
@@ -118,6 +120,14 @@ impl LogWriter {
     #[must_use]
     pub fn lacks_room(&self) -> bool {
         self.progress.borrow().lacks_room
+    }
+
+    /// Whether another node could adopt the store if this one ended now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_adopter(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.has_adopter && progress.leader.is_some() && !progress.is_dissolved
     }
 
     /// Whether the node is stopping, and no commit is going to reach a majority.

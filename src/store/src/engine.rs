@@ -325,6 +325,8 @@ pub(crate) trait Reader: Rows + Send {
 pub(crate) struct GroupState {
     /// No majority of the copies has room for more than deletions.
     pub(crate) lacks_room: bool,
+    /// The other copies are current and have room, so that another node could adopt the store.
+    pub(crate) has_adopter: bool,
     /// The node is stopping, and reaches no majority.
     pub(crate) is_stranded: bool,
     /// The last commit is written here, and its repeat only waits for a majority.

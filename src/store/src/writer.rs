@@ -218,8 +218,9 @@ impl Writer {
         }
     }
 
-    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, unless it is a single broker's on disk. If
-    /// the store is damaged, or another node has adopted it, the process restarts, unless it is stopping.
+    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, unless it is a single broker's on disk. So does a
+    /// disk that takes no commit, if the store can be adopted. If the store is damaged, or another node has adopted it, the
+    /// process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
         self.report_queues();
@@ -289,6 +290,11 @@ impl Writer {
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more can be made durable: check its disk or server and the logs there, then run corqtt store check before the next start");
             ending::fail(format!("the store in {} failed: {error}", self.place));
+            return true;
+        }
+        if !stops && self.locks_sessions_out() {
+            log::error!(store = self.place; "the store's disk is too full for any write: this node exits, so that the others adopt its sessions; free some space, then start it again");
+            ending::fail(format!("the disk of the store in {} is full", self.place));
             return true;
         }
         if let Some(request) = snapshot.filter(|_| !stops) {

@@ -202,6 +202,7 @@ impl Engine for Logged {
     fn group(&self) -> Option<GroupState> {
         self.writer.as_ref().map(|writer| GroupState {
             lacks_room: writer.lacks_room(),
+            has_adopter: writer.has_adopter(),
             is_stranded: writer.is_stranded(),
             awaits_commit: matches!(self.unfinished, Some(Unfinished::Uncommitted(_))),
         })

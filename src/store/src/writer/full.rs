@@ -18,6 +18,8 @@ use crate::reserve::{RESERVE_BYTES, Reserve};
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// The pause between attempts to commit only deletions, once even those have failed. Each attempt reopens the engine.
 const DELETIONS_RETRY: Duration = Duration::from_secs(5);
+/// How long a cluster node keeps its sessions while its disk takes no commit.
+const STUCK_PATIENCE: Duration = Duration::from_secs(10);
 /// For estimating a commit's disk space: an engine may write one page of this size for each changed row, in addition to
 /// the row.
 const PAGE_BYTES: u64 = 4096;
@@ -25,6 +27,7 @@ const PAGE_BYTES: u64 = 4096;
 /// The retry state while the disk is full.
 #[derive(Debug)]
 pub(super) struct Full {
+    since: Instant,
     pub(super) retry_at: Instant,
     /// When to try a commit of deletions only.
     pub(super) deletions_at: Instant,
@@ -38,6 +41,7 @@ pub(super) struct Full {
 impl Full {
     pub(super) fn stuck(retry_at: Instant) -> Self {
         Self {
+            since: Instant::now(),
             retry_at,
             deletions_at: retry_at,
             fits: false,
@@ -167,6 +171,18 @@ impl Writer {
     /// Whether the disk is full and the last commit did not fit.
     pub(super) fn is_stuck(&self) -> bool {
         self.full.as_ref().is_some_and(|full| !full.fits)
+    }
+
+    /// Whether the node should exit, so that its sessions are adopted. A store that commits nothing can neither serve them nor
+    /// hand them over. Answered batches are in no copy yet, so the node stays while it has any.
+    pub(super) fn locks_sessions_out(&self) -> bool {
+        let is_overdue =
+            |full: &Full| full.since.max(self.committed_at).elapsed() >= STUCK_PATIENCE;
+        self.is_stuck()
+            && self.full.as_ref().is_some_and(is_overdue)
+            && self.outage.is_none()
+            && !self.waiting.iter().any(|waiting| waiting.is_answered)
+            && self.engine.group().is_some_and(|group| group.has_adopter)
     }
 
     /// Commits the waiting batches on a full disk, and notes whether they fitted.

@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Another program keeps a node's disk full, and so takes the space of `RESERVE` too."""
+
+import time
+
+import pytest
+
+from cluster.keeping import READY_SECONDS
+from cluster.losses import fill, small_disks
+from cluster.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, payloads_so_far, resumed, sleeper
+from harness import V5, Deadline, unique
+from harness.wire import publish
+
+pytestmark = pytest.mark.full
+# a node that can be adopted exits after 10
+OUTLASTING_SECONDS = 15
+
+
+def starve(cluster, places):
+    return [fill(cluster.directory / str(place) / "store") for place in places]
+
+
+def clean_client(node):
+    return admitted(node, V5, unique("c"), clean=True, block=None)[0]
+
+
+@pytest.mark.parametrize("store", ["redb", "fjall"])
+def test_a_node_whose_disk_takes_no_commit_exits_and_is_adopted(tmp_path, store):
+    with small_disks(tmp_path, [2], store=store, cluster=dict(HASTY)) as cluster:
+        (first, _, third), topic = cluster.nodes, unique("t/")
+        name, publisher, sent = sleeper(third, topic), clean_client(first), []
+        deadline = Deadline("node3 exits", READY_SECONDS)
+        while third.process.poll() is None:
+            [filler] = starve(cluster, [2])
+            sent.append(b"%-100000d" % len(sent))
+            assert publisher.publish(topic, sent[-1], qos=2).reason == 0
+            deadline.pause()
+        assert third.wait() == 1
+        third.await_line("too full for any write", "free some space")
+        await_adoption(cluster, 2)
+        assert payloads_so_far(resumed(first, V5, name), publisher, topic, 2) == sent
+
+        filler.unlink()
+        cluster.nodes[2] = cluster.spawn(2, start_seconds=ADOPTION_SECONDS)
+        cluster.await_copies(2, ADOPTION_SECONDS)
+        resumed(cluster.nodes[2], V5, name)
+
+
+@pytest.mark.parametrize("obstacle", ["full", "down"])
+def test_a_node_whose_disk_takes_no_commit_stays_if_no_majority_could_adopt_it(tmp_path, obstacle):
+    with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY)) as cluster:
+        (first, _, third), topic = cluster.nodes, unique("t/")
+        name, publisher = sleeper(third, topic), clean_client(third)
+        assert publisher.publish(topic, b"queued", qos=1).reason == 0
+        places = [0, 2] if obstacle == "full" else [2]
+        if obstacle == "down":
+            first.kill()
+        deadline, number = Deadline("the store of node3 commits nothing", READY_SECONDS), 0
+        commits, committed_at = None, time.monotonic()
+        while time.monotonic() < committed_at + OUTLASTING_SECONDS:
+            fillers, number = starve(cluster, places), number + 1
+            if number <= 100:
+                publisher.send(publish(V5, topic, bytes(100_000), qos=1, pid=number))
+            if commits != (commits := third.metric("corqtt_store_commit_seconds_count")):
+                committed_at = time.monotonic()
+            deadline.pause()
+        assert commits > 0
+        for filler in fillers:
+            filler.unlink()
+        third.await_line("the store has room again")
+        assert resumed(third, V5, name).expect_message().payload == b"queued"
