@@ -265,6 +265,7 @@ impl Status {
             log::info!((self.kind) = self.name, address = address; "{} connected", self.kind);
         }
         self.connected_at = Some(Instant::now());
+        self.set_problems(Vec::new());
         self.enter(BridgeState::Connected);
         self.report.send_modify(|report| {
             report.address = address;
@@ -454,4 +455,19 @@ pub(super) fn no_room(receiver: &str) -> String {
 
 fn now() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_ends_the_problem_of_having_none() {
+        let (sender, report) = watch::channel(BridgeReport::default());
+        let mut status = Status::new(&Order::Stop, sender);
+        status.set_problems(Vec::new());
+        assert_eq!(report.borrow().problems, ["it is not connected yet"]);
+        status.connected("hub:1883".to_owned());
+        assert!(report.borrow().problems.is_empty());
+    }
 }
