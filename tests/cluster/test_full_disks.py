@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Another program keeps a node's disk full, and so takes the space of `RESERVE` too."""
+"""Nodes with small disks: long queues are adopted, or another program takes all space, that of `RESERVE` too."""
 
 import time
 
@@ -69,3 +69,21 @@ def test_a_node_whose_disk_takes_no_commit_stays_if_no_majority_could_adopt_it(t
             filler.unlink()
         third.await_line("the store has room again")
         assert resumed(third, V5, name).expect_message().payload == b"queued"
+
+
+def test_adopted_queues_do_not_push_messages_out_of_the_adopter(tmp_path):
+    with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY)) as cluster:
+        survivors, topic, size = cluster.nodes[:2], unique("t/"), 100_000
+        names, publisher = [sleeper(node, topic) for node in cluster.nodes], clean_client(survivors[0])
+        limit = max(node.metric("corqtt_store_queued_max_bytes") for node in survivors)
+        count = int(0.6 * limit / size)
+        for number in range(count):
+            assert publisher.publish(topic, b"%-*d" % (size, number), qos=1).reason == 0
+        cluster.nodes[2].kill()
+        await_adoption(cluster, 2)
+        limits = sorted(node.metric("corqtt_store_queued_max_bytes") / limit for node in survivors)
+        assert limits == pytest.approx([1, 1.6], abs=0.1)
+        holders = [*survivors, max(survivors, key=lambda node: node.metric("corqtt_store_queued_bytes"))]
+        for node, name in zip(holders, names, strict=True):
+            wire = resumed(node, V5, name)
+            assert [int(wire.expect_message().payload) for _ in range(count)] == list(range(count))

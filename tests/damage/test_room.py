@@ -120,3 +120,31 @@ def test_queues_get_the_room_that_is_freed_after_a_start_on_a_nearly_full_disk(s
     assert broker.metric("corqtt_store_queued_max_bytes") < 140 * MIB
     wire = resumed(broker, V5, client_id)
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))
+
+
+def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(spawn, small_disk):
+    flags = store_flags("fjall", small_disk / "store")
+    broker = spawn(arguments=flags)
+    client_id, (publisher, _), sent = sleeper(broker, "t"), opened(broker), []
+
+    def is_accepted(size):
+        payload = b"%-*d" % (size, len(sent))
+        if accepted := publisher.publish("t", payload, qos=1).reason == 0:
+            sent.append(payload)
+        return accepted
+
+    assert all(is_accepted(1000) for _ in range(60))
+    broker.kill()
+    (small_disk / "store" / "RESERVE").unlink()
+    filler = fill(small_disk)
+    broker = spawn(arguments=flags)
+    assert broker.metric("corqtt_store_queued_max_bytes") >= broker.metric("corqtt_store_queued_bytes") + MIB
+
+    publisher, _ = opened(broker)
+    filler.unlink()
+    deadline = Deadline("the store takes 8 MiB")
+    while len(sent) < 60 + 32:
+        if not is_accepted(MIB // 4):
+            deadline.pause()
+    wire = resumed(broker, V5, client_id)
+    assert [int(wire.expect_message().payload) for _ in sent] == list(range(len(sent)))

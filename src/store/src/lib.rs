@@ -612,7 +612,7 @@ fn begin_at(
     if let Some(record) = &record {
         (engine, local) = replicated::open(engine, location, may_replicate, options.checks, record)
             .with_context(|| {
-                format!("the log of the store in {place} cannot be applied; look at the disk")
+                format!("the log of the store in {place} cannot be applied; look at the disk and its free space")
             })?;
     }
     // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.

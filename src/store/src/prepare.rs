@@ -13,6 +13,10 @@ use super::restore::{EachOp, IdleStore, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 use crate::index::intent_op;
 
+/// With less free space at the start, the default of `queued-bytes` lies this far above what is queued. The disk then refuses
+/// messages before the limit drops any.
+const FULL_DISK_BYTES: u64 = 1 << 20;
+
 impl Opened {
     /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
     /// node is in a cluster.
@@ -44,7 +48,11 @@ impl Opened {
         self.limits.bytes_max = size(limits.bytes);
         let derived = match &self.reserve {
             Some(reserve) => reserve.free_bytes().map_or(0, |free| {
-                (free / u64::from(stores) + self.engine.bytes()) / 2
+                let share = (free / u64::from(stores) + self.engine.bytes()) / 2;
+                match free < FULL_DISK_BYTES {
+                    true => share.max(self.index.queues.bytes() + FULL_DISK_BYTES),
+                    false => share,
+                }
             }),
             None => self.memory_max,
         };

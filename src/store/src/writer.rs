@@ -17,6 +17,7 @@ mod failure;
 mod free_space;
 mod full;
 mod outage;
+mod queue_limit;
 mod size;
 mod unawaited;
 
@@ -47,6 +48,7 @@ pub(crate) use failure::EnginePath;
 use failure::Failure;
 use full::Full;
 use outage::{OUTAGE_PATIENCE, Outage};
+use queue_limit::QueueLimit;
 use size::SIZE_CHECK_INTERVAL;
 use unawaited::Unawaited;
 
@@ -72,6 +74,8 @@ pub(crate) enum ToWriter {
     Tick,
     /// The engine has a request from the cluster.
     Wake,
+    /// This node begins to adopt a store that has so many bytes queued.
+    Adopting(u64),
     /// Commit the answered batches now, and drop the sender after that attempt.
     Flush(mpsc::Sender<()>),
     /// Commit the answered batches now, take a snapshot, and pause.
@@ -142,8 +146,8 @@ pub(crate) struct Writer {
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
     headroom_bytes: u64,
-    /// The number of stores that share the disk, if `queued-bytes` is derived from its room.
-    stores_on_disk: Option<u8>,
+    /// `None` unless `queued-bytes` has its default.
+    queue_limit: Option<QueueLimit>,
     outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
     checks_above: Option<u32>,
@@ -186,7 +190,8 @@ impl Writer {
             calendar: store.calendar,
             reserve: store.reserve,
             headroom_bytes: 0,
-            stores_on_disk: store.stores_on_disk,
+            queue_limit: (store.stores_on_disk)
+                .map(|stores| QueueLimit::new(stores, store.limits.queued_bytes_max)),
             metrics,
             counters,
             stored_counters: store.counters,
@@ -254,6 +259,7 @@ impl Writer {
                 ToWriter::Read(request, to) => self.reads.push((request, to)),
                 ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Wake => {}
+                ToWriter::Adopting(bytes) => self.raise_queue_limit_for_adoption(bytes),
                 ToWriter::Flush(done) => flush = Some(done),
                 ToWriter::Snapshot(request) => snapshot = Some(request),
                 ToWriter::StopServing => self.engine.stop_serving(),
@@ -345,8 +351,14 @@ impl Writer {
         })
     }
 
-    fn report_queues(&self) {
-        let totals = &self.index.queues;
+    fn report_queues(&mut self) {
+        let totals = self.index.queues;
+        // the shards trim what exceeds the limit, so that must first follow any space that has been freed
+        if self.queue_limit.is_some()
+            && totals.bytes() > self.metrics.queued_bytes_max.load(Relaxed)
+        {
+            self.measure_free_space();
+        }
         let limit = self.metrics.queued_bytes_max.load(Relaxed);
         let was_near = self.usage.is_near(limit);
         self.usage.set_queued_bytes(totals.bytes());

@@ -11,7 +11,7 @@ const LOW_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
 const LOW_BYTES_MAX: u64 = 4 << 30;
 
 impl Writer {
-    pub(super) fn measure_free_space(&self) {
+    pub(super) fn measure_free_space(&mut self) {
         let (reserve, metrics) = (self.reserve.as_ref(), &self.metrics);
         let Some((reserve, (free, total))) = reserve.and_then(|own| Some((own, own.disk()?)))
         else {
@@ -22,25 +22,11 @@ impl Writer {
         // space that hovers around the bound warns only once
         let is_low = free < low + u64::from(was_low) * low / 2;
         if is_low && !was_low {
-            log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused");
+            log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused or dropped");
         }
         metrics.disk_free_bytes.store(free, Ordering::Relaxed);
         metrics.disk_bytes.store(total, Ordering::Relaxed);
         metrics.disk_low.store(is_low.into(), Ordering::Relaxed);
-        self.raise_queue_limit(free);
-    }
-
-    /// Lets the default of `queued-bytes` follow a disk that gains room, as after a start on a nearly full one. It never falls,
-    /// since that would drop acknowledged messages. The store's own rows count as room, so writing them does not change it.
-    fn raise_queue_limit(&self, free_bytes: u64) {
-        let Some(stores) = self.stores_on_disk else {
-            return;
-        };
-        let room = free_bytes + self.metrics.used_bytes.load(Ordering::Relaxed);
-        let (derived, limit) = (room / 2 / u64::from(stores), &self.metrics.queued_bytes_max);
-        if derived > limit.load(Ordering::Relaxed) {
-            limit.store(derived, Ordering::Relaxed);
-            self.usage.raise_limit(derived);
-        }
+        self.raise_queue_limit_for_room(free);
     }
 }

@@ -41,7 +41,7 @@ const DROPS: [(&str, &str, bool); 20] = [
     ("memory-max", "the broker reached its memory limit", true),
     ("session-ended", "a session ended with messages queued or in flight", false),
     ("refused-by-client", "the subscriber answered with an error code", false),
-    ("store-full", "the store had no room", true),
+    ("store-full", "the store had no room; a publisher with QoS 1 or 2 is then refused", true),
     ("lane-full", "the backlog to another shard or node was full", true),
     ("not-authorized", "the subscriber's rules forbid it to read the topic", false),
     ("outbox-full", "the outbox for the subscriber's node was full", true),
