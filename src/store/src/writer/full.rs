@@ -27,6 +27,7 @@ const PAGE_BYTES: u64 = 4096;
 /// The retry state while the disk is full.
 #[derive(Debug)]
 pub(super) struct Full {
+    /// Since when the disk is full and another node could adopt the store.
     since: Instant,
     pub(super) retry_at: Instant,
     /// When to try a commit of deletions only.
@@ -175,14 +176,19 @@ impl Writer {
 
     /// Whether the node should exit, so that its sessions are adopted. A store that commits nothing can neither serve them nor
     /// hand them over. Answered batches are in no copy yet, so the node stays while it has any.
-    pub(super) fn locks_sessions_out(&self) -> bool {
-        let is_overdue =
-            |full: &Full| full.since.max(self.committed_at).elapsed() >= STUCK_PATIENCE;
-        self.is_stuck()
-            && self.full.as_ref().is_some_and(is_overdue)
+    pub(super) fn locks_sessions_out(&mut self) -> bool {
+        let Some(full) = &mut self.full else {
+            return false;
+        };
+        if !self.engine.group().is_some_and(|group| group.has_adopter) {
+            // if several disks are freed together, the copies may report room before this store has tried again
+            full.since = Instant::now();
+            return false;
+        }
+        full.since.max(self.committed_at).elapsed() >= STUCK_PATIENCE
+            && self.is_stuck()
             && self.outage.is_none()
             && !self.waiting.iter().any(|waiting| waiting.is_answered)
-            && self.engine.group().is_some_and(|group| group.has_adopter)
     }
 
     /// Commits the waiting batches on a full disk, and notes whether they fitted.
