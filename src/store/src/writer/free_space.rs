@@ -21,12 +21,12 @@ impl Writer {
         let was_low = metrics.disk_low.load(Ordering::Relaxed) > 0;
         // space that hovers around the bound warns only once
         let is_low = free < low + u64::from(was_low) * low / 2;
-        if is_low && !was_low {
-            log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused or dropped");
-        }
         metrics.disk_free_bytes.store(free, Ordering::Relaxed);
         metrics.disk_bytes.store(total, Ordering::Relaxed);
         metrics.disk_low.store(is_low.into(), Ordering::Relaxed);
+        if is_low && !was_low {
+            log::warn!(store:% = reserve.directory().display(), free_bytes = free, disk_bytes = total; "the store's disk is nearly full: free some space, or messages will be refused or dropped");
+        }
         self.raise_queue_limit_for_room(free);
     }
 }
