@@ -235,14 +235,14 @@ def small(full: bool) -> Iterator[Job]:
 @stage
 def cluster(full: bool) -> Iterator[Job]:
     """clusters of real brokers, with kills and network faults"""
-    common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE}
-    if not full:
-        yield pytest("cluster", Variant(2, "glommio"), without=["full"], quick="test_routing.py or goes_round", **common)
-        return
-    # A start shows progress only with a twentieth of a core, which the full tier's large clusters would not leave it.
+    common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE, "without": full_only(full)}
+    quick = None if full else "test_routing.py or goes_round"
+    passes = [(Variant(2, "glommio"), ()), (Variant(1, "epoll"), ("test_keeping.py", "test_adoption.py"))]
+    # A start shows progress only with a twentieth of a core, which the other tests' clusters would not leave it.
     slow_start = "test_slow_start.py"
-    for variant, too_long in (Variant(2, "glommio"), ()), (Variant(1, "epoll"), ("test_keeping.py", "test_adoption.py")):
-        yield pytest("cluster", variant, arguments=[f"--ignore=tests/cluster/{name}" for name in (slow_start, *too_long)], **common)
+    for variant, too_long in passes if full else passes[:1]:
+        ignored = [f"--ignore=tests/cluster/{name}" for name in (slow_start, *too_long)]
+        yield pytest("cluster", variant, arguments=ignored, quick=quick, **common)
         job = pytest("cluster", variant, arguments=["-o", f"python_files={slow_start}"], workers=2, **common)
         yield dataclasses.replace(job, name=f"{job.name}-slow-start")
 
