@@ -41,9 +41,13 @@ def await_usage(node, name, **wanted):
 class Clients(contextlib.ExitStack):
     """Raw connections of MQTT 5, which are closed at the end."""
 
-    def attempt(self, node, tenant, client_id, **settings):
+    def ask(self, node, tenant, client_id, **settings):
         wire = self.enter_context(contextlib.closing(Wire(door(node, tenant), V5)))
         wire.send(connect(V5, client_id, keep_alive=0, **settings))
+        return wire
+
+    def attempt(self, node, tenant, client_id, **settings):
+        wire = self.ask(node, tenant, client_id, **settings)
         wire.connack = wire.expect(CONNACK)
         return wire
 

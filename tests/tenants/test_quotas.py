@@ -11,7 +11,7 @@ from cluster.sessions import leave
 from harness import V5, Deadline
 from harness.http import Api
 from harness.redis import store_flags
-from harness.wire import SUBACK, persistent, publish, subscribe, will_of
+from harness.wire import CONNACK, SUBACK, persistent, publish, subscribe, will_of
 from tenants.site import QUOTA_EXCEEDED, await_usage, put, received
 
 KIB = b"x" * 1024
@@ -158,6 +158,27 @@ def test_the_nodes_share_a_quota(start_cluster, clients):
     deadline = Deadline("the room that other nodes have freed is used")
     while publishers[2].publish("t/2", KIB, qos=1).reason:
         deadline.pause()
+
+
+@pytest.mark.parametrize("quota", ["connections", pytest.param("sessions", marks=pytest.mark.full)])
+def test_a_client_that_waits_at_two_nodes_does_not_use_up_a_quota_of_two(start_cluster, clients, quota):
+    cluster = start_cluster(store="fjall", mqtt={"limits": {"connect-timeout": "30s"}}, cluster={"dead-node-timeout": "6s"})
+    crashing, *others = sorted(cluster.nodes, key=lambda node: node.metric("corqtt_raft_leader"))
+    put(crashing, "acme", **{quota: 2})
+    leave(clients.connect(crashing, "acme", "kept", **persistent(V5)))
+    crashing.kill()
+    tries = []
+    for node in others:
+        tries.append(clients.ask(node, "acme", "kept", **persistent(V5)))
+        deadline = Deadline("the CONNECT holds its room")
+        while not node.metric(f"corqtt_tenant_{quota}", tenant="acme"):
+            deadline.pause()
+    newcomer = clients.ask(others[0], "acme", "newcomer")
+    tries[0].close()
+    assert newcomer.expect(CONNACK).reason == 0
+    connack = tries[1].expect(CONNACK)
+    assert (connack.reason, connack.resumed) == (0, True)
+    assert [clients.attempt(node, "acme", "third").connack.reason for node in others] == [QUOTA_EXCEEDED] * 2
 
 
 def test_wills_exceed_the_queued_bytes_by_a_tenth_at_most(node, clients):

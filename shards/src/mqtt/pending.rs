@@ -119,6 +119,11 @@ impl Admitted {
         }
     }
 
+    /// Whether the CONNECT has had to wait for room in its tenant's quotas.
+    pub(crate) fn has_awaited_quota(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|held| held.round > 0)
+    }
+
     /// The key that identifies the client's user when the client id is claimed.
     pub(crate) fn claim_key<'a>(&'a self, connect: &Connect<'a>) -> Option<&'a str> {
         match &self.replacing {

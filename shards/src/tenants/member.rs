@@ -52,13 +52,6 @@ impl Member {
         self.counted[quota as usize] += u64::from(fits);
         fits
     }
-
-    /// Takes over a reservation, so that nobody else gets its room meanwhile.
-    pub(crate) fn absorb(&mut self, mut other: Self) {
-        for (own, other) in self.counted.iter_mut().zip(&mut other.counted) {
-            *own += std::mem::take(other);
-        }
-    }
 }
 
 impl Drop for Member {
@@ -71,22 +64,64 @@ impl Drop for Member {
     }
 }
 
+/// Marks a part of a tenant's use as reserved, until it is dropped.
+#[derive(Debug)]
+struct Reserved(Arc<Tenant>, [u64; Quota::SHARED]);
+
+impl Reserved {
+    fn set(&mut self, quota: Quota, amount: u64) {
+        let before = std::mem::replace(&mut self.1[quota as usize], amount);
+        self.0.change_reserved(quota, before, amount);
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        for (quota, reserved) in Quota::ALL.into_iter().zip(self.1) {
+            self.0.change_reserved(quota, reserved, 0);
+        }
+    }
+}
+
 /// What a CONNECT holds in its tenant until it has its session.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     /// Qualified with the tenant's namespace.
     pub(crate) client_id: Box<str>,
     pub(crate) member: Member,
+    /// After `member`, so that it is dropped later.
+    reserved: Reserved,
     /// The round that the CONNECT has waited for, or 0.
     pub(crate) round: u64,
 }
 
 impl Reservation {
-    pub(crate) const fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
+    pub(crate) fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
         Self {
             client_id,
-            member: Member::new(tenant),
+            member: Member::new(tenant.clone()),
+            reserved: Reserved(tenant, [0; Quota::SHARED]),
             round: 0,
+        }
+    }
+
+    /// Reserves one of a quota, if this node's share has room or the client `replaces_own`.
+    pub(crate) fn take(&mut self, quota: Quota, replaces_own: impl FnOnce(&str) -> bool) -> bool {
+        if self.member.counted(quota) > 0 {
+            return true;
+        }
+        // marked first, so that it never counts as confirmed
+        self.reserved.set(quota, 1);
+        let fits = self.member.take(quota) || replaces_own(&self.client_id);
+        self.member.set(quota, fits.into());
+        self.reserved.set(quota, fits.into());
+        fits
+    }
+
+    /// Hands the room to a session, so that nobody else gets it meanwhile.
+    pub(crate) fn pass_to(&mut self, session: &mut Member) {
+        for (own, reserved) in session.counted.iter_mut().zip(&mut self.member.counted) {
+            *own += std::mem::take(reserved);
         }
     }
 

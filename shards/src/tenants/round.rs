@@ -10,6 +10,8 @@
 //! Two rounds at once see each other's claims, so they never take the same room. The lower node then withdraws its claim, and
 //! tries again. One thread runs all of a node's steps; the shards only read the ceiling, and note what they want.
 //!
+//! A *reservation* for a CONNECT holds room, but is no reason to refuse another: its client may give up, or be counted elsewhere too.
+//!
 //! A delivery cannot wait for a round. Queued bytes are therefore *borrowed* beyond the ceiling, up to what the last round has found
 //! free, and a node tells its peers when it has freed some. Publishers do wait, which bounds the borrowing.
 
@@ -23,7 +25,7 @@ use corqtt_port::tenants::Quota;
 
 /// How much more a node needs of each shared quota.
 pub type Wants = [u64; Quota::SHARED];
-/// For each shared quota, what a node uses, and what it holds or claims.
+/// For each shared quota, what a node uses without its reservations, and what it holds or claims.
 pub type Holding = [(u64, u64); Quota::SHARED];
 
 /// The peers together may have freed this part of the queued bytes without saying so.
@@ -57,6 +59,27 @@ impl Tenant {
             + self
                 .share(quota)
                 .map_or(0, |share| share.elsewhere.load(SeqCst))
+    }
+
+    /// The use on this node, without the reservations.
+    pub(crate) fn confirmed(&self, quota: Quota) -> u64 {
+        let reserved = || self.share(quota).map_or(0, |it| it.reserved.load(SeqCst));
+        // read twice, so that a reservation which begins or ends meanwhile is left out too
+        let (before, used) = (reserved(), self.used(quota));
+        used.saturating_sub(before.max(reserved()))
+    }
+
+    /// Whether the cluster's use fills a quota without the reservations, as of the last round.
+    pub(crate) fn is_used_up(&self, quota: Quota) -> bool {
+        let elsewhere = self.share(quota).map_or(0, |it| it.elsewhere.load(SeqCst));
+        self.confirmed(quota) + elsewhere >= self.limit(quota)
+    }
+
+    /// Counts that a CONNECT's reservation has grown or shrunk.
+    pub(super) fn change_reserved(&self, quota: Quota, before: u64, after: u64) {
+        if let Some(share) = self.share(quota).filter(|_| before != after) {
+            share.reserved.fetch_add(after.wrapping_sub(before), SeqCst);
+        }
     }
 
     /// How far a node may be ahead of what its peers know: a tenth of the quota for all nodes together.
@@ -250,7 +273,7 @@ impl Tenant {
                 shares.reported.fetch_max(used, SeqCst);
             }
             (
-                used,
+                used.min(self.confirmed(quota)),
                 used.max(share.ceiling.load(SeqCst))
                     .max(share.claim.load(SeqCst)),
             )

@@ -9,6 +9,7 @@ use corqtt_port::auth::Owner;
 use corqtt_port::claims::{Claim, FromCluster, ToCluster, Verdict};
 use corqtt_session::DropReason;
 
+use crate::flows::mqtt::connect::Refused;
 use crate::flows::persist::restore::will_of;
 use crate::limited::Limited;
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
@@ -219,7 +220,8 @@ impl Shard {
                 "too much waits to be said to the cluster"
             }
         };
-        self.refuse(slot, &connect, ReasonCode::SERVER_UNAVAILABLE, why);
+        let reason = ReasonCode::SERVER_UNAVAILABLE;
+        self.refuse_admitted(slot, &connect, &admitted, &Refused { reason, why });
     }
 
     /// Until when a CONNECT may wait for the cluster (monotonic ms). Full memory leaves it only `connect-timeout`.

@@ -22,7 +22,7 @@ use crate::limits::announced::aliases_max;
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
-use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
+use crate::net::reason::{Close, QUOTA_UNDECIDED, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
@@ -172,6 +172,11 @@ impl Shard {
             let why = "a later connection has its client id";
             return self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
         }
+        // a claim for a client that has given up would end that client's next connection
+        if admitted.has_awaited_quota() && self.is_abandoned(slot) {
+            let (reason, why) = (ReasonCode::SERVER_UNAVAILABLE, QUOTA_UNDECIDED);
+            return self.refuse_admitted(slot, connect, &admitted, &Refused { reason, why });
+        }
         match admitted
             .tenant
             .as_mut()
@@ -191,7 +196,7 @@ impl Shard {
     }
 
     /// Refuses a client under its qualified id, so that operators find the refusal in its tenant.
-    fn refuse_admitted(
+    pub(crate) fn refuse_admitted(
         &mut self,
         slot: ConnectionSlot,
         connect: &Connect<'_>,

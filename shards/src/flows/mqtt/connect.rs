@@ -28,9 +28,9 @@ const CONNECT_WORK: i64 = 32;
 const CONNECT_BYTES_PER_WORK: usize = 64;
 
 /// A CONNECT that is refused.
-pub(super) struct Refused {
-    pub(super) reason: ReasonCode,
-    pub(super) why: &'static str,
+pub(crate) struct Refused {
+    pub(crate) reason: ReasonCode,
+    pub(crate) why: &'static str,
 }
 
 /// Units of work for a CONNECT of this size.

@@ -83,7 +83,11 @@ impl Shard {
     }
 
     /// Counts a session for the tenant that its client id names, if any. It takes over what its CONNECT has reserved.
-    pub(crate) fn join_tenant(&mut self, session: SessionSlot, reserved: Option<Box<Reservation>>) {
+    pub(crate) fn join_tenant(
+        &mut self,
+        session: SessionSlot,
+        mut reserved: Option<Box<Reservation>>,
+    ) {
         let entry = &mut self.sessions[session];
         let (Some(own), _) = namespace::split_id(entry.session.client_id()) else {
             return;
@@ -92,8 +96,8 @@ impl Shard {
         let member = entry
             .member
             .get_or_insert_with(|| Box::new(Member::new(tenants.of_namespace(own))));
-        if let Some(reserved) = reserved {
-            member.absorb(reserved.member);
+        if let Some(reserved) = &mut reserved {
+            reserved.pass_to(member);
         }
         if member.tenant().is(TenantState::Deleted) {
             self.access.tenancy().ask_for_clean_up();

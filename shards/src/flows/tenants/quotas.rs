@@ -25,11 +25,11 @@ pub(crate) enum Room {
 
 /// Decides about a packet that this node's share has no room for. `round` is the one that the packet has waited for, or 0.
 fn ask_peers(tenant: &Arc<Tenant>, quota: Quota, amount: u64, round: &mut u64) -> Room {
-    if tenant.used(quota) >= tenant.limit(quota) {
+    if tenant.confirmed(quota) >= tenant.limit(quota) {
         return Room::Full;
     }
-    // another packet may have taken the room that the round brought
-    if *round == 0 || tenant.has_finished(*round) && tenant.free(quota) > 0 {
+    // another packet may have taken the room that the round brought, or a reservation may still give its room back
+    if *round == 0 || tenant.has_finished(*round) && !tenant.is_used_up(quota) {
         *round = tenant.ask(quota, amount);
         return if *round == 0 { Room::Full } else { Room::Asked };
     }
@@ -90,37 +90,29 @@ impl Shard {
 
     /// Reserves a connection and a session. A client that replaces its own needs no room.
     pub(crate) fn reserve(&mut self, reservation: &mut Reservation) -> Room {
-        let Reservation {
-            client_id,
-            member,
-            round,
-        } = reservation;
-        let here = self
-            .sessions
-            .find(client_id)
-            .map(|at| self.sessions[at].connection);
-        let tenants = self.node.tenants();
         for quota in [Quota::Connections, Quota::Sessions] {
-            if member.counted(quota) > 0 || member.take(quota) {
+            if reservation.take(quota, |client_id| self.is_counted(client_id, quota)) {
                 continue;
             }
-            let (has_connection, has_session) = match here {
-                Some(connection) => (connection != ConnectionSlot::NONE, true),
-                None => tenants
-                    .peers()
-                    .map_or((false, false), |peers| peers.find_client(client_id)),
-            };
-            if has_connection || has_session && quota == Quota::Sessions {
-                member.set(quota, 1);
-                continue;
-            }
-            let room = ask_peers(member.tenant(), quota, 1, round);
+            let tenant = reservation.member.tenant();
+            let room = ask_peers(tenant, quota, 1, &mut reservation.round);
             if room == Room::Full {
-                self.quota_reached(member.tenant(), quota);
+                self.quota_reached(tenant, quota);
             }
             return room;
         }
         Room::Taken
+    }
+
+    /// Whether a client has a connection, or for [`Quota::Sessions`] a session, on any node.
+    fn is_counted(&self, client_id: &str, quota: Quota) -> bool {
+        let counts = |(has_connection, has_session): (bool, bool)| {
+            has_connection || has_session && quota == Quota::Sessions
+        };
+        let here = self.sessions.find(client_id);
+        // a session here may be the copy of one whose client is connected elsewhere
+        here.is_some_and(|at| counts((self.sessions[at].connection != ConnectionSlot::NONE, true)))
+            || (self.node.tenants().peers()).is_some_and(|all| counts(all.find_client(client_id)))
     }
 
     /// Reserves a subscription, until the next [`Self::meter`]. `left`: the packet's filters from this one on.

@@ -145,6 +145,7 @@ async fn negotiate(
             (round.tenant().namespace().to_string(), wants)
         };
         let args = (cluster.me().0.get(), rounds.iter().map(claim).collect());
+        let asked_at = Instant::now();
         let asked = peers
             .iter()
             .map(|peer| timeout(ANSWER_MAX, QUOTAS.ask(sources, peer, &args)));
@@ -159,7 +160,8 @@ async fn negotiate(
             short.extend(round.is_short().then(|| round.tenant().namespace().clone()));
             !is_settled
         });
-        if rounds.is_empty() {
+        // all tenants wait for these rounds, so a silent peer is waited for only once
+        if rounds.is_empty() || asked_at.elapsed() >= ANSWER_MAX {
             break;
         }
         // lets the round of another node finish
