@@ -103,18 +103,18 @@ def test_a_full_disk_is_announced_and_a_queue_is_emptied_although_fallocate_rese
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
-def test_queues_get_the_room_that_is_freed_after_a_start_on_a_nearly_full_disk(spawn, small_disk, store):
+def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, store):
     filler = fill(small_disk)
-    os.truncate(filler, filler.stat().st_size - 40 * MIB)
+    os.truncate(filler, filler.stat().st_size - 110 * MIB)
     broker = spawn(arguments=store_flags(store, small_disk / "store"))
-    assert broker.metric("corqtt_store_queued_max_bytes") < 24 * MIB
+    assert broker.metric("corqtt_store_queued_max_bytes") < 56 * MIB
     client_id, (publisher, _) = sleeper(broker, "large"), opened(broker)
     filler.unlink()
     deadline = Deadline("the default of queued-bytes rises")
     while broker.metric("corqtt_store_queued_max_bytes") < 100 * MIB:
         deadline.pause()
 
-    count = 48 * MIB // len(BODY)
+    count = 64 * MIB // len(BODY)
     for number in range(count):
         assert publisher.publish("large", b"%04d" % number + BODY, qos=1).reason == 0
     assert broker.metric("corqtt_store_queued_max_bytes") < 140 * MIB
@@ -148,3 +148,21 @@ def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_
             deadline.pause()
     wire = resumed(broker, V5, client_id)
     assert [int(wire.expect_message().payload) for _ in sent] == list(range(len(sent)))
+
+
+@pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
+def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(spawn, small_disk, store):
+    flags = store_flags(store, small_disk / "store")
+    broker = spawn(arguments=flags)
+    client_id = sleeper(broker, "t")
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - 20 * MIB)
+    broker.stop()
+    broker = spawn(arguments=flags)
+    (publisher, _), count = opened(broker), 0
+    while (reason := publisher.publish("t", b"%04d" % count + BODY, qos=1).reason) == 0 and count < 1000:
+        count += 1
+    assert reason == 0x97
+    assert count > 50
+    wire = resumed(broker, V5, client_id)
+    assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))

@@ -12,10 +12,7 @@ use super::Opened;
 use super::restore::{EachOp, IdleStore, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 use crate::index::intent_op;
-
-/// With less free space at the start, the default of `queued-bytes` lies this far above what is queued. The disk then refuses
-/// messages before the limit drops any.
-const FULL_DISK_BYTES: u64 = 1 << 20;
+use crate::writer::queue_limit;
 
 impl Opened {
     /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
@@ -47,13 +44,10 @@ impl Opened {
         self.limits.messages_max = size(limits.messages);
         self.limits.bytes_max = size(limits.bytes);
         let derived = match &self.reserve {
-            Some(reserve) => reserve.free_bytes().map_or(0, |free| {
-                let share = (free / u64::from(stores) + self.engine.bytes()) / 2;
-                match free < FULL_DISK_BYTES {
-                    true => share.max(self.index.queues.bytes() + FULL_DISK_BYTES),
-                    false => share,
-                }
-            }),
+            Some(reserve) => {
+                let (own, queued) = (self.engine.bytes(), self.index.queues.bytes());
+                queue_limit::at_start(reserve, stores, own, queued)
+            }
             None => self.memory_max,
         };
         self.limits.queued_bytes_max = match limits.node_bytes {

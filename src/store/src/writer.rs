@@ -17,7 +17,7 @@ mod failure;
 mod free_space;
 mod full;
 mod outage;
-mod queue_limit;
+pub(crate) mod queue_limit;
 mod size;
 mod unawaited;
 
@@ -298,7 +298,7 @@ impl Writer {
             ending::fail(format!("the store in {} failed: {error}", self.place));
             return true;
         }
-        if !stops && self.locks_sessions_out() {
+        if !stops && self.poll_lock_out() {
             log::error!(store = self.place; "the store's disk is too full for any write: this node exits, so that the others adopt its sessions; free some space, then start it again");
             ending::fail(format!("the disk of the store in {} is full", self.place));
             return true;

@@ -10,6 +10,11 @@ use crate::reserve::RESERVE_BYTES;
 const LOW_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
 const LOW_BYTES_MAX: u64 = 4 << 30;
 
+/// The free space below which a disk of this size counts as nearly full.
+pub(super) fn low_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 10).clamp(LOW_BYTES_MIN.min(disk_bytes / 4), LOW_BYTES_MAX)
+}
+
 impl Writer {
     pub(super) fn measure_free_space(&mut self) {
         let (reserve, metrics) = (self.reserve.as_ref(), &self.metrics);
@@ -17,7 +22,7 @@ impl Writer {
         else {
             return;
         };
-        let low = (total / 10).clamp(LOW_BYTES_MIN.min(total / 4), LOW_BYTES_MAX);
+        let low = low_bytes(total);
         let was_low = metrics.disk_low.load(Ordering::Relaxed) > 0;
         // space that hovers around the bound warns only once
         let is_low = free < low + u64::from(was_low) * low / 2;

@@ -176,7 +176,7 @@ impl Writer {
 
     /// Whether the node should exit, so that its sessions are adopted. A store that commits nothing can neither serve them nor
     /// hand them over. Answered batches are in no copy yet, so the node stays while it has any.
-    pub(super) fn locks_sessions_out(&mut self) -> bool {
+    pub(super) fn poll_lock_out(&mut self) -> bool {
         let Some(full) = &mut self.full else {
             return false;
         };

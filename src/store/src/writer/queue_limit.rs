@@ -1,9 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The default of `queued-bytes` after the start. It never falls, since that would drop acknowledged messages.
+//! The default of `queued-bytes`. It never falls while the broker runs, since that would drop acknowledged messages.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Writer;
+use super::free_space::low_bytes;
+use crate::reserve::Reserve;
+
+/// What a store may still write into its own files once the disk is full.
+const SLACK_BYTES: u64 = 1 << 20;
+
+/// The default for a store of `store_bytes`, one of `stores` on its disk; 0 if the file system reports no free space.
+pub(crate) fn at_start(reserve: &Reserve, stores: u8, store_bytes: u64, queued_bytes: u64) -> u64 {
+    let stores = u64::from(stores);
+    match reserve.disk() {
+        // a share of so little room would drop acknowledged messages, whereas a full disk refuses new ones
+        Some((free, total)) if free < low_bytes(total) => {
+            (total / stores / 2).max(queued_bytes + free + SLACK_BYTES)
+        }
+        _ => (reserve.free_bytes()).map_or(0, |free| (free / stores + store_bytes) / 2),
+    }
+}
 
 /// `queued-bytes`, where it is derived from the room on the disk.
 #[derive(Debug)]
@@ -31,7 +48,7 @@ impl QueueLimit {
 }
 
 impl Writer {
-    /// Follows a disk that gains room, as after a start on a nearly full one. The store's own rows count as room, so writing
+    /// Follows a disk that gains room. The store's own rows count as room, so writing
     /// them changes nothing.
     pub(super) fn raise_queue_limit_for_room(&mut self, free_bytes: u64) {
         let room = free_bytes + self.metrics.used_bytes.load(Relaxed);
