@@ -2,9 +2,11 @@
 """The room of messages comes back however they end, and a full disk is announced and can be emptied."""
 
 import contextlib
+import math
 import os
 import random
 import subprocess
+import time
 
 import pytest
 import yaml
@@ -159,10 +161,15 @@ def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_
     os.truncate(filler, filler.stat().st_size - 20 * MIB)
     broker.stop()
     broker = spawn(arguments=flags)
-    (publisher, _), count = opened(broker), 0
-    while (reason := publisher.publish("t", b"%04d" % count + BODY, qos=1).reason) == 0 and count < 1000:
-        count += 1
-    assert reason == 0x97
+    (publisher, _), count, refused_at = opened(broker), 0, math.inf
+    # a full store looks for room five times a second, and must not give its reserve to the publisher
+    while time.monotonic() < refused_at + 1:
+        if reason := publisher.publish("t", b"%04d" % count + BODY, qos=1).reason:
+            assert reason == 0x97
+            refused_at = min(refused_at, time.monotonic())
+        else:
+            count += 1
+            assert count < 1000
     assert count > 50
     wire = resumed(broker, V5, client_id)
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))

@@ -50,6 +50,11 @@ const READ_AHEAD_FILE_BYTES: u64 = 1 << 30;
 const GARBAGE_BYTES_MIN: u64 = 128 << 20;
 const COMPACTED_BYTES_MAX: u64 = 32 << 20;
 
+/// The space that rows usually take, in per cent of their size: B-tree pages are between half full and full.
+const ROW_PERCENT: u64 = 150;
+/// A large row takes up to twice its size, since pages come in powers of two. The rest is for the tree and for replaced pages.
+const ROW_PERCENT_MAX: u64 = 250;
+
 pub(crate) const FILE: &str = "corqtt.redb";
 
 /// A table with one row: the total size of all keys and values in the other tables.
@@ -66,6 +71,8 @@ pub(crate) struct Redb {
     shared: Arc<Shared>,
     revoker: Revoker,
     used_bytes: u64,
+    /// The space that the rows took when the disk last refused a commit, in per cent of their size.
+    row_percent: u64,
     /// The free space that the last compaction has left in the file.
     free_bytes_compacted: u64,
     idleness: Idleness,
@@ -235,6 +242,7 @@ impl Redb {
             shared: Arc::default(),
             revoker: Revoker::default(),
             used_bytes: 0,
+            row_percent: ROW_PERCENT,
             free_bytes_compacted: 0,
             idleness: Idleness::new(),
             serves: false,
@@ -386,6 +394,11 @@ impl Engine for Redb {
         let rows = &mut rows.inspect(|row| idleness.count(*row));
         let written = self.shared.with(|database| self.write(database, rows));
         self.idleness = idleness;
+        if let Err(EngineError::Full(_)) = written {
+            // the file had to grow, so what seemed free in it is not, and must not stand in for the reserve
+            let percent = (self.bytes() * 100).div_ceil(self.used_bytes.max(1));
+            self.row_percent = percent.clamp(ROW_PERCENT, ROW_PERCENT_MAX);
+        }
         self.used_bytes = written.inspect_err(|_| self.close_database())?;
         Ok(())
     }
@@ -429,12 +442,12 @@ impl Engine for Redb {
     }
 
     fn used_bytes(&self) -> u64 {
-        // the rows take about 1.5 times their size, because B-tree pages are between half full and full
-        self.bytes().min(self.used_bytes / 2 * 3)
+        self.bytes().min(self.used_bytes * ROW_PERCENT / 100)
     }
 
     fn free_bytes(&self) -> u64 {
-        self.bytes().saturating_sub(self.used_bytes())
+        let taken = self.used_bytes * self.row_percent / 100;
+        self.bytes().saturating_sub(taken)
     }
 
     fn has_garbage(&self) -> bool {
