@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from cluster.sessions import leave
-from harness import V5, Deadline
+from harness import V5, Deadline, unique
 from harness.http import Api
 from harness.redis import store_flags
 from harness.wire import CONNACK, SUBACK, persistent, publish, subscribe, will_of
@@ -179,6 +179,36 @@ def test_a_client_that_waits_at_two_nodes_does_not_use_up_a_quota_of_two(start_c
     connack = tries[1].expect(CONNACK)
     assert (connack.reason, connack.resumed) == (0, True)
     assert [clients.attempt(node, "acme", "third").connack.reason for node in others] == [QUOTA_EXCEEDED] * 2
+
+
+@pytest.mark.parametrize("quota", ["sessions", "subscriptions"])
+def test_sessions_that_move_leave_the_last_room_to_a_newcomer(start_cluster, clients, quota):
+    nodes, names = start_cluster(store="fjall").nodes, [f"roamer{number}" for number in range(4)]
+    put(nodes[0], "acme", **{quota: len(names) + 1})
+    for name in names:
+        clients.connect(nodes[0], "acme", name, **persistent(V5)).subscribe("t", 1)
+
+    def roam(name):
+        for turn in range(1, 16):
+            assert clients.connect(nodes[turn % 3], "acme", name, **persistent(V5)).connack.resumed
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        roaming = [pool.submit(roam, name) for name in names]
+        while not all(each.done() for each in roaming):
+            # it replaces nothing, so it needs the room each time
+            newcomer = clients.connect(nodes[0], "acme", unique("new"))
+            newcomer.subscribe("t", 1)
+            leave(newcomer)
+        for each in roaming:
+            each.result()
+    newcomer = clients.connect(nodes[1], "acme", "last")
+    newcomer.subscribe("t", 1)
+    refused = clients.attempt(nodes[2], "acme", "more")
+    if quota == "subscriptions":
+        refused.send(subscribe(V5, 1, ("t", 0)))
+        assert refused.expect(SUBACK).codes == [QUOTA_EXCEEDED]
+    else:
+        assert refused.connack.reason == QUOTA_EXCEEDED
 
 
 def test_wills_exceed_the_queued_bytes_by_a_tenth_at_most(node, clients):

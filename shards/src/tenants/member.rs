@@ -6,21 +6,40 @@ use std::sync::Arc;
 use super::tenant::Tenant;
 use corqtt_port::tenants::{Quota, TenantState};
 
+/// What a [`Member`] stands for. All but [`Role::Session`] may be counted elsewhere too, so they only reserve their room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Session,
+    /// A CONNECT that has no session yet.
+    Connect,
+    /// The placeholder of a session that moves to this node.
+    Shadow,
+    /// A session that was copied for another node, which counts its queue unless the hand-over fails.
+    Copied,
+}
+
+impl Role {
+    /// Queued bytes are counted on one node at a time anyway.
+    #[inline]
+    fn reserves(self, quota: Quota) -> bool {
+        self != Self::Session && quota != Quota::QueuedBytes
+    }
+}
+
 /// A session's part of its tenant's use, or what a CONNECT has reserved. Dropping it gives that back.
 #[derive(Debug)]
 pub(crate) struct Member {
     tenant: Arc<Tenant>,
     counted: [u64; Quota::SHARED],
-    /// The session was copied for another node, which counts its queue unless the hand-over fails.
-    pub(crate) is_copied: bool,
+    role: Role,
 }
 
 impl Member {
-    pub(crate) const fn new(tenant: Arc<Tenant>) -> Self {
+    pub(crate) const fn new(tenant: Arc<Tenant>, role: Role) -> Self {
         Self {
             tenant,
             counted: [0; Quota::SHARED],
-            is_copied: false,
+            role,
         }
     }
 
@@ -33,6 +52,28 @@ impl Member {
         self.counted[quota as usize]
     }
 
+    #[inline]
+    pub(crate) const fn role(&self) -> Role {
+        self.role
+    }
+
+    pub(crate) fn set_role(&mut self, role: Role) {
+        for (quota, counted) in Quota::ALL.into_iter().zip(self.counted) {
+            let reserved = |role: Role| u64::from(role.reserves(quota)) * counted;
+            (self.tenant).change_reserved(quota, reserved(self.role), reserved(role));
+        }
+        self.role = role;
+    }
+
+    /// Keeps the tenant's count of reservations in step. Called before the use rises and after it falls, so that a reservation
+    /// never counts as confirmed.
+    #[inline]
+    fn mark(&self, quota: Quota, before: u64, after: u64) {
+        if self.role.reserves(quota) {
+            self.tenant.change_reserved(quota, before, after);
+        }
+    }
+
     /// Counts `amount` instead of the former one, whatever the quota says.
     #[inline]
     pub(crate) fn set(&mut self, quota: Quota, amount: u64) {
@@ -40,7 +81,9 @@ impl Member {
         if quota == Quota::Connections {
             self.tenant.give_back(quota, before.saturating_sub(amount));
         }
+        self.mark(quota, 0, amount.saturating_sub(before));
         self.tenant.change(quota, before, amount);
+        self.mark(quota, before.saturating_sub(amount), 0);
         if quota == Quota::QueuedBytes && amount < before {
             self.tenant.report_freed();
         }
@@ -48,9 +91,24 @@ impl Member {
 
     /// Counts one more, if this node's share has room.
     pub(crate) fn take(&mut self, quota: Quota) -> bool {
+        self.mark(quota, 0, 1);
         let fits = self.tenant.take(quota);
+        self.mark(quota, u64::from(!fits), 0);
         self.counted[quota as usize] += u64::from(fits);
         fits
+    }
+
+    /// Takes over a reservation, so that nobody else gets its room meanwhile.
+    pub(crate) fn absorb(&mut self, mut other: Self) {
+        for quota in [Quota::Connections, Quota::Sessions] {
+            if self.counted(quota) > 0 {
+                other.set(quota, 0);
+            }
+        }
+        other.set_role(self.role);
+        for (own, other) in self.counted.iter_mut().zip(&mut other.counted) {
+            *own += std::mem::take(other);
+        }
     }
 }
 
@@ -59,27 +117,9 @@ impl Drop for Member {
         for (quota, counted) in Quota::ALL.into_iter().zip(self.counted) {
             self.tenant.give_back(quota, counted);
             self.tenant.change(quota, counted, 0);
+            self.mark(quota, counted, 0);
         }
         self.tenant.report_freed();
-    }
-}
-
-/// Marks a part of a tenant's use as reserved, until it is dropped.
-#[derive(Debug)]
-struct Reserved(Arc<Tenant>, [u64; Quota::SHARED]);
-
-impl Reserved {
-    fn set(&mut self, quota: Quota, amount: u64) {
-        let before = std::mem::replace(&mut self.1[quota as usize], amount);
-        self.0.change_reserved(quota, before, amount);
-    }
-}
-
-impl Drop for Reserved {
-    fn drop(&mut self) {
-        for (quota, reserved) in Quota::ALL.into_iter().zip(self.1) {
-            self.0.change_reserved(quota, reserved, 0);
-        }
     }
 }
 
@@ -89,39 +129,16 @@ pub(crate) struct Reservation {
     /// Qualified with the tenant's namespace.
     pub(crate) client_id: Box<str>,
     pub(crate) member: Member,
-    /// After `member`, so that it is dropped later.
-    reserved: Reserved,
     /// The round that the CONNECT has waited for, or 0.
     pub(crate) round: u64,
 }
 
 impl Reservation {
-    pub(crate) fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
+    pub(crate) const fn new(tenant: Arc<Tenant>, client_id: Box<str>) -> Self {
         Self {
             client_id,
-            member: Member::new(tenant.clone()),
-            reserved: Reserved(tenant, [0; Quota::SHARED]),
+            member: Member::new(tenant, Role::Connect),
             round: 0,
-        }
-    }
-
-    /// Reserves one of a quota, if this node's share has room or the client `replaces_own`.
-    pub(crate) fn take(&mut self, quota: Quota, replaces_own: impl FnOnce(&str) -> bool) -> bool {
-        if self.member.counted(quota) > 0 {
-            return true;
-        }
-        // marked first, so that it never counts as confirmed
-        self.reserved.set(quota, 1);
-        let fits = self.member.take(quota) || replaces_own(&self.client_id);
-        self.member.set(quota, fits.into());
-        self.reserved.set(quota, fits.into());
-        fits
-    }
-
-    /// Hands the room to a session, so that nobody else gets it meanwhile.
-    pub(crate) fn pass_to(&mut self, session: &mut Member) {
-        for (own, reserved) in session.counted.iter_mut().zip(&mut self.member.counted) {
-            *own += std::mem::take(reserved);
         }
     }
 

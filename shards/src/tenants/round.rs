@@ -10,7 +10,7 @@
 //! Two rounds at once see each other's claims, so they never take the same room. The lower node then withdraws its claim, and
 //! tries again. One thread runs all of a node's steps; the shards only read the ceiling, and note what they want.
 //!
-//! A *reservation* for a CONNECT holds room, but is no reason to refuse another: its client may give up, or be counted elsewhere too.
+//! A *reservation* for a CONNECT or a moving session holds room, but is no reason to refuse a client: it may be counted elsewhere too.
 //!
 //! A delivery cannot wait for a round. Queued bytes are therefore *borrowed* beyond the ceiling, up to what the last round has found
 //! free, and a node tells its peers when it has freed some. Publishers do wait, which bounds the borrowing.
@@ -75,7 +75,7 @@ impl Tenant {
         self.confirmed(quota) + elsewhere >= self.limit(quota)
     }
 
-    /// Counts that a CONNECT's reservation has grown or shrunk.
+    /// Counts that a reservation has grown or shrunk.
     pub(super) fn change_reserved(&self, quota: Quota, before: u64, after: u64) {
         if let Some(share) = self.share(quota).filter(|_| before != after) {
             share.reserved.fetch_add(after.wrapping_sub(before), SeqCst);

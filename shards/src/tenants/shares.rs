@@ -10,7 +10,7 @@ pub(super) struct Share {
     pub(crate) ceiling: AtomicU64,
     pub(super) claim: AtomicU64,
     pub(crate) wanted: AtomicU64,
-    /// The part of this node's use that waiting CONNECTs have reserved.
+    /// The part of this node's use that waiting CONNECTs and moving sessions have reserved.
     pub(super) reserved: AtomicU64,
     /// What the peers used in the last round, without their reservations.
     pub(super) elsewhere: AtomicU64,

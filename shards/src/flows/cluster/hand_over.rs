@@ -21,6 +21,7 @@ use crate::flows::mqtt::connect::stored_will;
 use crate::flows::persist::restore::will_of;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::tenants::member::Role;
 use crate::waiter::Waiter;
 
 fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
@@ -196,7 +197,7 @@ impl Shard {
         if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
             return Reply::Refused;
         }
-        let session = self.add_absent(Session::new(client_id, None));
+        let session = self.add_uncounted(Session::new(client_id, None));
         // no shared subscriptions yet: a group's message goes to one node only, and would be lost with this placeholder
         // session, which is not stored
         for (filter, moved) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
@@ -204,6 +205,7 @@ impl Shard {
         }
         self.spread_interest();
         self.hand_overs.begin(session, began, filters);
+        self.join_tenant(session, None);
         Reply::Done
     }
 
@@ -243,7 +245,7 @@ impl Shard {
                 .collect(),
             received: state.received().collect(),
         };
-        self.meter_copied(session);
+        self.meter_as(session, Role::Copied);
         if !is_whole {
             let client_id = self.sessions[session].client_id();
             self.begin_forwarding(client_id, cut, Some(session));
@@ -309,7 +311,7 @@ impl Shard {
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
         self.metrics.count_adopted();
-        self.meter(session);
+        self.meter_as(session, Role::Session);
         let inflight = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(0, inflight);
         Reply::Done
@@ -384,6 +386,7 @@ impl Shard {
 
     fn thaw(&mut self, session: SessionSlot) -> Reply {
         self.hand_overs.forget(session);
+        self.meter(session);
         self.announce_will(session);
         self.schedule_session(session);
         Reply::Done

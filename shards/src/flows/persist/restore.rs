@@ -145,11 +145,17 @@ impl Shard {
 
     /// Adds a persistent session whose client is not connected.
     pub(crate) fn add_absent(&mut self, session: Session) -> SessionSlot {
+        let session = self.add_uncounted(session);
+        self.join_tenant(session, None);
+        session
+    }
+
+    /// As [`Self::add_absent`], but the caller has the session join its tenant.
+    pub(crate) fn add_uncounted(&mut self, session: Session) -> SessionSlot {
         let session = self.sessions.add(session);
         let hash = self.sessions[session].hash;
         self.limits.rates_mut().begin(session, hash);
         self.declare(session, true, false);
-        self.join_tenant(session, None);
         session
     }
 

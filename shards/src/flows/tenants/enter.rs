@@ -9,7 +9,7 @@ use crate::node::connect_rate::Caller;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::tenants::TenantState;
-use crate::tenants::member::{Member, Reservation};
+use crate::tenants::member::{Member, Reservation, Role};
 
 impl Shard {
     /// Continues a CONNECT in the tenant that its login or its listener names, or else outside all tenants.
@@ -83,21 +83,21 @@ impl Shard {
     }
 
     /// Counts a session for the tenant that its client id names, if any. It takes over what its CONNECT has reserved.
-    pub(crate) fn join_tenant(
-        &mut self,
-        session: SessionSlot,
-        mut reserved: Option<Box<Reservation>>,
-    ) {
+    pub(crate) fn join_tenant(&mut self, session: SessionSlot, reserved: Option<Box<Reservation>>) {
         let entry = &mut self.sessions[session];
         let (Some(own), _) = namespace::split_id(entry.session.client_id()) else {
             return;
         };
         let tenants = self.node.tenants();
+        let role = match self.hand_overs.is_moving(session) {
+            true => Role::Shadow,
+            false => Role::Session,
+        };
         let member = entry
             .member
-            .get_or_insert_with(|| Box::new(Member::new(tenants.of_namespace(own))));
-        if let Some(reserved) = &mut reserved {
-            reserved.pass_to(member);
+            .get_or_insert_with(|| Box::new(Member::new(tenants.of_namespace(own), role)));
+        if let Some(reserved) = reserved {
+            member.absorb(reserved.member);
         }
         if member.tenant().is(TenantState::Deleted) {
             self.access.tenancy().ask_for_clean_up();

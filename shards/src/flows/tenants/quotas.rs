@@ -11,7 +11,7 @@ use crate::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::tenants::Quota;
-use crate::tenants::member::Reservation;
+use crate::tenants::member::{Reservation, Role};
 use crate::tenants::tenant::Tenant;
 
 /// Whether a quota allows one more.
@@ -46,8 +46,10 @@ impl Shard {
     pub(crate) fn meter_queue(&mut self, session: SessionSlot) {
         let entry = &mut self.sessions[session];
         if let Some(member) = &mut entry.member {
-            member.is_copied = member.is_copied && self.hand_overs.is_moving(session);
-            let bytes = if member.is_copied {
+            if member.role() != Role::Session && !self.hand_overs.is_moving(session) {
+                member.set_role(Role::Session);
+            }
+            let bytes = if member.role() == Role::Copied {
                 0
             } else {
                 entry.session.message_bytes()
@@ -56,11 +58,11 @@ impl Shard {
         }
     }
 
-    /// Leaves the count of a session's messages to the node that gets its copy. Counted on both, they could fill the quota.
-    pub(crate) fn meter_copied(&mut self, session: SessionSlot) {
+    /// Counts a session for its step in a hand-over. Counted in full on both nodes, it could fill a quota.
+    pub(crate) fn meter_as(&mut self, session: SessionSlot, role: Role) {
         if let Some(member) = &mut self.sessions[session].member {
-            member.is_copied = true;
-            self.meter_queue(session);
+            member.set_role(role);
+            self.meter(session);
         }
     }
 
@@ -90,14 +92,22 @@ impl Shard {
 
     /// Reserves a connection and a session. A client that replaces its own needs no room.
     pub(crate) fn reserve(&mut self, reservation: &mut Reservation) -> Room {
+        let Reservation {
+            client_id,
+            member,
+            round,
+        } = reservation;
         for quota in [Quota::Connections, Quota::Sessions] {
-            if reservation.take(quota, |client_id| self.is_counted(client_id, quota)) {
+            if member.counted(quota) > 0 || member.take(quota) {
                 continue;
             }
-            let tenant = reservation.member.tenant();
-            let room = ask_peers(tenant, quota, 1, &mut reservation.round);
+            if self.is_counted(client_id, quota) {
+                member.set(quota, 1);
+                continue;
+            }
+            let room = ask_peers(member.tenant(), quota, 1, round);
             if room == Room::Full {
-                self.quota_reached(tenant, quota);
+                self.quota_reached(member.tenant(), quota);
             }
             return room;
         }
