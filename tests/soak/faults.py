@@ -165,6 +165,8 @@ def fill_disk(testbed, node, seconds, random):
             while free := shutil.disk_usage(node.disk).free:
                 with contextlib.suppress(OSError):
                     os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, free // 2)
+            if period < seconds:
+                node.starved_at = time.monotonic()
             testbed.sleep(period)
     (node.disk / "filler").unlink()
     span[1] = time.monotonic() + FULL_LINGERS_SECONDS

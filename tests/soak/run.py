@@ -58,6 +58,8 @@ class Soak:
         self.findings, self.summaries = [], []
         self.faults = collections.Counter()
         self._features = []
+        # the processes that a full disk has ended, each with the time at which its node is started again
+        self._restarts = {}
 
     def find(self, what):
         self.findings.append(f"at {time.monotonic() - self.crowd.began:.1f}: {what}")
@@ -155,12 +157,19 @@ class Soak:
         for sign in signs:
             self.find(sign)
 
+    @staticmethod
+    def _explain_exit(node):
+        if node.could_not_start_without_room():
+            return "could not start on its full disk"
+        assert node.has_left_its_full_disk(), f"{node.name} has exited with {node.process.returncode}:\n{node.log_tail()}"
+        return "exited because its disk took no write"
+
     def _watch(self):
         for node in self.testbed.ended():
-            if not node.could_not_start_without_room():
-                raise AssertionError(f"{node.name} has exited with {node.process.returncode}:\n{node.log_tail()}")
-            if time.monotonic() > node.started + RESTART_SECONDS:
-                self.summaries.append(f"{node.name} could not start on its full disk, and was started again")
+            if node.process not in self._restarts:
+                self._restarts[node.process] = time.monotonic() + RESTART_SECONDS
+                self.summaries.append(f"{node.name} {self._explain_exit(node)}, and was started again")
+            if time.monotonic() > self._restarts[node.process]:
                 node.kill()
                 node.start()
         places = self.testbed.places

@@ -68,6 +68,23 @@ def test_a_start_on_a_disk_without_room_loses_nothing(tmp_path, monkeypatch):
     assert "could not start on its full disk" in report
 
 
+@needs_root
+@pytest.mark.full
+def test_a_node_that_exits_on_a_disk_without_room_loses_nothing(tmp_path, monkeypatch):
+    soak = Soak(Plan(seed=1, seconds=20), tmp_path)
+
+    def play(testbed, counts):
+        testbed.await_complete()
+        fill_disk(testbed, testbed.members[0], 30, SimpleNamespace(choice=min))
+        counts.update(["full-disk"])
+        testbed.await_ready()
+
+    monkeypatch.setattr("soak.schedule.play", play)
+    report = soak.run()
+    assert soak.findings == [], report
+    assert "exited because its disk took no write" in report
+
+
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_seed_gives_one_schedule_with_every_fault_and_one_destroyed_copy_at_a_time(nodes):
     plan = Plan(seed=1, seconds=0, nodes=nodes, previous="release")

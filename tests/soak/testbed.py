@@ -5,6 +5,7 @@ import collections
 import contextlib
 import errno
 import http.client
+import math
 import os
 import random
 import re
@@ -35,6 +36,8 @@ ROUND_SECONDS = 20
 OUTAGE_MS = 10_000
 # RestartSec of configs/corqtt.service
 RESTART_SECONDS = 5
+# from a broker's decision to exit until the soak has seen its process end
+EXIT_SECONDS = 10
 LOGIN = {"username": "fleet", "password": b"secret"}
 USERS = {"password-hash": 0, "users": {"fleet": {"password": "secret", "acl": {"#": 3, "$SYS/#": 1}}}}
 
@@ -58,6 +61,8 @@ class Node(Broker):
         # a fault has not ended the process, so its end is a finding
         self.should_run = False
         self.started = 0.0
+        # when another program last took the space that this node's broker had freed
+        self.starved_at = -math.inf
         self._log_start = 0
         self.log = testbed.directory / f"{self.name}.log"
         self.home = testbed.directory / self.name
@@ -90,11 +95,19 @@ class Node(Broker):
             self.process = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.is_member = self.should_run = True
 
-    def could_not_start_without_room(self):
-        """Whether the process has ended as a start on a full disk does: before it served, with 1, and naming the cause."""
+    def _log_of_process(self):
         with self.log.open(errors="replace") as log:
             log.seek(self._log_start)
-            text = log.read()
+            return log.read()
+
+    def has_left_its_full_disk(self):
+        """Whether the process has ended as docs/reference/storage.md says: with 1, naming the cause, and with its reserve taken."""
+        names_cause = "the store's disk is too full for any write: this node exits" in self._log_of_process()
+        return names_cause and self.process.returncode == 1 and time.monotonic() < self.starved_at + EXIT_SECONDS
+
+    def could_not_start_without_room(self):
+        """Whether the process has ended as a start on a full disk does: before it served, with 1, and naming the cause."""
+        text = self._log_of_process()
         was_filled = any(self.started <= ended for _, ended in self.testbed.full_spans)
         names_cause = text.rstrip().endswith(f"(os error {errno.ENOSPC})")
         return was_filled and self.process.returncode == 1 and names_cause and "server started" not in text
