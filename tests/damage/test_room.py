@@ -153,23 +153,26 @@ def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
-def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(spawn, small_disk, store):
-    flags = store_flags(store, small_disk / "store")
+@pytest.mark.parametrize(("queued", "free"), [(0, 20 * MIB), (0, 50 * MIB), (1600, MIB)], ids=["low", "barely-low", "no-reserve"])
+def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(spawn, small_disk, store, queued, free):
+    flags, body = store_flags(store, small_disk / "store"), BODY[: len(BODY) - 1000 * (queued > 0)]
     broker = spawn(arguments=flags)
-    client_id = sleeper(broker, "t")
-    filler = fill(small_disk)
-    os.truncate(filler, filler.stat().st_size - 20 * MIB)
+    client_id, (publisher, _) = sleeper(broker, "t"), opened(broker)
+    for number in range(queued):
+        assert publisher.publish("t", b"%04d" % number + body, qos=1).reason == 0
     broker.stop()
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - free)
     broker = spawn(arguments=flags)
-    (publisher, _), count, refused_at = opened(broker), 0, math.inf
+    (publisher, _), count, refused_at = opened(broker), queued, math.inf
     # a full store looks for room five times a second, and must not give its reserve to the publisher
     while time.monotonic() < refused_at + 1:
-        if reason := publisher.publish("t", b"%04d" % count + BODY, qos=1).reason:
+        if reason := publisher.publish("t", b"%04d" % count + body, qos=1).reason:
             assert reason == 0x97
             refused_at = min(refused_at, time.monotonic())
         else:
             count += 1
-            assert count < 1000
+            assert count < 2500
     assert count > 50
     wire = resumed(broker, V5, client_id)
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))

@@ -44,10 +44,7 @@ impl Opened {
         self.limits.messages_max = size(limits.messages);
         self.limits.bytes_max = size(limits.bytes);
         let derived = match &self.reserve {
-            Some(reserve) => {
-                let (own, queued) = (self.engine.bytes(), self.index.queues.bytes());
-                queue_limit::at_start(reserve, stores, own, queued)
-            }
+            Some(reserve) => queue_limit::at_start(reserve, stores, self.engine.bytes()),
             None => self.memory_max,
         };
         self.limits.queued_bytes_max = match limits.node_bytes {
@@ -116,10 +113,9 @@ impl Opened {
         counts.retained = idle.restore(now_ms, restore_sessions, &mut retain)?;
         self.left = queues.left;
         let messages = self.index.queues.messages;
-        if let Some(reserve) = &self.reserve
-            && !reserve.allocate(reserve.headroom_bytes())
-        {
-            reserve.warn_of_none(&self.place);
+        if let Some(reserve) = &self.reserve {
+            // if it does not fit, the store's thread begins with a full disk
+            reserve.allocate(reserve.headroom_bytes());
         }
         let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");

@@ -232,6 +232,9 @@ impl Writer {
         self.measure_free_space();
         if self.engine.is_overdrawn() {
             self.disk_is_full("Redis is at its maxmemory");
+        } else if !self.regain_reserve() {
+            // publishers would use up the last room, and leave none for the clients that could empty their queues
+            self.disk_is_full("the disk has no room for the file RESERVE");
         }
         let mut messages = Vec::new();
         loop {

@@ -148,7 +148,7 @@ impl Writer {
 
     /// Allocates the reserve again, and returns whether the store may leave the full state. On a small disk the reserve
     /// may never fit, so half of the free space in the store's own files counts too.
-    fn regain_reserve(&self) -> bool {
+    pub(super) fn regain_reserve(&self) -> bool {
         let Some(reserve) = &self.reserve else {
             return !self.engine.is_overdrawn();
         };

@@ -7,19 +7,15 @@ use super::Writer;
 use super::free_space::low_bytes;
 use crate::reserve::Reserve;
 
-/// What a store may still write into its own files once the disk is full.
-const SLACK_BYTES: u64 = 1 << 20;
-
-/// The default for a store of `store_bytes`, one of `stores` on its disk; 0 if the file system reports no free space.
-pub(crate) fn at_start(reserve: &Reserve, stores: u8, store_bytes: u64, queued_bytes: u64) -> u64 {
+/// The default for a store of `store_bytes`, one of `stores` on its disk, before `reserve` is allocated. It is 0 if the file
+/// system reports no free space.
+pub(crate) fn at_start(reserve: &Reserve, stores: u8, store_bytes: u64) -> u64 {
     let stores = u64::from(stores);
-    match reserve.disk() {
-        // a share of so little room would drop acknowledged messages, whereas a full disk refuses new ones
-        Some((free, total)) if free < low_bytes(total) => {
-            (total / stores / 2).max(queued_bytes + free + SLACK_BYTES)
-        }
-        _ => (reserve.free_bytes()).map_or(0, |free| (free / stores + store_bytes) / 2),
-    }
+    let of_room = (reserve.free_bytes()).map_or(0, |free| free / stores + store_bytes);
+    // a share of so little room would drop acknowledged messages, whereas a full disk refuses new ones
+    let nearly_full =
+        (reserve.disk()).filter(|(free, total)| *free < low_bytes(*total) + reserve.bytes());
+    of_room.max(nearly_full.map_or(0, |(_, total)| total / stores)) / 2
 }
 
 /// `queued-bytes`, where it is derived from the room on the disk.
