@@ -41,7 +41,8 @@ class Source(Sender):
             self.soak.find(f"{self.name} got {found.reason:#x} although every store had room and a majority")
 
     def may_have_been_refused(self, key):
-        if self.version == V5 or key not in self.repeated:
+        # MQTT 5 has a code for a refusal, but that is lost with its connection too
+        if key not in self.repeated:
             return False
         sent_at, answered_at = self.sent[key].at, self.acknowledged.get(key, math.inf)
         return any(began <= answered_at and sent_at <= ended for began, ended in self.soak.testbed.full_spans)

@@ -27,6 +27,9 @@ class TenantSource(InTenant, Source):
     def topic_of(self, qos, _number):
         return f"archive/pub-archive/{qos}"
 
+    def may_have_been_refused(self, key):
+        return (self.name.startswith("full-") and key in self.repeated) or super().may_have_been_refused(key)
+
     def _may_be_refused(self):
         return self.name.startswith("full-") or super()._may_be_refused()
 
