@@ -10,8 +10,6 @@ use rustix::io::Errno;
 use crate::limited::Limited;
 
 pub(crate) const TENANT_AT_QUOTA: &str = "its tenant is at its quota of connections or sessions";
-pub(crate) const QUOTA_UNDECIDED: &str =
-    "the cluster did not find room in its tenant's quotas in time";
 pub(crate) const TENANT_SUSPENDED: &str = "its tenant is suspended";
 
 /// Why and how a connection ends.

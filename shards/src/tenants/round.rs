@@ -69,10 +69,11 @@ impl Tenant {
         used.saturating_sub(before.max(reserved()))
     }
 
-    /// Whether the cluster's use fills a quota without the reservations, as of the last round.
+    /// Whether the cluster's use fills a quota without the reservations. The nodes do not answer at the same moment, so a single
+    /// round may count a session on two of them.
     pub(crate) fn is_used_up(&self, quota: Quota) -> bool {
-        let elsewhere = self.share(quota).map_or(0, |it| it.elsewhere.load(SeqCst));
-        self.confirmed(quota) + elsewhere >= self.limit(quota)
+        self.share(quota)
+            .is_none_or(|share| share.times_used_up.load(SeqCst) >= 2)
     }
 
     /// Counts that a reservation has grown or shrunk.
@@ -315,6 +316,8 @@ impl Round {
             shares.freed.store(0, SeqCst);
         }
         for (quota, share, wanted) in self.shares() {
+            let confirmed = self.tenant.confirmed(quota);
+            share.confirmed_at_claim.store(confirmed, SeqCst);
             let more = wanted.max(self.tenant.free(quota) / nodes);
             share
                 .claim
@@ -336,6 +339,12 @@ impl Round {
             let claim = share.claim.swap(0, SeqCst).max(share.ceiling.load(SeqCst));
             let ceiling = claim.min(limit.saturating_sub(held));
             share.elsewhere.store(used, SeqCst);
+            // a session that has come or gone meanwhile may be in a peer's answer
+            let own = (self.tenant.confirmed(quota)).min(share.confirmed_at_claim.load(SeqCst));
+            match used.saturating_add(own) >= limit {
+                true => _ = share.times_used_up.fetch_add(1, SeqCst),
+                false => share.times_used_up.store(0, SeqCst),
+            }
             let needed = self.tenant.used(quota).saturating_add(wanted);
             share.ceiling.store(ceiling, SeqCst);
             is_settled &= wanted == 0 || ceiling >= needed.min(limit.saturating_sub(used));

@@ -12,6 +12,10 @@ pub(super) struct Share {
     pub(crate) wanted: AtomicU64,
     /// The part of this node's use that waiting CONNECTs and moving sessions have reserved.
     pub(super) reserved: AtomicU64,
+    /// This node's use without the reservations, when it last asked its peers.
+    pub(super) confirmed_at_claim: AtomicU64,
+    /// How many times in a row the peers' answers have shown the quota as used up.
+    pub(super) times_used_up: AtomicU64,
     /// What the peers used in the last round, without their reservations.
     pub(super) elsewhere: AtomicU64,
 }

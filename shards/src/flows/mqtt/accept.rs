@@ -22,7 +22,7 @@ use crate::limits::announced::aliases_max;
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
-use crate::net::reason::{Close, QUOTA_UNDECIDED, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
+use crate::net::reason::{Close, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
@@ -174,7 +174,8 @@ impl Shard {
         }
         // a claim for a client that has given up would end that client's next connection
         if admitted.has_awaited_quota() && self.is_abandoned(slot) {
-            let (reason, why) = (ReasonCode::SERVER_UNAVAILABLE, QUOTA_UNDECIDED);
+            let why = "its client gave up while the cluster looked for room in its tenant's quotas";
+            let reason = ReasonCode::SERVER_UNAVAILABLE;
             return self.refuse_admitted(slot, connect, &admitted, &Refused { reason, why });
         }
         match admitted

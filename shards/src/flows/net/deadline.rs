@@ -7,7 +7,7 @@ use crate::flows::cluster::claim::WAITED_TOO_LONG;
 use crate::limited::Limited;
 use crate::mqtt::pending::Pending;
 use crate::net::connection::{Connection, Stage};
-use crate::net::reason::{Close, QUOTA_UNDECIDED, Why};
+use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
@@ -42,7 +42,9 @@ fn overdue_step(connection: &Connection) -> Option<&'static str> {
     match connection.pending.as_deref()? {
         _ if connection.stage != Stage::Connecting || connection.closing => None,
         Pending::Claim(_) => Some(WAITED_TOO_LONG),
-        Pending::Behind { admitted, .. } if admitted.has_awaited_quota() => Some(QUOTA_UNDECIDED),
+        Pending::Behind { admitted, .. } if admitted.has_awaited_quota() => {
+            Some("the cluster did not find room in its tenant's quotas in time")
+        }
         Pending::Open(_) | Pending::Behind { .. } => {
             Some("what its session needs was not kept in time")
         }
