@@ -12,6 +12,12 @@ use crate::limited::Limited;
 pub(crate) const TENANT_AT_QUOTA: &str = "its tenant is at its quota of connections or sessions";
 pub(crate) const TENANT_SUSPENDED: &str = "its tenant is suspended";
 
+/// A CONNECT that is refused.
+pub(crate) struct Refused {
+    pub(crate) reason: ReasonCode,
+    pub(crate) why: &'static str,
+}
+
 /// Why and how a connection ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Close {

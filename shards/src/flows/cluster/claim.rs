@@ -9,13 +9,12 @@ use corqtt_port::auth::Owner;
 use corqtt_port::claims::{Claim, FromCluster, ToCluster, Verdict};
 use corqtt_session::DropReason;
 
-use crate::flows::mqtt::connect::Refused;
 use crate::flows::persist::restore::will_of;
 use crate::limited::Limited;
 use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::mqtt::will_owner::WillOwner;
 use crate::net::connection::Stage;
-use crate::net::reason::Close;
+use crate::net::reason::{Close, Refused};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;

@@ -17,7 +17,7 @@ use crate::flows::net::decode::NOT_CONNECT;
 use crate::limited::Limited;
 use crate::mqtt::pending::{Admitted, Pending};
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::{Close, Refused, Why};
 use crate::node::connect_rate::Caller;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
@@ -26,12 +26,6 @@ use crate::slot::ConnectionSlot;
 const CONNECT_WORK: i64 = 32;
 /// Bytes of a CONNECT per further unit of work, because each property is parsed.
 const CONNECT_BYTES_PER_WORK: usize = 64;
-
-/// A CONNECT that is refused.
-pub(crate) struct Refused {
-    pub(crate) reason: ReasonCode,
-    pub(crate) why: &'static str,
-}
 
 /// Units of work for a CONNECT of this size.
 pub(crate) const fn connect_work(bytes: usize) -> i64 {
