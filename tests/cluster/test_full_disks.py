@@ -9,11 +9,12 @@ from cluster.keeping import READY_SECONDS
 from cluster.losses import fill, small_disks
 from cluster.sessions import ADOPTION_SECONDS, HASTY, admitted, await_adoption, payloads_so_far, resumed, sleeper
 from harness import V5, Deadline, unique
-from harness.wire import publish
+from harness.wire import properties, publish
 
 pytestmark = pytest.mark.full
 # a node that can be adopted exits after 10
 OUTLASTING_SECONDS = 15
+SIZE = 100_000
 
 
 def starve(cluster, places):
@@ -22,6 +23,15 @@ def starve(cluster, places):
 
 def clean_client(node):
     return admitted(node, V5, unique("c"), clean=True, block=None)[0]
+
+
+def send(publisher, topic, numbers):
+    for number in numbers:
+        assert publisher.publish(topic, b"%-*d" % (SIZE, number), qos=1).reason == 0
+
+
+def received(wire, count):
+    return [int(wire.expect_message().payload) for _ in range(count)]
 
 
 @pytest.mark.parametrize("store", ["redb", "fjall"])
@@ -73,17 +83,38 @@ def test_a_node_whose_disk_takes_no_commit_stays_if_no_majority_could_adopt_it(t
 
 def test_adopted_queues_do_not_push_messages_out_of_the_adopter(tmp_path):
     with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY)) as cluster:
-        survivors, topic, size = cluster.nodes[:2], unique("t/"), 100_000
+        survivors, topic = cluster.nodes[:2], unique("t/")
         names, publisher = [sleeper(node, topic) for node in cluster.nodes], clean_client(survivors[0])
         limit = max(node.metric("corqtt_store_queued_max_bytes") for node in survivors)
-        count = int(0.6 * limit / size)
-        for number in range(count):
-            assert publisher.publish(topic, b"%-*d" % (size, number), qos=1).reason == 0
+        count = int(0.6 * limit / SIZE)
+        send(publisher, topic, range(count))
         cluster.nodes[2].kill()
         await_adoption(cluster, 2)
         limits = sorted(node.metric("corqtt_store_queued_max_bytes") / limit for node in survivors)
         assert limits == pytest.approx([1, 1.6], abs=0.1)
         holders = [*survivors, max(survivors, key=lambda node: node.metric("corqtt_store_queued_bytes"))]
         for node, name in zip(holders, names, strict=True):
-            wire = resumed(node, V5, name)
-            assert [int(wire.expect_message().payload) for _ in range(count)] == list(range(count))
+            assert received(resumed(node, V5, name), count) == list(range(count))
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+def test_a_session_that_moves_pushes_no_message_out_and_its_allowance_ends(tmp_path, restarts):
+    with small_disks(tmp_path, range(3), store="fjall") as cluster:
+        (old, new, _), topic = cluster.nodes, unique("t/")
+        mover, bystander = sleeper(old, topic), sleeper(new, topic)
+        limit = new.metric("corqtt_store_queued_max_bytes")
+        count = int(0.7 * limit / SIZE)
+        send(clean_client(new), topic, range(count))
+        resumed(new, V5, mover, block=properties(session_expiry=600, receive_maximum=1)).close()
+        if restarts:
+            new.kill()
+            cluster.bring_back(1)
+            cluster.await_ready()
+            new = cluster.nodes[1]
+        assert new.metric("corqtt_store_queued_bytes") > 1.3 * limit
+        send(clean_client(new), topic, range(count, count + 20))
+        for name in (mover, bystander):
+            assert received(resumed(new, V5, name), count + 20) == list(range(count + 20))
+        deadline = Deadline("the limit is as before")
+        while new.metric("corqtt_store_queued_max_bytes") > 1.1 * limit:
+            deadline.pause()

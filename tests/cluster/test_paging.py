@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster.keeping import READY_SECONDS
-from cluster.sessions import UNAVAILABLE, attempt, await_adoption, await_held
+from cluster.sessions import HASTY, UNAVAILABLE, attempt, await_adoption, await_held
 from crash.backlog import PAGES_READ, SMALL_PAGES, Consumer, Producer, await_fact, await_pages, checked_rows, has_only
 from harness import V5
 from harness.redis import Redis, store_flags
@@ -146,3 +146,20 @@ def test_a_short_queue_does_not_pay_for_a_long_one_that_moves_in(own_cluster):
     Producer(second).fill("long", range(800), sizes=[1000])
     assert long.resume(first).drain(first)[-1] == 799
     assert short.resume(first).drain(first) == list(range(400))
+
+
+@pytest.mark.parametrize(
+    ("count", "size"),
+    [(8, 5000), pytest.param(40, 1000, marks=pytest.mark.full), pytest.param(200, 5000, marks=pytest.mark.full)],
+    ids=["short", "short-of-small-messages", "long"],
+)
+def test_adopted_queues_share_their_common_messages_again(own_cluster, count, size):
+    cluster = own_cluster(store="fjall", cluster=dict(HASTY))
+    *survivors, dead = cluster.nodes
+    consumers = [Consumer().begin(dead, "all").leave() for _ in range(20)]
+    Producer(dead).fill("all", range(count), sizes=[size])
+    dead.kill()
+    await_adoption(cluster, 2)
+    assert count * size < sum(node.metric("corqtt_store_queued_bytes") for node in survivors) < 4 * count * size
+    for consumer, node in zip(consumers, survivors * 10, strict=True):
+        assert consumer.resume(node).drain(node) == list(range(count))

@@ -124,6 +124,17 @@ def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, st
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))
 
 
+def test_the_files_of_other_programs_do_not_lower_the_limit_of_the_queues_at_a_restart(spawn, small_disk):
+    flags = store_flags("fjall", small_disk / "store")
+    broker = spawn(arguments=flags)
+    sleeper(broker, "t")
+    limit = broker.metric("corqtt_store_queued_max_bytes")
+    broker.kill()
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - 110 * MIB)
+    assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(limit, rel=0.01)
+
+
 def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(spawn, small_disk):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=flags)

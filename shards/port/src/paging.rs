@@ -70,6 +70,9 @@ pub enum QueueOp {
         queue: MessageId,
         client_id: Arc<str>,
     },
+    /// Says that the messages so far of a session that this batch has begun came from another node, as [`Self::Attach`] does.
+    #[doc(hidden)]
+    Arrived(Arc<str>),
 }
 
 /// Shard to store: a request for a page, answered by one [`ToPager::Page`]. Bounded by the shard's memory for pages.
@@ -283,6 +286,7 @@ pub struct QueueUsage {
     unwritten_bytes: AtomicU64,
     longest_bytes: Box<[AtomicU64]>,
     is_unwritable: AtomicBool,
+    has_allowance: AtomicBool,
 }
 
 impl QueueUsage {
@@ -294,6 +298,7 @@ impl QueueUsage {
             unwritten_bytes: AtomicU64::new(0),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
             is_unwritable: AtomicBool::new(false),
+            has_allowance: AtomicBool::new(false),
         }
     }
 
@@ -307,6 +312,18 @@ impl QueueUsage {
     #[doc(hidden)]
     pub fn set_unwritable(&self, is_unwritable: bool) {
         self.is_unwritable.store(is_unwritable, Ordering::Relaxed);
+    }
+
+    /// Whether a queue that comes from another node now would not count against `queued-bytes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_allowance(&self) -> bool {
+        self.has_allowance.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn set_has_allowance(&self, has_allowance: bool) {
+        self.has_allowance.store(has_allowance, Ordering::Relaxed);
     }
 
     /// What counts against `queued-bytes`, as of the last commit.

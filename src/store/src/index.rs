@@ -21,7 +21,7 @@ use smallvec::{SmallVec, smallvec};
 use super::engine::{Engine, Result, Row, Table, read_all};
 use super::key::Key;
 use super::peers::{self, WatermarkRow};
-use super::queues::{Item, QueueChanges, QueueRecord, QueueTotals, name_key};
+use super::queues::{Arrival, Item, QueueChanges, QueueRecord, QueueTotals, name_key};
 use super::rows::{
     self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, WillRow, client_key,
     decode, encode,
@@ -53,6 +53,7 @@ pub(crate) struct WriteBatch {
     /// The changes to stored queues, until [`Edit::seal`] turns them into rows and gives the new `totals`.
     queues: QueueChanges,
     totals: Option<QueueTotals>,
+    arrivals: Vec<Arrival>,
     /// The time of the newest retained-message stamp if this batch raises it, else 0.
     newest_stamp: u64,
     /// The intent records that this batch adds with a message to retain.
@@ -83,6 +84,10 @@ impl WriteBatch {
 
     pub(crate) const fn queues_mut(&mut self) -> &mut QueueChanges {
         &mut self.queues
+    }
+
+    pub(crate) fn arrivals(&self) -> &[Arrival] {
+        &self.arrivals
     }
 
     /// The size in bytes of the batch's keys and values.
@@ -495,7 +500,7 @@ impl Edit<'_> {
         };
         let mut write = |table, key: &[u8], value| self.writes.set_or_remove(table, key, value);
         let chunk_bytes = index.chunk_bytes();
-        let totals = queues.seal(
+        let (totals, arrivals) = queues.seal(
             self.engine,
             index.queues,
             chunk_bytes,
@@ -503,7 +508,7 @@ impl Edit<'_> {
             &mut write,
         )?;
         self.writes.tables[Table::Intents as usize] = intents;
-        self.writes.totals = Some(totals);
+        (self.writes.totals, self.writes.arrivals) = (Some(totals), arrivals);
         Ok(())
     }
 

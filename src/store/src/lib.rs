@@ -98,6 +98,7 @@ use restore_queues::LeftQueue;
 pub use snapshot::{Pause, Snapshots, StoreSnapshot};
 pub use threads::{StoreThread, channels};
 use writer::EnginePath;
+use writer::queue_limit::QueueLimit;
 
 #[cfg(feature = "full")]
 use corqtt_redis::Cause;
@@ -467,8 +468,8 @@ pub struct Opened {
     /// `memory-max` in bytes; 0 for no limit.
     memory_max: u64,
     limits: PagingLimits,
-    /// The number of stores that share the disk, if `queued-bytes` is derived from its room.
-    stores_on_disk: Option<u8>,
+    /// `None` unless `queued-bytes` has its default.
+    queue_limit: Option<QueueLimit>,
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
@@ -733,7 +734,7 @@ fn begin(
         hash_seed,
         memory_max: 0,
         limits,
-        stores_on_disk: None,
+        queue_limit: None,
         left: Vec::new(),
         #[cfg(feature = "full")]
         local: None,

@@ -12,7 +12,7 @@ use super::Opened;
 use super::restore::{EachOp, IdleStore, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 use crate::index::intent_op;
-use crate::writer::queue_limit;
+use crate::writer::queue_limit::QueueLimit;
 
 impl Opened {
     /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
@@ -43,18 +43,15 @@ impl Opened {
         let size = |limit: Option<u64>| limit.map_or(0, |max| usize::try_from(max).unwrap_or(0));
         self.limits.messages_max = size(limits.messages);
         self.limits.bytes_max = size(limits.bytes);
-        let derived = match &self.reserve {
-            Some(reserve) => queue_limit::at_start(reserve, stores, self.engine.bytes()),
-            None => self.memory_max,
-        };
         self.limits.queued_bytes_max = match limits.node_bytes {
             Limit::Max(bytes) => bytes,
-            // a default never trims what is queued already
-            Limit::Derived if derived > 0 => {
-                self.stores_on_disk = Some(stores);
-                derived.max(self.index.queues.bytes())
+            Limit::Derived => {
+                let (reserve, queued) = (self.reserve.as_ref(), self.index.queues.bytes());
+                self.queue_limit =
+                    QueueLimit::at_start(&*self.engine, reserve, stores, self.memory_max, queued);
+                self.queue_limit.as_ref().map_or(0, QueueLimit::share_bytes)
             }
-            Limit::Derived | Limit::None => 0,
+            Limit::None => 0,
         };
     }
 

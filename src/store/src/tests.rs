@@ -1553,7 +1553,7 @@ impl RunningWriter {
             hash_seed: 0,
             memory_max: 0,
             limits: PagingLimits::default(),
-            stores_on_disk: None,
+            queue_limit: None,
             left: Vec::new(),
             #[cfg(feature = "full")]
             local: None,

@@ -41,6 +41,7 @@ use super::engine::{Engine, EngineError, Result};
 use super::index::{StoreIndex, WriteBatch};
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
 use super::metrics::StoreMetrics;
+use super::queues::Arrivals;
 use super::reads::Request;
 use super::reserve::Reserve;
 use super::snapshot::{SnapshotRequest, StoreSnapshot};
@@ -74,8 +75,6 @@ pub(crate) enum ToWriter {
     Tick,
     /// The engine has a request from the cluster.
     Wake,
-    /// This node begins to adopt a store that has so many bytes queued.
-    Adopting(u64),
     /// Commit the answered batches now, and drop the sender after that attempt.
     Flush(mpsc::Sender<()>),
     /// Commit the answered batches now, take a snapshot, and pause.
@@ -148,6 +147,7 @@ pub(crate) struct Writer {
     headroom_bytes: u64,
     /// `None` unless `queued-bytes` has its default.
     queue_limit: Option<QueueLimit>,
+    arrivals: Arrivals,
     outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
     checks_above: Option<u32>,
@@ -190,8 +190,8 @@ impl Writer {
             calendar: store.calendar,
             reserve: store.reserve,
             headroom_bytes: 0,
-            queue_limit: (store.stores_on_disk)
-                .map(|stores| QueueLimit::new(stores, store.limits.queued_bytes_max)),
+            queue_limit: store.queue_limit,
+            arrivals: Arrivals::new(store.limits.memory_bytes),
             metrics,
             counters,
             stored_counters: store.counters,
@@ -262,7 +262,6 @@ impl Writer {
                 ToWriter::Read(request, to) => self.reads.push((request, to)),
                 ToWriter::ReadFailed => has_read_failed = true,
                 ToWriter::Wake => {}
-                ToWriter::Adopting(bytes) => self.raise_queue_limit_for_adoption(bytes),
                 ToWriter::Flush(done) => flush = Some(done),
                 ToWriter::Snapshot(request) => snapshot = Some(request),
                 ToWriter::StopServing => self.engine.stop_serving(),
@@ -356,15 +355,11 @@ impl Writer {
 
     fn report_queues(&mut self) {
         let totals = self.index.queues;
-        // the shards trim what exceeds the limit, so that must first follow any space that has been freed
-        if self.queue_limit.is_some()
-            && totals.bytes() > self.metrics.queued_bytes_max.load(Relaxed)
-        {
-            self.measure_free_space();
-        }
-        let limit = self.metrics.queued_bytes_max.load(Relaxed);
+        let allowance = self.update_allowance(totals.bytes());
+        let limit = self.metrics.queued_bytes_max.load(Relaxed) - allowance;
         let was_near = self.usage.is_near(limit);
-        self.usage.set_queued_bytes(totals.bytes());
+        self.usage
+            .set_queued_bytes(totals.bytes().saturating_sub(allowance));
         if self.usage.is_near(limit) && !was_near {
             for pager in &self.pagers {
                 pager.push(ToPager::NearLimit);

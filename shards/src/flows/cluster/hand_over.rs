@@ -338,7 +338,7 @@ impl Shard {
         for message_copy in ascending {
             self.store_transferred(session, message_copy);
         }
-        self.attach_incoming(session, began);
+        self.attach_incoming(session, began, !messages.is_empty());
         messages.sort_by_key(|message| message.packet_id.is_none().then_some(message.seq));
         for message_copy in messages {
             self.sessions[session]

@@ -127,9 +127,9 @@ impl Shard {
         let pager = self.persistence.pager();
         pager.limits().queued_bytes_max == 0
             || self.limits.session().queue_full == QueueFull::DropOldest
-            || pager
-                .usage()
-                .is_some_and(|usage| usage.queued_bytes() < usage.limit(pager.limits()))
+            || pager.usage().is_some_and(|usage| {
+                usage.has_allowance() || usage.queued_bytes() < usage.limit(pager.limits())
+            })
     }
 
     fn stage(
@@ -177,12 +177,14 @@ impl Shard {
     }
 
     /// Makes the staged pages, if any, the stored range of a session whose other messages are in the open batch, and not in its queue yet.
-    pub(super) fn attach_incoming(&mut self, session: SessionSlot, began: u64) {
+    pub(super) fn attach_incoming(&mut self, session: SessionSlot, began: u64, has_others: bool) {
         let client_id = self.sessions[session].client_id();
         if let Some((queue, range)) = self.hand_overs.take_incoming(client_id.clone(), began) {
             self.persistence
                 .push_queue_op(QueueOp::Attach { queue, client_id });
             self.sessions[session].session.restore_range(range, false);
+        } else if has_others && self.persistence.pager().usage().is_some() {
+            self.persistence.push_queue_op(QueueOp::Arrived(client_id));
         }
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Changed {
     /// By ascending sequence number. Only an attached queue gets any below its committed ones. `None`: removed again.
     pub(super) appended: Vec<(u64, Option<Item>)>,
     pub(super) removed: Vec<u64>,
+    /// The appended items up to this sequence number came from another node.
+    pub(super) arrived_upto: u64,
     /// The record's messages in flight, if they have changed.
     pub(super) flights: Option<VecDeque<Flight>>,
 }
@@ -207,8 +209,14 @@ impl QueueChanges {
                 delivery,
             } => {
                 let item = Item::message(*id, message, delivery);
-                self.append(engine, &name_key(&QueueName::Incoming(*queue)), *seq, item)
+                let name = QueueName::Incoming(*queue);
+                let key = name_key(&name);
+                self.append(engine, &key, *seq, item)?;
+                self.queue(engine, &key).map(Changed::has_arrived)
             }
+            QueueOp::Arrived(client_id) => self
+                .queue(engine, client_id.as_bytes())
+                .map(Changed::has_arrived),
             &QueueOp::Post {
                 shard,
                 seq,
@@ -245,6 +253,7 @@ impl QueueChanges {
                 queue.appended.extend(others);
                 queue.appended.sort_by_key(|(seq, _)| *seq);
                 queue.flights = flights;
+                queue.has_arrived();
                 Ok(())
             }
             other => unreachable!("the store cannot apply {other:?}"),
@@ -264,6 +273,10 @@ impl Item {
 }
 
 impl Changed {
+    const fn has_arrived(&mut self) {
+        self.arrived_upto = self.record.last;
+    }
+
     fn flights(&mut self) -> &mut VecDeque<Flight> {
         self.flights
             .get_or_insert_with(|| self.record.flights().collect())

@@ -10,13 +10,15 @@
 //! ```
 //!
 //! A queue id is never used again, so a queue is renamed or discarded by changing its record alone. Nothing here keeps
-//! anything per message in memory.
+//! anything in memory for every message.
 
+mod arrivals;
 mod changes;
 mod format;
 mod load;
 mod seal;
 
+pub(crate) use arrivals::{Arrival, Arrivals};
 pub(crate) use changes::{Item, QueueChanges};
 pub(crate) use format::{
     DiscardedRow, QueueRecord, Recount, ReferenceRow, entries, name_key, name_of, split_chunk_key,

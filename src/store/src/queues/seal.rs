@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
 
-use super::changes::{Changed, Item, QueueChanges};
+use super::changes::{Changed, Item, QueueChanges, Slot};
 use super::format::{
     DiscardedRow, Entry, MessageItem, ReferenceRow, chunk_key, entries, span, split_chunk_key,
 };
-use super::{BODY_BYTES, LAST_QUEUE_ID, QueueTotals, counted};
+use super::{Arrival, Arrivals, BODY_BYTES, LAST_QUEUE_ID, QueueTotals, counted};
 use crate::engine::{Engine, ROW_BYTES, Result, Span, Table, continue_if};
 use crate::peers;
 use crate::rows::{self, MessageRow, decode, encode, encode_into, encode_sized};
@@ -47,6 +47,7 @@ struct Sealing<'a> {
     /// By body: the change of its count, and the message if this commit refers to it anew.
     references: ByMessage<(i64, Option<Arc<Message>>)>,
     item: Vec<u8>,
+    arrivals: Vec<Arrival>,
 }
 
 /// How far the removals from a queue have come.
@@ -59,8 +60,29 @@ struct Removal {
 }
 
 impl QueueChanges {
-    /// Writes the rows of all changes, and returns the store's new totals. `has_intent` says whether a message has an intent
-    /// record after this commit.
+    /// Lets the queues that came from another node share their common messages again.
+    pub(crate) fn share_arrived(&mut self, arrivals: &mut Arrivals) {
+        for Slot { queue, .. } in &mut self.slots {
+            let appended = queue.appended.iter_mut();
+            for (_, item) in appended.take_while(|(seq, _)| *seq <= queue.arrived_upto) {
+                if let Some(Item::Message {
+                    id,
+                    message,
+                    has_body,
+                    ..
+                }) = item
+                    && message.size() >= SMALL_BYTES
+                {
+                    let first = arrivals.first_id(*id, message);
+                    *has_body |= first != *id;
+                    *id = first;
+                }
+            }
+        }
+    }
+
+    /// Writes the rows of all changes. Returns the store's new totals, and the queues that have arrived or are gone.
+    /// `has_intent` says whether a message has an intent record after this commit.
     pub(crate) fn seal(
         mut self,
         engine: &dyn Engine,
@@ -68,7 +90,7 @@ impl QueueChanges {
         chunk_bytes: usize,
         has_intent: &dyn Fn(MessageId) -> bool,
         write: Write<'_>,
-    ) -> Result<QueueTotals> {
+    ) -> Result<(QueueTotals, Vec<Arrival>)> {
         let mut sealing = Sealing {
             engine,
             write,
@@ -77,6 +99,7 @@ impl QueueChanges {
             new_chunks: 0,
             references: ByMessage::default(),
             item: Vec::new(),
+            arrivals: Vec::new(),
         };
         sealing.remove_entries(&mut self)?;
         let copies = self.copies();
@@ -97,8 +120,15 @@ impl QueueChanges {
                 sealing.totals.messages += messages;
                 sealing.totals.entry_bytes += bytes;
                 (sealing.write)(Table::Queues, &slot.key, Some(encode(record)));
-            } else if slot.stored.is_some() {
-                (sealing.write)(Table::Queues, &slot.key, None);
+                if queue.arrived_upto > 0 {
+                    let body_bytes = if record.has_bodies { record.bytes } else { 0 };
+                    sealing.arrivals.push((record.id, bytes + body_bytes));
+                }
+            } else {
+                sealing.arrivals.push((record.id, 0));
+                if slot.stored.is_some() {
+                    (sealing.write)(Table::Queues, &slot.key, None);
+                }
             }
         }
         sealing.delete_discarded(self.discarded)?;
@@ -112,7 +142,7 @@ impl QueueChanges {
                 (sealing.write)(Table::Meta, name, Some(after.to_be_bytes().into()));
             }
         }
-        Ok(after)
+        Ok((after, sealing.arrivals))
     }
 
     /// How many queues get each message of a size at which that decides whether it becomes a body.
@@ -408,6 +438,8 @@ impl Sealing<'_> {
                     (self.write)(Table::Chunks, &key, None);
                 }
             }
+            // a discarded queue's bodies count until here
+            self.arrivals.extend(is_gone.then_some((id, 0)));
             if is_stored || !is_gone {
                 let value = (!is_gone).then(|| encode(&row));
                 (self.write)(Table::Discarded, &id.to_be_bytes(), value);

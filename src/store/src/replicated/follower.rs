@@ -3,14 +3,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use anyhow::ensure;
 use corqtt_cluster::{LogWriter, ReplicaEngine, ReplicaLog, SnapshotPage, SnapshotSource};
 use corqtt_port::files::files;
 use corqtt_port::integrity::{DamageFlag, Scan, damaged};
 use corqtt_port::locks::lock;
-use corqtt_port::mailbox::Sender;
 use corqtt_port::orphan::OrphanedStore;
 use corqtt_settings::StorageWay;
 
@@ -20,11 +19,9 @@ use crate::budget::Budget;
 use crate::engine::{Engine, EngineError};
 use crate::lock::Lock;
 use crate::orphan::AdoptedStore;
-use crate::queues::QueueTotals;
 use crate::reserve::Reserve;
 use crate::row_list;
 use crate::verify_engine;
-use crate::writer::ToWriter;
 use crate::{EngineOptions, FORMAT, exists, open_flagged, paging, stored_number};
 
 /// A file in the directory of a follower into which `corqtt store` has applied entries that may never be committed.
@@ -33,9 +30,6 @@ pub(super) const DETACHED: &str = "DETACHED";
 /// An adopter deletes queues only at the end if its disk has this many times the store's size free.
 const DEFERRING_ROOM: u64 = 3;
 
-/// The mailbox of this node's store thread, once that runs.
-pub(super) type StoreMailbox = Arc<OnceLock<Sender<ToWriter>>>;
-
 struct Follower {
     way: StorageWay,
     directory: PathBuf,
@@ -43,7 +37,6 @@ struct Follower {
     home: Home,
     source: Source,
     memory_max: u64,
-    store_thread: StoreMailbox,
     _lock: Lock,
 }
 
@@ -55,7 +48,6 @@ pub(super) fn open(
     directory: &Path,
     memory_max: u64,
     checks: bool,
-    store_thread: &StoreMailbox,
 ) -> anyhow::Result<Arc<dyn ReplicaEngine>> {
     ensure!(
         !files().exists(&directory.join(DETACHED)),
@@ -63,7 +55,7 @@ pub(super) fn open(
     );
     let flag = DamageFlag::of(directory);
     match (
-        Follower::open(directory, memory_max, checks, &flag, store_thread),
+        Follower::open(directory, memory_max, checks, &flag),
         flag.reason(),
     ) {
         (_, Some(damage)) => Ok(Arc::new(Unusable(damage.to_owned()))),
@@ -81,7 +73,6 @@ impl Follower {
         memory_max: u64,
         checks: bool,
         flag: &DamageFlag,
-        store_thread: &StoreMailbox,
     ) -> anyhow::Result<Option<Self>> {
         let mut ways = [StorageWay::Fjall, StorageWay::Redb].into_iter();
         let Some(way) = ways.find(|way| exists(*way, directory)) else {
@@ -104,7 +95,6 @@ impl Follower {
             source: applier.source()?,
             home: Arc::new(Mutex::new(Some(applier))),
             memory_max,
-            store_thread: store_thread.clone(),
             _lock: lock,
         }))
     }
@@ -164,9 +154,6 @@ impl ReplicaEngine for Follower {
         // The sessions share the engine's files, so deleting them one by one would rewrite each file several times.
         let free_bytes = Reserve::new(&self.directory, 0).free_bytes();
         let has_room = free_bytes.is_some_and(|free| free / DEFERRING_ROOM >= engine.bytes());
-        if let Some(to) = self.store_thread.get() {
-            to.push(ToWriter::Adopting(QueueTotals::read(&engine)?.bytes()));
-        }
         let store = AdoptedStore::open(Box::new(engine), node, paging::limits(self.memory_max));
         let mut store = store.map_err(io::Error::other)?;
         store.defer_deletion(has_room)?;

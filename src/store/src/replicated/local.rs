@@ -2,7 +2,7 @@
 //! Gives the cluster's replication access to this node's store, and to engines for its followers.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::{fmt, io};
 
 use corqtt_cluster::{
@@ -16,7 +16,7 @@ use corqtt_port::threads::Group;
 use corqtt_settings::{ExtendedSettings, StorageWay};
 
 use super::applier::{Applier, Source};
-use super::follower::{self, StoreMailbox};
+use super::follower;
 use super::logged::{Logged, Order, User};
 use crate::damage::{Record, aside};
 use crate::engine::Result;
@@ -34,7 +34,7 @@ pub(crate) struct Local {
     source: Source,
     writer: Mutex<Option<LogWriter>>,
     orders: mpsc::Sender<Order>,
-    store_thread: StoreMailbox,
+    store_thread: OnceLock<Sender<ToWriter>>,
     group: Option<Group>,
 }
 
@@ -65,7 +65,7 @@ impl Local {
             source: applier.source()?,
             writer: Mutex::new(writer.clone()),
             orders,
-            store_thread: Arc::default(),
+            store_thread: OnceLock::new(),
             group: Group::current(),
         };
         Ok((local, Logged::new(applier, writer, User::Owner(ordered))))
@@ -140,8 +140,7 @@ impl LocalStores for Local {
     }
 
     fn open(&self, directory: &Path) -> io::Result<Arc<dyn ReplicaEngine>> {
-        follower::open(directory, self.memory_max, self.checks, &self.store_thread)
-            .map_err(described)
+        follower::open(directory, self.memory_max, self.checks).map_err(described)
     }
 
     fn report_damage(&self, node: &str, damage: &str) {

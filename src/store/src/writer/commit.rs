@@ -8,7 +8,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_port::paging::{QueueOp, ToPager};
 use corqtt_settings::StorageSync;
 
-use super::{NotCommitted, Waiting, Writer, defers_commits, operations};
+use super::{NotCommitted, QueueLimit, Waiting, Writer, defers_commits, operations};
 use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::counters::PERSISTENT_COUNTERS;
 use crate::downtime::Reboot;
@@ -95,7 +95,7 @@ impl Writer {
     }
 
     /// Applies the operations of `batches` to a new write batch.
-    fn build_writes(&self, batches: &[Waiting]) -> Result<WriteBatch> {
+    fn build_writes(&mut self, batches: &[Waiting]) -> Result<WriteBatch> {
         let ops = || batches.iter().flat_map(|waiting| waiting.batch.ops.iter());
         self.engine
             .fetch(&mut ops().filter_map(keys_read_by).flatten())?;
@@ -123,6 +123,7 @@ impl Writer {
                 edit.writes.set_number(&key, mark);
             }
         }
+        edit.writes.queues_mut().share_arrived(&mut self.arrivals);
         edit.seal()?;
         Ok(writes)
     }
@@ -148,6 +149,9 @@ impl Writer {
                 writes.set_number(name.as_bytes(), value);
             }
         }
+        for (name, value) in self.queue_limit.iter().flat_map(QueueLimit::changed_rows) {
+            writes.set_number(name, value);
+        }
         let durable = self.sync == StorageSync::Always;
         let begun = Instant::now();
         let bytes = writes.bytes();
@@ -160,6 +164,10 @@ impl Writer {
         let counts = [batches.len(), operations(batches), writes.len()];
         self.metrics.committed(counts, bytes, now - begun);
         let was_discarding = self.has_discarded();
+        if let Some(limit) = &mut self.queue_limit {
+            limit.rows_are_stored();
+        }
+        self.arrivals.committed(writes.arrivals());
         self.index.committed(writes);
         self.report_queues();
         if was_discarding {
