@@ -15,6 +15,7 @@ from cluster.losses import fill
 from cluster.sessions import admitted, resumed, sleeper
 from damage.load import LIMITS, store_queues
 from harness import V5, Deadline
+from harness.backup import corqtt
 from harness.broker import resident_bytes
 from harness.redis import store_flags
 from harness.slow_disk import preload
@@ -23,6 +24,12 @@ from stores.traffic import number_of
 
 MIB = 1 << 20
 BODY = random.Random(1).randbytes(MIB // 16)
+# a room of 1 GiB, and an allowance of 1 MiB for queues that are gone
+STORED_LIMIT = b"""{"corqtt-store-format":4}
+{"table":"meta","about":"queue-allowance","key":"71756575652d616c6c6f77616e6365","value":"0000000000100000"}
+{"table":"meta","about":"queue-room","key":"71756575652d726f6f6d","value":"0000000040000000"}
+{"corqtt-store-rows":2}
+"""
 
 
 def disk_bytes(directory):
@@ -133,6 +140,14 @@ def test_the_files_of_other_programs_do_not_lower_the_limit_of_the_queues_at_a_r
     filler = fill(small_disk)
     os.truncate(filler, filler.stat().st_size - 110 * MIB)
     assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(limit, rel=0.01)
+
+
+def test_version_1_of_the_stored_limit_is_read_and_must_fit_the_disk(spawn, small_disk):
+    flags = store_flags("fjall", small_disk / "store")
+    corqtt("store", "load", "-", *flags, stdin=STORED_LIMIT)
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - 110 * MIB)
+    assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == 128 * MIB
 
 
 def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(spawn, small_disk):
