@@ -118,3 +118,16 @@ def test_a_session_that_moves_pushes_no_message_out_and_its_allowance_ends(tmp_p
         deadline = Deadline("the limit is as before")
         while new.metric("corqtt_store_queued_max_bytes") > 1.1 * limit:
             deadline.pause()
+
+
+def test_messages_that_adopted_queues_share_do_not_raise_the_limit_for_each_queue(tmp_path):
+    with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY)) as cluster:
+        *survivors, dead = cluster.nodes
+        for _ in range(30):
+            sleeper(dead, "all")
+        send(clean_client(dead), "all", range(50))
+        before = sum(node.metric("corqtt_store_queued_max_bytes") for node in survivors)
+        dead.kill()
+        await_adoption(cluster, 2)
+        rise = sum(node.metric("corqtt_store_queued_max_bytes") for node in survivors) - before
+        assert 50 * SIZE < rise < 200 * SIZE

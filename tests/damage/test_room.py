@@ -150,6 +150,17 @@ def test_version_1_of_the_stored_limit_is_read_and_must_fit_the_disk(spawn, smal
     assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == 128 * MIB
 
 
+def test_a_load_on_a_full_disk_blames_the_store_and_not_the_dump(spawn, tmp_path, small_disk):
+    broker = spawn(arguments=store_flags("fjall", tmp_path))
+    store_queues(broker, 1, 40_000)
+    broker.stop()
+    dump = corqtt("store", "dump", *store_flags("fjall", tmp_path))
+    filler = fill(small_disk)
+    os.truncate(filler, filler.stat().st_size - MIB)
+    error = corqtt("store", "load", "-", *store_flags("redb", small_disk / "store"), stdin=dump, status=1)
+    assert b"the new store has no room" in error
+
+
 def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_is_freed(spawn, small_disk):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=flags)

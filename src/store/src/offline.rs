@@ -211,7 +211,15 @@ fn execute(
         }
         StoreCommand::Load(file) => {
             let from = from.context("there is nothing to load")?;
-            let (rows, left_out) = load(engine, from, out).with_context(|| file.clone())?;
+            let (rows, left_out) = load(engine, from, out).map_err(|error| {
+                let subject = match error.downcast_ref() {
+                    Some(EngineError::Full(_)) => {
+                        "the new store has no room; delete it, free some space and load again"
+                    }
+                    _ => file,
+                };
+                error.context(subject.to_owned())
+            })?;
             writeln!(out, "{rows} rows loaded")?;
             if left_out > 0 {
                 writeln!(out, "{left_out} left out")?;

@@ -13,16 +13,32 @@ const MEMORY_BYTES_PER_DIGEST: usize = 1 << 10;
 /// The same message arrives with slightly different expiry times, because each page converts them between two clocks.
 const EXPIRY_STEP_MS: u64 = 250;
 
-/// A queue id with the size that the queue has after taking messages from another node, or with 0 if it is gone.
-pub(crate) type Arrival = (u64, u64);
+/// A queue after a commit in which it took messages from another node. With a size of 0, any queue that is gone.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Arrival {
+    pub(super) queue_id: u64,
+    /// With each body in full, although it may be shared.
+    pub(super) bytes: u64,
+    /// The size of those of the commit's messages that had arrived before.
+    pub(super) repeated_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sizes {
+    /// The messages that came first with this queue, and all entries.
+    new_bytes: u64,
+    repeated_bytes: u64,
+}
 
 #[derive(Debug)]
 pub(crate) struct Arrivals {
-    /// By queue id, until the queue is gone. A message that several queues share counts for each.
-    sizes: HashMap<u64, u64, foldhash::fast::RandomState>,
-    bytes: u64,
-    /// The id under which each recent message arrived first, by digest. Messages move without their ids.
-    first_ids: LruCache<[u64; 2], MessageId>,
+    /// By queue id, until the queue is gone.
+    queues: HashMap<u64, Sizes, foldhash::fast::RandomState>,
+    total: Sizes,
+    /// The repeated messages, each counted once. They outlast the queue with which they came first.
+    shared_bytes: u64,
+    /// By digest: the id under which a recent message came first, and whether it has come again. Messages move without ids.
+    first_ids: LruCache<[u64; 2], (MessageId, bool)>,
     /// Its secret keys keep a publisher from making two messages with the same digest.
     hasher: RandomState,
 }
@@ -31,16 +47,17 @@ impl Arrivals {
     pub(crate) fn new(page_memory_bytes: usize) -> Self {
         let digests = NonZeroUsize::new(page_memory_bytes / MEMORY_BYTES_PER_DIGEST);
         Self {
-            sizes: HashMap::default(),
-            bytes: 0,
+            queues: HashMap::default(),
+            total: Sizes::default(),
+            shared_bytes: 0,
             first_ids: LruCache::sparse(digests.unwrap_or(NonZeroUsize::MIN)),
             hasher: RandomState::new(),
         }
     }
 
-    /// What the queues that are still there have brought.
+    /// An estimate of what the queues that are still there have brought. A shared message counts twice at most.
     pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes
+        self.total.new_bytes + self.shared_bytes
     }
 
     /// The id of an equal message that has arrived before, or else `id`. An id always stands for the same content, so it does
@@ -60,19 +77,44 @@ impl Arrivals {
         let first_half = hasher.finish();
         hasher.write_u8(0);
         let digest = [first_half, hasher.finish()];
-        *self.first_ids.get_or_insert(digest, || id)
+        let (first, is_shared) = self.first_ids.get_or_insert_mut(digest, || (id, false));
+        if *first != id && !std::mem::replace(is_shared, true) {
+            self.shared_bytes += message.size() as u64;
+        }
+        *first
     }
 
     pub(crate) fn committed(&mut self, arrivals: &[Arrival]) {
-        for &(queue_id, bytes) in arrivals {
-            let before = match bytes {
-                0 => self.sizes.remove(&queue_id),
-                _ => self.sizes.insert(queue_id, bytes),
-            };
-            self.bytes = self.bytes + bytes - before.unwrap_or(0);
+        for arrival in arrivals {
+            let before = self.queues.remove(&arrival.queue_id).unwrap_or_default();
+            self.total.new_bytes -= before.new_bytes;
+            self.total.repeated_bytes -= before.repeated_bytes;
+            if arrival.bytes > 0 {
+                let repeated_bytes = before.repeated_bytes + arrival.repeated_bytes;
+                let new_bytes = arrival.bytes.saturating_sub(repeated_bytes);
+                self.total.new_bytes += new_bytes;
+                self.total.repeated_bytes += repeated_bytes;
+                // the queues that shared these messages before may all be gone
+                self.shared_bytes = self.shared_bytes.max(repeated_bytes);
+                let sizes = Sizes {
+                    new_bytes,
+                    repeated_bytes,
+                };
+                self.queues.insert(arrival.queue_id, sizes);
+            }
         }
-        if self.sizes.is_empty() && !self.first_ids.is_empty() {
+        self.shared_bytes = self.shared_bytes.min(self.total.repeated_bytes);
+        if self.queues.is_empty() && !self.first_ids.is_empty() {
             self.first_ids = LruCache::sparse(self.first_ids.cap());
+        }
+    }
+}
+
+impl Arrival {
+    pub(super) fn gone(queue_id: u64) -> Self {
+        Self {
+            queue_id,
+            ..Self::default()
         }
     }
 }
@@ -114,11 +156,24 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_counts_with_its_last_size_until_it_is_gone() {
-        let mut arrivals = Arrivals::new(0);
-        arrivals.committed(&[(1, 10), (2, 200), (1, 30), (3, 0)]);
-        assert_eq!(arrivals.bytes(), 230);
-        arrivals.committed(&[(2, 0)]);
-        assert_eq!(arrivals.bytes(), 30);
+    fn shared_messages_count_until_their_last_queue_is_gone() {
+        let message = Message {
+            payload: vec![0; 999].into(),
+            ..Message::placeholder()
+        };
+        let mut arrivals = Arrivals::new(1 << 20);
+        for queue_id in 1..=100 {
+            let is_repeated = arrivals.first_id(id(queue_id), &message) != id(queue_id);
+            arrivals.committed(&[Arrival {
+                queue_id,
+                bytes: 1010,
+                repeated_bytes: 1000 * u64::from(is_repeated),
+            }]);
+        }
+        assert_eq!(arrivals.bytes(), 2 * 1000 + 100 * 10);
+        arrivals.committed(&Vec::from_iter((0..100).map(Arrival::gone)));
+        assert_eq!(arrivals.bytes(), 1010);
+        arrivals.committed(&[Arrival::gone(100)]);
+        assert_eq!(arrivals.bytes(), 0);
     }
 }

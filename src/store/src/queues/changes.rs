@@ -40,6 +40,8 @@ pub(super) struct Changed {
     pub(super) removed: Vec<u64>,
     /// The appended items up to this sequence number came from another node.
     pub(super) arrived_upto: u64,
+    /// See [`Arrival::repeated_bytes`](super::Arrival::repeated_bytes).
+    pub(super) repeated_bytes: u64,
     /// The record's messages in flight, if they have changed.
     pub(super) flights: Option<VecDeque<Flight>>,
 }

@@ -74,8 +74,10 @@ impl QueueChanges {
                     && message.size() >= SMALL_BYTES
                 {
                     let first = arrivals.first_id(*id, message);
-                    *has_body |= first != *id;
-                    *id = first;
+                    if first != *id {
+                        (*id, *has_body) = (first, true);
+                        queue.repeated_bytes += message.size() as u64;
+                    }
                 }
             }
         }
@@ -122,10 +124,14 @@ impl QueueChanges {
                 (sealing.write)(Table::Queues, &slot.key, Some(encode(record)));
                 if queue.arrived_upto > 0 {
                     let body_bytes = if record.has_bodies { record.bytes } else { 0 };
-                    sealing.arrivals.push((record.id, bytes + body_bytes));
+                    sealing.arrivals.push(Arrival {
+                        queue_id: record.id,
+                        bytes: bytes + body_bytes,
+                        repeated_bytes: queue.repeated_bytes,
+                    });
                 }
             } else {
-                sealing.arrivals.push((record.id, 0));
+                sealing.arrivals.push(Arrival::gone(record.id));
                 if slot.stored.is_some() {
                     (sealing.write)(Table::Queues, &slot.key, None);
                 }
@@ -439,7 +445,7 @@ impl Sealing<'_> {
                 }
             }
             // a discarded queue's bodies count until here
-            self.arrivals.extend(is_gone.then_some((id, 0)));
+            self.arrivals.extend(is_gone.then(|| Arrival::gone(id)));
             if is_stored || !is_gone {
                 let value = (!is_gone).then(|| encode(&row));
                 (self.write)(Table::Discarded, &id.to_be_bytes(), value);

@@ -64,9 +64,10 @@ impl QueueLimit {
         (self.room_bytes / 2 / self.stores).max(self.least_bytes)
     }
 
-    /// The shares of the other stores on the disk, whose copies the arriving queues replace; at least one.
+    /// The shares of the other stores on the disk, whose copies the arriving queues replace. Without copies, those of the two
+    /// other nodes of a usual cluster.
     fn allowance_bytes_max(&self) -> u64 {
-        self.share_bytes().saturating_mul((self.stores - 1).max(1))
+        self.share_bytes().saturating_mul((self.stores - 1).max(2))
     }
 
     const fn values(&self) -> [u64; 2] {
