@@ -223,7 +223,8 @@ def crash(full: bool) -> Iterator[Job]:
 @stage
 def damage(full: bool) -> Iterator[Job]:
     """damaged files on a single broker and on one node of three; the disk's room"""
-    yield pytest("damage", Variant(1, "epoll"), without=full_only(full), workers=6 if full else 4)
+    # Correcting one bit can take 5 s of a core. Beside five other clusters on two cores, that exceeds the time for healing.
+    yield pytest("damage", Variant(1, "epoll"), without=full_only(full), workers=4)
 
 
 @stage
