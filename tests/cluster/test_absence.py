@@ -74,7 +74,8 @@ def test_a_killed_nodes_share_of_a_group_goes_to_live_members_once(own_cluster, 
 @pytest.mark.full
 def test_what_a_member_leaves_behind_waits_for_an_offline_member_on_another_node(own_cluster):
     cluster = own_cluster()
-    for node in cluster.nodes[::2]:
+    # the outcome depends on the shard of the offline member, and on how soon its node hears of the other's end
+    for node in cluster.nodes[::2] * 10:
         topic, name = unique("jobs/"), unique("absent")
         absent, _ = admitted(cluster.nodes[1], V5, name)
         absent.subscribe(f"$share/workers/{topic}", 1)

@@ -46,6 +46,8 @@ impl Shard {
         } else {
             StreamSet::ALL
         };
+        // on its last step, a message could reach a node whose member has just left, so an offline member here is better
+        let may_return = routed.passed_on < PASSED_ON_MAX;
         // the group's members on this shard may have left since the sender chose
         let is_taken = if self.config.is_node(from) {
             let online = self.router.topics().online_streams(group);
@@ -53,8 +55,6 @@ impl Shard {
             // prefer this node, then other peers, and last the sender, which chose this node although it may have members
             let sender = StreamSet::of(from);
             let mut ways = [local_shards, others - sender, others & sender].into_iter();
-            // on its last step, a message could reach a node whose member has just left, so an offline member here is better
-            let may_return = routed.passed_on < PASSED_ON_MAX;
             let online = ways.find(|among| may_return && !(*among & online).is_empty());
             let mut among = [
                 online.unwrap_or(local_shards),
@@ -68,7 +68,12 @@ impl Shard {
             // the sender will hear that the message is durable, so passing the message on to another shard needs an intent
             // record
             routed.moves = Move::ToAnyMember;
-            let is_taken = self.deliver_to_group(group, outgoing, publisher, &[], all, routed);
+            let mut among = (!may_return)
+                .then_some(local_shards)
+                .into_iter()
+                .chain([all]);
+            let is_taken = among
+                .any(|among| self.deliver_to_group(group, outgoing, publisher, &[], among, routed));
             routed.moves = Move::No;
             is_taken
         };
