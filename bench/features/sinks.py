@@ -16,7 +16,7 @@ import paho.mqtt.client as paho
 from auth.databases import DATABASE, Postgres
 from harness import V311, wire
 from harness.broker import TARGET, SpawnedBroker, resident_bytes
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.redis import store_flags
 from sinks.servers import Influx, Measurement, Table
 from sinks.site import Site, flood, settings, until

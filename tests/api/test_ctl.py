@@ -17,9 +17,10 @@ from cluster.sessions import admitted, leave, sleeper
 from harness import DEADLINE, V5, Deadline
 from harness.backup import Operator, url
 from harness.broker import ROOT, SpawnedBroker
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
 from harness.ctl import Ctl
 from harness.login import PASSWORD, dashboard_command
+from harness.ports import free_ports
 from harness.receiver import Receiver
 from harness.redis import store_flags
 from harness.wire import CONNACK, Wire, connect, opened

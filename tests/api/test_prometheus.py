@@ -14,8 +14,9 @@ import yaml
 from bridges.brokers import bridge, rule
 from harness import Deadline
 from harness.broker import ROOT
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
 from harness.login import bearer, dashboard_command
+from harness.ports import free_ports
 from harness.transport import listener
 
 RULES, GRAFANA = ROOT / "configs/prometheus-alerts.yml", ROOT / "configs/grafana-dashboard.json"

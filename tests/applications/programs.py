@@ -9,7 +9,7 @@ from pathlib import Path
 
 from harness import DEADLINE, Deadline
 from harness.broker import TARGET
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 
 SOURCES = Path(__file__).parent / "clients"

@@ -7,7 +7,8 @@ import threading
 
 from harness import V5, unique
 from harness.broker import SpawnedBroker
-from harness.cluster import Cluster, free_ports, get, place_of
+from harness.cluster import Cluster, get, place_of
+from harness.ports import free_ports
 from harness.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import opened

@@ -5,19 +5,18 @@ import contextlib
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 from pathlib import Path
 
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 
 DATABASE, LOGIN = "mqtt", "corqtt"
 # A URL or a DSN that is put together from texts would break on it.
 PASSWORD = "db@pass:word/4711?#"
-START_TRIES = 3
 
 
 def program(name, *folders):
@@ -42,21 +41,12 @@ class Database:
             if self.user:
                 shutil.chown(self.directory, user=self.user)
             self.initialise()
-            self._start_on_a_free_port()
+            (self.port,) = free_ports(1)
+            self.start()
             self.create_tables()
         except BaseException:
             self.close()
             raise
-
-    def _start_on_a_free_port(self):
-        for tries_left in reversed(range(START_TRIES)):
-            with socket.create_server((LOOPBACK, 0)) as free:
-                self.port = free.getsockname()[1]
-            try:
-                return self.start()
-            except ChildProcessError:
-                if not tries_left:
-                    raise
 
     def run(self, command, **options):
         done = subprocess.run(command, check=False, cwd=self.directory, capture_output=True, encoding="utf-8", **options)

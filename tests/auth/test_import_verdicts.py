@@ -15,7 +15,7 @@ from auth.deployment import eventually
 from auth.migration import MUTUAL_TLS, TLS, Migration
 from docs.checkout import NoPrivateNetworkError, private_network
 from harness import DEADLINE, V5, unique
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint
 from harness.wire import Wire, connect
 

@@ -14,7 +14,7 @@ from auth.migration import MOSQUITTO
 from auth.sources import BOTH, DENY, READ, MosquittoFiles, Settings
 from harness import DEADLINE, V5
 from harness.broker import ExitedAtStart
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, PINGREQ, PINGRESP, PUBLISH, SUBACK, Wire, connect, disconnect, packet, subscribe, will_of
 

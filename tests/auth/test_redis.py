@@ -3,13 +3,13 @@
 
 import contextlib
 import json
-import socket
 
 import pytest
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
 from auth.sources import BOTH, DENY, RedisSource, Settings
 from harness import V5, certificates, unique
+from harness.ports import free_ports
 from harness.redis import Redis
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect
@@ -55,8 +55,7 @@ def test_an_error_of_redis_is_a_failing_source(open_site):
 
 def test_only_the_named_authority_is_trusted(open_site):
     authority = certificates.authority()
-    with socket.create_server((LOOPBACK, 0)) as free:
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     files = ["--tls-cert-file", authority.file("server.pem"), "--tls-key-file", authority.file("server.key")]
     with contextlib.closing(Redis(options=["--tls-port", str(port), "--tls-auth-clients", "no", *files])):
         for named, reason in [("ca.pem", BAD_LOGIN), ("another-ca.pem", UNAVAILABLE)]:

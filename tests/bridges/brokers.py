@@ -11,8 +11,8 @@ import yaml
 
 from harness import V5, V31, V311, Deadline, certificates
 from harness.broker import Broker, SpawnedBroker
-from harness.cluster import free_ports
 from harness.http import Api
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint, listener
 
 SCHEMES = {"tcp": "mqtt", "mtls": "mqtts", "ws": "ws", "wss": "wss"}

@@ -11,8 +11,8 @@ from bridges.brokers import STATE, bridge, report, rule
 from bridges.testbed import until
 from harness import V5, Deadline, certificates, wire
 from harness.broker import binary
-from harness.cluster import free_ports
 from harness.http import Api
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire
 

@@ -13,7 +13,8 @@ from cluster.sessions import HASTY, is_logged, namespaces, throughout
 from cluster.tally import LEASE_SECONDS
 from cluster.testbed import running
 from harness import V5, Deadline, unique
-from harness.cluster import PORTS, Cluster, free_ports, get
+from harness.cluster import PORTS, Cluster, get
+from harness.ports import free_ports
 from harness.namespaces import run
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, connect, persistent, publish
 from harness.wire import opened as opened_as

@@ -17,8 +17,8 @@ import yaml
 from harness import DEADLINE, V5
 from harness.backup import corqtt
 from harness.broker import binary
-from harness.cluster import free_ports
 from harness.ctl import Ctl
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import Wire
 from inputs.test_init import files, init, names

@@ -21,9 +21,10 @@ from events.presence import until
 from harness import DEADLINE, V5, Deadline
 from harness.backup import url
 from harness.broker import Broker, SpawnedBroker, binary
-from harness.cluster import free_ports, get
+from harness.cluster import get
 from harness.ctl import Ctl
 from harness.login import bearer
+from harness.ports import free_ports
 from harness.receiver import Receiver
 from harness.redis import store_flags
 from harness.transport import LOOPBACK

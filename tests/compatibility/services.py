@@ -19,8 +19,9 @@ from compatibility.archives import BEFORE_0_3, BEFORE_0_4, unpack
 from compatibility.content import FOREVER
 from harness import V5
 from harness.broker import SpawnedBroker
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
 from harness.login import PASSWORD, bearer, dashboard_command, first_login, log_in, try_login
+from harness.ports import free_ports
 from harness.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import persistent, will_of

@@ -14,7 +14,7 @@ from pathlib import Path
 from auth.databases import LOGIN, Postgres
 from harness.backup import corqtt
 from harness.broker import SpawnedBroker
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.redis import store_flags
 from harness.wire import properties
 from sinks.servers import Table

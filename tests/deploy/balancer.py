@@ -7,7 +7,7 @@ import subprocess
 
 from harness import DEADLINE, V5, Deadline, unique
 from harness.broker import ROOT
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import Wire
 

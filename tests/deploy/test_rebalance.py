@@ -16,9 +16,10 @@ from deploy.balancer import Balancer
 from deploy.fleet import Fleet
 from harness import DEADLINE, V5, V311, Deadline
 from harness.backup import url
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, listener
 from harness.wire import Wire, connect, opened, persistent
 

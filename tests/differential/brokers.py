@@ -10,7 +10,8 @@ import threading
 from pathlib import Path
 
 from harness.broker import Broker, SpawnedBroker
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint, listener
 
 SHARDS = 2

@@ -1,64 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several brokers that are one cluster, on this machine."""
 
-import collections
 import contextlib
-import functools
 import http.client
 import json
-import random
-import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 
 from . import DEADLINE, Deadline
 from .broker import SpawnedBroker
+from .ports import free_ports
 from .redis import store_flags
 from .transport import LOOPBACK
 
 # what a node listens on beside its clients' listeners
 PORTS = ("bind-port", "raft-port", "peer-port")
 VOTERS_MAX = 5
-
-
-# below those that the kernel gives to outgoing connections (net.ipv4.ip_local_port_range): so nobody has one when a node
-# that was killed comes back to it
-PORTS_FROM, PORTS_UNTIL, PORTS_PER_WORKER = 15_000, 32_000, 400
-# given out last: a cluster that still runs keeps asking at those of its seeds that are not there
-RECENT_PORTS = collections.deque(maxlen=200)
-
-
-@functools.cache
-def own_ports():
-    """The first port of a range that no other test process uses, and the abstract socket that reserves the range."""
-    reservation = socket.socket(socket.AF_UNIX)
-    for first in reversed(range(PORTS_FROM, PORTS_UNTIL - PORTS_PER_WORKER, PORTS_PER_WORKER)):
-        with contextlib.suppress(OSError):
-            reservation.bind(f"\0corqtt-test-ports-{first}")
-            return first, reservation
-    raise RuntimeError("other test processes have reserved all port ranges")
-
-
-def free_ports(count):
-    """Ports that are free for TCP and UDP, and that no other test process looks at."""
-    first, _ = own_ports()
-    found = []
-    for port in random.sample(range(first, first + PORTS_PER_WORKER), PORTS_PER_WORKER):
-        if port in RECENT_PORTS:
-            continue
-        with (
-            socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
-            contextlib.suppress(OSError),
-        ):
-            tcp.bind((LOOPBACK, port))
-            udp.bind((LOOPBACK, port))
-            found.append(port)
-        if len(found) == count:
-            RECENT_PORTS.extend(found)
-            return found
-    raise RuntimeError(f"fewer than {count} free ports from {first} on")
 
 
 class Cluster:

@@ -11,7 +11,7 @@ from pathlib import Path
 from . import DEADLINE, Deadline
 from .broker import TARGET
 from .certificates import authority
-from .cluster import free_ports
+from .ports import free_ports
 from .transport import LOOPBACK
 
 VERSION = os.environ.get("CORQTT_TEST_KAFKA") or (Path(__file__).parents[1] / "kafka/versions").read_text().split()[0]

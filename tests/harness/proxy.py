@@ -5,7 +5,7 @@ import socket
 import subprocess
 
 from . import Deadline
-from .cluster import free_ports
+from .ports import free_ports
 from .transport import LOOPBACK
 
 

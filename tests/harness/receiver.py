@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 
 from . import Deadline
-from .cluster import free_ports
+from .ports import free_ports
 from .transport import LOOPBACK
 
 SECRET = "whsec_" + base64.b64encode(b"a secret of the webhooks' tests.").decode()

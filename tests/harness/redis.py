@@ -8,9 +8,8 @@ import subprocess
 import tempfile
 
 from . import DEADLINE, Deadline
+from .ports import free_ports
 from .transport import LOOPBACK
-
-TRIES = 5
 
 
 def store_flags(way, path, redis=None, name="c01"):
@@ -29,16 +28,9 @@ class Redis:
         if shutil.which("redis-server") is None:
             raise RuntimeError("redis-server is not installed; the Debian package is redis-server")
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-redis-")
-        self.host, self.port, self.process = host, None, None
-        for _ in range(TRIES):
-            # free now; whoever takes it meanwhile makes this one end, and another one is tried
-            with socket.create_server((host, 0)) as free:
-                self.port = free.getsockname()[1]
-            try:
-                return self.start()
-            except ChildProcessError:
-                continue
-        raise RuntimeError(f"redis-server did not start in {TRIES} tries")
+        self.host, self.process = host, None
+        (self.port,) = free_ports(1)
+        self.start()
 
     @property
     def address(self):

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from . import Deadline
-from .cluster import free_ports
+from .ports import free_ports
 from .redis import Redis
 from .transport import LOOPBACK
 

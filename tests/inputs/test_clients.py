@@ -10,7 +10,7 @@ import pytest
 
 from harness import DEADLINE, V5, V31, V311, unique
 from harness import wire as w
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint
 from inputs.process import until
 

@@ -8,7 +8,8 @@ import types
 
 import pytest
 
-from harness.cluster import free_ports, get
+from harness.cluster import get
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from inputs.process import ANY_PORTS, running
 

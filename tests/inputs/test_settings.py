@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness import DEADLINE
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from inputs.process import ANY_PORTS, check, running
 
 CASES = Path(__file__).parent / "settings"

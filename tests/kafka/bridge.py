@@ -12,8 +12,8 @@ import yaml
 
 from harness import Deadline, unique
 from harness.certificates import authority
-from harness.cluster import free_ports
 from harness.kafka import PASSWORD, USERNAME
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 from harness.wire import PUBACK, publish
 

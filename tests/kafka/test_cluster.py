@@ -5,8 +5,9 @@ import collections
 
 from harness import V5
 from harness.backup import Operator, url
-from harness.cluster import Cluster, free_ports
+from harness.cluster import Cluster
 from harness.ctl import Ctl
+from harness.ports import free_ports
 from harness.wire import disconnect, persistent
 from kafka.bridge import Bridge, await_sent, numbers_of, publish_numbered
 

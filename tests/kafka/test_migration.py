@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from harness import DEADLINE, V5, unique
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.redis import Redis
 from harness.transport import LOOPBACK, Endpoint
 from harness.wire import CONNACK, Wire, connect

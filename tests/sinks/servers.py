@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 
 from auth.databases import DATABASE, LOGIN, PASSWORD, Database, program
 from harness import DEADLINE, unique
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.transport import LOOPBACK
 
 TOKEN = "Xy-z_09=="

@@ -15,7 +15,7 @@ from bridges.traffic import Publisher
 from cluster.testbed import running
 from harness import V5
 from harness.backup import corqtt
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.redis import store_flags
 from harness.transport import LOOPBACK, listener
 from harness.wire import CONNACK, PUBLISH, opened, persistent

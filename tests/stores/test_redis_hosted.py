@@ -12,7 +12,7 @@ import yaml
 from harness import DEADLINE, V5, unique
 from harness.broker import ExitedAtStart
 from harness.certificates import authority
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from harness.redis import Redis, store_flags
 from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, until
 from harness.wire import PUBACK, Wire, ack, opened, persistent, publish

@@ -13,8 +13,8 @@ from api.routes import eventually
 from auth.service import Service
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
-from harness.cluster import free_ports
 from harness.login import first_login
+from harness.ports import free_ports
 from harness.transport import LOOPBACK, Endpoint, listener, proxy_v1, proxy_v2
 from harness.websocket import Refused, WebSocket
 from harness.wire import CONNACK, Wire, connect
