@@ -16,7 +16,7 @@ import pytest
 from docs.pages import Page
 from harness import DEADLINE, Deadline
 from harness.broker import ROOT
-from harness.cluster import free_ports
+from harness.ports import free_ports
 from package.built import PACKAGES, output, package
 
 INSTALL = Page(ROOT / "docs/install.md").code_by_heading()
@@ -171,7 +171,8 @@ def test_cargo_packages_the_workspace(tmp_path):
 def test_cargo_install_from_git_serves_a_publish(tmp_path):
     """Compiles the last commit and all dependencies."""
     command = INSTALL["Cargo"][0].replace("URL", ROOT.as_uri()).split()
-    output(*command, "--debug", "--rev", commit(), "--root", tmp_path, cwd=tmp_path)
+    unoptimised = {**os.environ, "CARGO_PROFILE_DEV_OPT_LEVEL": "0"}
+    output(*command, "--debug", "--rev", commit(), "--root", tmp_path, cwd=tmp_path, env=unoptimised)
     assert [file.name for file in (tmp_path / "bin").iterdir()] == ["corqtt"]
     assert output(tmp_path / "bin/corqtt", "--version").endswith(f" ({commit()})\n")
     assert_serves(tmp_path / "bin/corqtt", tmp_path)
