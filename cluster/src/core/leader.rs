@@ -209,7 +209,7 @@ impl Shared {
                 && is_down != was_down
             {
                 if is_down {
-                    log::warn!(node = row.name.as_str(); "a node has been silent for holder-timeout: clients of its sessions begin new ones");
+                    log::warn!(node = row.name.as_str(); "a node has been silent for holder-timeout: clients of its sessions begin new ones, unless another node adopts those sessions");
                 }
                 return Some(Entry::HolderDown {
                     node,

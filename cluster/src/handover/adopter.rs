@@ -235,7 +235,7 @@ impl Adopter {
                 Ok(()) => break,
                 Err(_) if !self.goes_on() => return,
                 Err(cause @ HandOverError::NoRoom) => {
-                    log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now");
+                    log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now; ctl status shows what is full");
                     // a copy's disk may be the full one; the next attempt meets any error again
                     let _ = self.free_room().await;
                     sleep(STEP_MAX).await;

@@ -64,8 +64,8 @@ pub struct StoredQueueLimits {
     pub messages: Option<u64>,
     /// The bytes in one queue. `None`: no limit.
     pub bytes: Option<u64>,
-    /// The bytes in all queues of the node. Derived: half of the free disk space and the store's size together, and at
-    /// least what is queued at start; with Redis, `memory-max`.
+    /// The bytes in all queues of the node. Derived: a share of the disk space that was free at the store's first start;
+    /// with Redis, `memory-max`.
     pub node_bytes: Limit,
 }
 

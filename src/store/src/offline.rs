@@ -334,7 +334,7 @@ pub(super) fn become_owner(
     let owner = store.as_ref().unwrap_or(&above);
     if owner.uid() == 0 {
         if store.is_none() && loads {
-            log::warn!("a new store belongs to root: give it to the user of the broker");
+            log::warn!(path:% = path.display(); "the new store will belong to root; if the broker runs as another user, give it to that user with chown -R");
         }
         return Ok(());
     }
