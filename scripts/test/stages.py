@@ -393,7 +393,7 @@ def release(_full: bool) -> Iterator[Job]:
     """one pass of the main suites against the release build"""
     variant = Variant(build="release")
     for folder in ("behaviour", "wire", "transports", "stores"):
-        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS], without=["doubles"])
+        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.NGINX, tools.REDIS], without=["doubles"])
     needs = [tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
     for folder in ("cluster", "compatibility"):
         yield pytest(folder, variant, needs=needs, load=Load.EXCLUSIVE, without=["full", "doubles"])
