@@ -200,8 +200,11 @@ impl Announcer {
             self.gather(&mut waiting, &mut pace).await;
             let count = fitting(&waiting);
             let deltas: Vec<Delta> = waiting.drain(..count).collect();
-            let all = deltas.iter().chain(&waiting);
-            let unconfirmed = all.filter(|one| is_confirmation(one)).cloned().collect();
+            let confirmations = deltas
+                .iter()
+                .chain(&waiting)
+                .filter(|delta| is_confirmation(delta));
+            let unconfirmed = confirmations.cloned().collect();
             let rows = Rows::Deltas { first, deltas };
             match self.propose(rows).await {
                 Ok(index) => self.agreed(index, self.taken - waiting.len() as u64),

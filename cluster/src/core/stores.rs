@@ -208,7 +208,8 @@ impl Shared {
             let death = self.raft.look(|tables| {
                 let (placement, _) = tables.placement(self.me);
                 let leader = placement.replicas.get(&placement.leader);
-                leader.filter(|copy| copy.role == Role::Lost || replication.is_own_damaged)?;
+                leader
+                    .filter(|replica| replica.role == Role::Lost || replication.is_own_damaged)?;
                 let incarnation = tables.node(self.me).filter(|row| !row.is_dead)?.boot?;
                 Some(Entry::death(self.me, incarnation))
             });

@@ -31,7 +31,7 @@ impl GroupRoutes {
     pub(super) fn has_members(&self, filter: &str, node: NodeId) -> bool {
         self.0
             .get(filter)
-            .is_some_and(|all| all.contains_key(&node))
+            .is_some_and(|nodes| nodes.contains_key(&node))
     }
 
     /// The nodes that have a connected member of a group.

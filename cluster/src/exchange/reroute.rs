@@ -194,7 +194,12 @@ mod tests {
             _ => None,
         });
         publishes
-            .map(|item| (item.plain, batch.name_of(&item.groups).replace('\0', "")))
+            .map(|publish| {
+                (
+                    publish.plain,
+                    batch.name_of(&publish.groups).replace('\0', ""),
+                )
+            })
             .collect()
     }
 

@@ -109,7 +109,7 @@ impl LogFiles {
         self.commit(changes)?;
         let starts_journal = changes
             .iter()
-            .any(|one| matches!(one, Change::StartJournal));
+            .any(|change| matches!(change, Change::StartJournal));
         if starts_journal && self.journal.is_none() {
             match Journal::create(&self.directory) {
                 Ok(journal) => {

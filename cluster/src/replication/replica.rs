@@ -165,7 +165,11 @@ impl LocalReplica {
     pub(super) fn reaches_majority(&self) -> bool {
         let view = self.host.view();
         let owner = view.nodes.get(&self.owner);
-        let replicas = || owner.iter().flat_map(|own| own.placement.replicas.values());
+        let replicas = || {
+            owner
+                .iter()
+                .flat_map(|node| node.placement.replicas.values())
+        };
         let reached = replicas().filter(|copy| copy.votes() && view.is_linked(copy.node));
         self.leads() && 2 * reached.count() > replicas().filter(|copy| copy.is_counted()).count()
     }

@@ -158,8 +158,12 @@ impl Replication {
 
     /// Opens the store of a dead node that this node leads. Blocks.
     pub(crate) fn adopt(&self, owner: NodeId, name: &str) -> io::Result<Box<dyn OrphanedStore>> {
-        let replica = self.led().into_iter().find(|led| led.owner == owner);
-        let found = replica.and_then(|led| Some((led.engine.clone()?, led.writer.clone())));
+        let replica = self
+            .led()
+            .into_iter()
+            .find(|replica| replica.owner == owner);
+        let found =
+            replica.and_then(|replica| Some((replica.engine.clone()?, replica.writer.clone())));
         let (engine, writer) =
             found.ok_or_else(|| io::Error::other("this node no longer leads the store"))?;
         engine.adopt(writer.for_adopter().map_err(io::Error::other)?, name)

@@ -282,7 +282,12 @@ impl Task {
 
     fn report_room(&self, members: &Members) {
         let replica = &self.replica;
-        let is_full = |id| replica.followers().get(&id).is_some_and(|to| to.is_full);
+        let is_full = |id| {
+            replica
+                .followers()
+                .get(&id)
+                .is_some_and(|peer| peer.is_full)
+        };
         let has_room = |id| replica.linked_node(id).is_some() && !is_full(id);
         let lacks_room = members.voter_ids().any(is_full) && !is_majority(members, has_room);
         if lacks_room != replica.writer.lacks_room() {
@@ -308,7 +313,12 @@ impl Task {
 
     /// How long entries have been uncommitted without any follower gaining on them.
     fn stalled_for(&mut self) -> Duration {
-        let matched = self.replica.followers().values().map(|to| to.matched).sum();
+        let matched = self
+            .replica
+            .followers()
+            .values()
+            .map(|peer| peer.matched)
+            .sum();
         let log = self.replica.log();
         self.stall
             .take_if(|(before, _)| *before != matched || log.committed() >= index_of(log.last()));

@@ -247,8 +247,8 @@ impl MqttBridges {
     /// Returns the bridges that have got an order.
     fn apply(&self, wanted: &Wanted) -> anyhow::Result<Vec<Bridge>> {
         let (bridges, sinks) = (wanted.bridges.items.iter(), wanted.sinks.items.iter());
-        let bridges = bridges.map(|one| (one.local_id(), Order::Run(one.clone().into())));
-        let sinks = sinks.map(|one| (one.local_id(), Order::RunSink(one.clone().into())));
+        let bridges = bridges.map(|bridge| (bridge.local_id(), Order::Run(bridge.clone().into())));
+        let sinks = sinks.map(|sink| (sink.local_id(), Order::RunSink(sink.clone().into())));
         let (wanted, mut by_id): (BTreeMap<_, _>, _) =
             (bridges.chain(sinks).collect(), lock(&self.by_id));
         for (client_id, order) in &wanted {

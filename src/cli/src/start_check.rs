@@ -194,7 +194,10 @@ impl Socket {
             self.address.port
         };
         let bound = self.address.resolve().and_then(|all| {
-            let all = Vec::from_iter(all.iter().map(|one| SocketAddr::new(one.ip(), port)));
+            let all = Vec::from_iter(
+                all.iter()
+                    .map(|address| SocketAddr::new(address.ip(), port)),
+            );
             match self.is_udp {
                 true => UdpSocket::bind(&*all).map(drop),
                 false => TcpListener::bind(&*all).map(drop),

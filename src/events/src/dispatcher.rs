@@ -246,7 +246,11 @@ impl Dispatcher {
     fn advance_checkpoints(&mut self) {
         let Some(ledger) = &self.ledger else { return };
         let buffers = self.outputs.outlets.of_disconnects();
-        let watch = || buffers.map(|to| to.watch(ledger.safe_at())).collect();
+        let watch = || {
+            buffers
+                .map(|buffer| buffer.watch(ledger.safe_at()))
+                .collect()
+        };
         let given_up = self.outputs.checkpoints.advance(watch);
         if given_up > 0 {
             self.intake

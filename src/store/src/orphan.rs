@@ -423,7 +423,9 @@ impl AdoptedStore {
         let last = self.forwarding_records(&client_key(client_id, &[]))?.pop();
         let since = last.map_or(0, |record| record.until);
         let filters = self.stored_filters(client_id)?.unwrap_or_default();
-        let filters = filters.iter().map(|one| (&*one.filter, one.subscription));
+        let filters = filters
+            .iter()
+            .map(|stored| (&*stored.filter, stored.subscription));
         let record = ForwardingRecord::new(client_id.into(), since..until, filters);
         Ok((since < until).then(|| Op::Tenure(Box::new(record))))
     }

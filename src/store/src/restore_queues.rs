@@ -252,7 +252,11 @@ impl IdleStore<'_> {
                         })
                     })?;
                 if let Some(record) = record {
-                    let parts = selected.next().into_iter().flatten().map(|one| one.part);
+                    let parts = selected
+                        .next()
+                        .into_iter()
+                        .flatten()
+                        .map(|selection| selection.part);
                     queues.restore(client_id, record, parts.zip(&mut loaded), counts, each)?;
                 }
                 queues.received.read(engine, client_id, |packet_id, _| {

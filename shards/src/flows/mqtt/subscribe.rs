@@ -464,8 +464,8 @@ impl Shard {
         // while this node is cut off from the cluster (no lease), its route changes pile up in the stream to the cluster
         // thread
         let routes = self.config.routes_stream();
-        let piles_up =
-            routes.is_some_and(|to| self.outbound[to].is_full()) && !self.fence.is_current();
+        let piles_up = routes.is_some_and(|tables| self.outbound[tables].is_full())
+            && !self.fence.is_current();
         if piles_up || state.is_durable() && self.persistence.is_stalled() {
             self.subscription_refused(session, filter.full(), ReasonCode::QUOTA_EXCEEDED);
             return Err(ReasonCode::QUOTA_EXCEEDED);

@@ -118,7 +118,7 @@ impl Agreement {
             peers, unchanged, ..
         } = &mut *lock(&self.0);
         let differences = compare(own, peers);
-        unchanged.retain(|key, _| differences.iter().any(|one| one.key == *key));
+        unchanged.retain(|key, _| differences.iter().any(|difference| difference.key == *key));
         let aged = |difference: Difference| {
             let key = &difference.key;
             let of_peers = peers

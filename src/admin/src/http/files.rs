@@ -88,8 +88,10 @@ impl Files {
         let outcomes = Vec::from_iter(outcomes.iter().map(Reloaded::new));
         // several auth sources are one item, so a good one must not hide a bad one
         known.retain(|key, _| !is_whole && outcomes.iter().all(|new| item(new) != *key));
-        let not_applied = outcomes.into_iter().filter(|one| !one.why.is_empty());
-        known.extend(not_applied.map(|one| (item(&one), one)));
+        let not_applied = outcomes
+            .into_iter()
+            .filter(|outcome| !outcome.why.is_empty());
+        known.extend(not_applied.map(|outcome| (item(&outcome), outcome)));
     }
 
     pub(super) fn not_applied(&self) -> Vec<Reloaded> {

@@ -135,8 +135,9 @@ impl Edits {
                 && about.len() <= FILE_BYTES_MAX
             {
                 let content = fs::read(&path).with_context(|| unreadable(&path))?;
-                let is_same =
-                    |folder: &PathBuf| fs::read(folder.join(&name)).is_ok_and(|it| it == content);
+                let is_same = |folder: &PathBuf| {
+                    fs::read(folder.join(&name)).is_ok_and(|bytes| bytes == content)
+                };
                 let access = match about.mode() & 0o004 {
                     0 => Access::Private,
                     _ => Access::Public,

@@ -113,7 +113,7 @@ fn logger(
         .collect::<Result<Vec<_>, _>>()?;
     let outputs = Outputs::new(console, files, settings.format);
     let (queue, handle) = writer::start(outputs, writer::LINES_MAX).map_err(LogError::Thread)?;
-    let form = settings.format;
+    let log_format = settings.format;
     let logger = Builder::new()
         .filter_level(settings.level.filter().min(LevelFilter::Warn))
         // only our own modules log below warning level; the libraries' details are of no use to an operator
@@ -124,7 +124,7 @@ fn logger(
         // any remote host can make rustls warn at any rate; the shards log failed handshakes at a bounded rate
         .filter_module("rustls", LevelFilter::Off)
         .format(move |buffer, record| {
-            let line = format::line(form, clock::now(), record);
+            let line = format::line(log_format, clock::now(), record);
             writer::write_framed(buffer, record.level(), &line)
         })
         .target(Target::Pipe(Box::new(queue)))

@@ -254,7 +254,10 @@ impl Open {
         let active = |keyspace: &Keyspace| keyspace.tree.active_memtable().size();
         let total: u64 = self.keyspaces.iter().map(active).sum();
         if total > bytes_max
-            && let Some(largest) = self.keyspaces.iter().max_by_key(|each| active(each))
+            && let Some(largest) = self
+                .keyspaces
+                .iter()
+                .max_by_key(|keyspace| active(keyspace))
         {
             largest.rotate_memtable()?;
         }

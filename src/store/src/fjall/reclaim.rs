@@ -205,7 +205,9 @@ impl Reclaimer {
 }
 
 pub(super) fn are_flushed(keyspaces: &[Keyspace]) -> bool {
-    keyspaces.iter().all(|one| one.sealed_memtable_count() == 0)
+    keyspaces
+        .iter()
+        .all(|keyspace| keyspace.sealed_memtable_count() == 0)
 }
 
 /// An estimate. Only a compaction finds that a blob is stale, so the rows with tombstones are subtracted too.
@@ -223,7 +225,7 @@ fn live_bytes(keyspace: &Keyspace) -> u64 {
 fn is_worth_tidying(keyspaces: &[Keyspace], garbage: u64) -> bool {
     let memtables = keyspaces
         .iter()
-        .map(|one| one.tree.active_memtable().size());
+        .map(|keyspace| keyspace.tree.active_memtable().size());
     let bytes: u64 = keyspaces.iter().map(Keyspace::disk_space).sum();
     garbage + memtables.sum::<u64>() >= idle::GARBAGE_BYTES_MIN.max(bytes / GARBAGE_PART)
 }

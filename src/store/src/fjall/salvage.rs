@@ -157,7 +157,9 @@ impl Reading {
         let (start, mut bytes) = (*offset, vec![0; HEADER_BYTES]);
         let decode = |mut bytes: &[u8]| Header::decode_from(&mut bytes).ok();
         let is_read = file.read_exact_at(&mut bytes, start).is_ok()
-            && self.mender.mend(&mut bytes, |read| decode(read).is_some());
+            && self
+                .mender
+                .mend(&mut bytes, |bytes| decode(bytes).is_some());
         let Some(header) = decode(&bytes).filter(|_| is_read) else {
             *offset = next_magic(file, start + 1).unwrap_or(u64::MAX);
             return None;

@@ -167,7 +167,12 @@ pub(super) async fn cluster_list(
     }
     let mut window = paging.window();
     let count = Window::first(0, &window.search);
-    let counts = join_all(members.iter().map(|row| CLIENTS.ask(&sources, row, &count))).await;
+    let counts = join_all(
+        members
+            .iter()
+            .map(|member| CLIENTS.ask(&sources, member, &count)),
+    )
+    .await;
     let (mut total, mut missing, mut answering, mut items) =
         (0, Vec::new(), Vec::new(), Vec::new());
     for (member, counted) in members.into_iter().zip(counts) {

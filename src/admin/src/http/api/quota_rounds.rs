@@ -97,7 +97,8 @@ async fn run(sources: Arc<Sources>, cluster: Proposer, (again, mut wanted): Chan
             let _ = timeout_at(refresh_at, wanted.recv_many(&mut due, BATCH_MAX)).await;
         } else {
             let mut members = cluster.status().members.into_iter();
-            let is_whole = members.all(|one| one.is_linked || one.row.node == cluster.me());
+            let is_whole =
+                members.all(|member| member.is_linked || member.row.node == cluster.me());
             let stale = watched.extract_if(.., |_, (tenant, is_partial)| {
                 !*is_partial || is_whole || tenant.needs_refresh()
             });

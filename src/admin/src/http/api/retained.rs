@@ -66,7 +66,8 @@ pub(super) async fn remove(
 async fn may_be_retained(sources: &Arc<Sources>, topic: &str) -> Result<bool, Failure> {
     let window = Window::first(100, topic);
     let found = RETAINED.ask_here(sources, &window).await?;
-    Ok(found.total > found.items.len() as u64 || found.items.iter().any(|one| one.topic == topic))
+    Ok(found.total > found.items.len() as u64
+        || found.items.iter().any(|message| message.topic == topic))
 }
 
 /// The retained messages of the cluster: the whole list, unless `page` or `page_size` is given.

@@ -128,7 +128,9 @@ impl<D: Database> Sql<D> {
     /// Deletes the rule with `filter`, or all rules.
     fn delete_rules(&self, found: &RuleRows, filter: Option<&str>) -> Vec<String> {
         let conditions = self.rule_conditions(found, filter).into_iter();
-        conditions.map(|it| delete(&self.rules, &it)).collect()
+        conditions
+            .map(|condition| delete(&self.rules, &condition))
+            .collect()
     }
 
     fn insert(

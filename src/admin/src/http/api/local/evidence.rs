@@ -65,7 +65,9 @@ async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
     let node = own_name(sources);
     let probe = |to| Probe::History(sources.scope.id(id), to);
     for (problems, disconnects) in sources.shards.ask_each(probe).await? {
-        let disconnects = disconnects.iter().map(|one| Disconnect::new(one, &node));
+        let disconnects = disconnects
+            .iter()
+            .map(|disconnect| Disconnect::new(disconnect, &node));
         evidence.disconnects.extend(disconnects);
         let problems = problems.into_iter().map(|problem| Problem {
             kind: problem.kind.name().into(),
