@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures of all suites: one broker per worker, fresh names per test."""
 
+import os
+import subprocess
+
 import pytest
 
 from harness import V5, VERSION_NAMES, VERSIONS
@@ -57,6 +60,16 @@ def manager():
     found = Manager()
     yield found
     found.close()
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    if os.geteuid():
+        pytest.skip("mounting a file system needs root")
+    (disk := tmp_path / "disk").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", disk], check=True)
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True)
 
 
 @pytest.fixture(params=VERSIONS, ids=VERSION_NAMES.get)

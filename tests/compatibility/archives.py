@@ -23,6 +23,7 @@ FORMAT_3 = HERE / "4c87aa7"
 BEFORE_0_3 = (HERE / "8f472fa", FORMAT_3)
 RELEASE_0_3 = HERE / "acc009a"
 BEFORE_0_4 = (*BEFORE_0_3, RELEASE_0_3)
+RELEASE_0_4 = HERE / "3dee86fe"
 
 # Prints the redis-cli commands that make every key again.
 EXPORT = r"""

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import yaml
 
+from compatibility.archives import RELEASE_0_4
 from harness import DEADLINE, V5
 from harness.backup import corqtt
 from harness.broker import binary
@@ -30,6 +31,7 @@ SHARED_NAME = "mqtt.example.org"
 # The certificates last about as long as their CA.
 DAYS = "--days=7000"
 LOGINS = ".config/corqtt/ctl.json"
+CONTEXT = "home"
 
 
 @contextlib.contextmanager
@@ -38,7 +40,7 @@ def running(folder: Path) -> Iterator[tuple[int, str]]:
     (mqtt, http), node = free_ports(2), folder / "single/only"
     conf = node / "free-ports.yml"
     conf.write_text((node / "corqtt.yml").read_text().replace(":8883", f":{mqtt}").replace(":8080", f":{http}"))
-    with subprocess.Popen([binary(), f"--conf={conf}", "--shards=1"], cwd=folder, stdin=subprocess.DEVNULL) as broker:
+    with subprocess.Popen([binary(), f"--conf={conf}", "--shards=1"], cwd=folder, env={}, stdin=subprocess.DEVNULL) as broker:
         try:
             yield mqtt, f"https://{LOOPBACK}:{http}"
         finally:
@@ -46,10 +48,10 @@ def running(folder: Path) -> Iterator[tuple[int, str]]:
             conf.unlink()
 
 
-def log_in(folder: Path, home: Path, url: str) -> None:
+def log_in(folder: Path, home: Path, url: str, *more: str) -> None:
     password = (folder / "single/admin.password").read_text()
     flags = (f"--url={url}", f"--ca-cert={folder}/single/ca.pem", "--wait", f"--timeout={DEADLINE:.0f}s")
-    Ctl(home, *flags).run("login", stdin=password)
+    Ctl(home, *flags).run("login", *more, stdin=password)
 
 
 def saved_values(home: Path) -> dict[str, str]:
@@ -63,7 +65,7 @@ def write(folder: Path) -> None:
     init(folder / "cluster", *(f"{name}={address}" for name, address in NODES.items()), f"--name={SHARED_NAME}", DAYS)
     init(folder / "single", f"only={LOOPBACK}", DAYS)
     with running(folder) as (_, url):
-        log_in(folder, folder, url)
+        log_in(folder, folder, url, f"--context={CONTEXT}")
     shutil.rmtree(folder / "data")
     text = (folder / LOGINS).read_text()
     for placeholder, value in saved_values(folder).items():
@@ -71,7 +73,7 @@ def write(folder: Path) -> None:
     (folder / LOGINS).write_text(text)
 
 
-def verify_single(folder: Path) -> None:
+def verify_single(release: Path, folder: Path) -> None:
     with running(folder) as (port, url):
         log_in(folder, folder / "now", url)
         text = (folder / LOGINS).read_text()
@@ -79,6 +81,8 @@ def verify_single(folder: Path) -> None:
             text = text.replace(placeholder, value)
         (folder / LOGINS).write_text(text)
         assert [user["username"] for user in Ctl(folder).json("users")] == ["app"]
+        if release != RELEASE_0_4:
+            assert Ctl(folder, f"--context={CONTEXT}").json("users") == Ctl(folder).json("users")
 
         context = ssl.create_default_context(cafile=folder / "single/ca.pem")
         secured = context.wrap_socket(socket.create_connection((LOOPBACK, port), DEADLINE), server_hostname=LOOPBACK)

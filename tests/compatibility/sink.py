@@ -68,8 +68,10 @@ def write(folder: Path) -> None:
             for name in TENANTS[1:]:
                 site.api.put(f"/api/v1/tenants/{name}")
             site.await_connected()
-            publish(site, REFUSED)
+            # A sink gives up a message only once the database has accepted a later one.
+            publish(site, REFUSED | {99: None})
             site.drain()
+            server.sql(f"DELETE FROM {table.name}")
             # A clean stop, so that no letter is stored twice.
             site.broker.stop()
         with running(store, table, is_reachable=False) as site:

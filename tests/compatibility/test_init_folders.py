@@ -8,7 +8,7 @@ pytestmark = each_release(ARCHIVE)
 
 
 def test_a_broker_runs_from_its_folder_and_a_saved_login_is_read(release, tmp_path):
-    verify_single(unpack(release / ARCHIVE, tmp_path / "site"))
+    verify_single(release, unpack(release / ARCHIVE, tmp_path / "site"))
 
 
 def test_init_adds_a_node_and_renews_the_certificates(release, tmp_path):

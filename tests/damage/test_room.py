@@ -5,7 +5,6 @@ import contextlib
 import math
 import os
 import random
-import subprocess
 import time
 
 import pytest
@@ -82,16 +81,6 @@ def test_an_idle_store_frees_the_room_of_a_small_backlog_too(spawn, tmp_path, st
     deadline = Deadline("the room and the memory come back", 60)
     while disk_bytes(tmp_path) > 8 * MIB or resident_bytes(broker.process.pid, "RssAnon") > 20 * MIB:
         deadline.pause()
-
-
-@pytest.fixture
-def small_disk(tmp_path):
-    if os.geteuid():
-        pytest.skip("mounting a file system needs root")
-    (disk := tmp_path / "disk").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", disk], check=True)
-    yield disk
-    subprocess.run(["umount", "--lazy", disk], check=True)
 
 
 @pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])

@@ -3,10 +3,8 @@
 
 import base64
 
-import pytest
-
 from compatibility import services
-from compatibility.archives import releases_with, unpack
+from compatibility.archives import RELEASE_0_3, RELEASE_0_4, each_release, unpack
 from harness import unique
 from kafka.bridge import until
 
@@ -28,12 +26,12 @@ def sent(kafka, archive, folder, is_complete=lambda _records: True, *, sequence=
     return records()
 
 
-@pytest.mark.parametrize("release", releases_with(services.ARCHIVE), ids=lambda path: path.name)
+@each_release(services.ARCHIVE, RELEASE_0_3, RELEASE_0_4)
 def test_a_releases_buffer_is_sent(release, kafka, tmp_path):
     sent(kafka, release / services.ARCHIVE, tmp_path / "services")
 
 
-@pytest.mark.parametrize("release", releases_with(services.SEQUENCE_ARCHIVE), ids=lambda path: path.name)
+@each_release(services.SEQUENCE_ARCHIVE, RELEASE_0_3, RELEASE_0_4)
 def test_a_releases_buffer_is_sent_with_its_sequences(release, kafka, tmp_path):
     """The first two clients had left. The ledger has the two others."""
     clients = ("device", "heir", "mortal", "publisher")
