@@ -5,6 +5,7 @@ import argparse
 import contextlib
 import itertools
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,8 @@ from tenants.test_totals import await_totals, exchange
 
 # The first protocol level with tenants, sinks and rebalancing.
 TENANTS = 7
+# The level of 0.5.0, whose `init` is the first to write cluster.yml.
+CLUSTER_FILE = 8
 
 
 @pytest.fixture
@@ -104,10 +107,14 @@ def test_tenants_sinks_and_rebalancing_work_after_each_step(previous, tmp_path):
 def test_a_cluster_from_init_keeps_all_users_and_takes_a_new_node(previous, tmp_path):
     if level_of(previous) < TENANTS:
         pytest.skip("needs the binary of 0.4.0 or a later release")
+    has_cluster_file = level_of(previous) >= CLUSTER_FILE
+
+    def for_the_release(block):
+        return block if has_cluster_file else block.replace(" -C .. cluster.yml", "")
+
     with production.Site(tmp_path, 4, previous) as site:
         site.build()
-        # the release has neither cluster.yml nor access words
-        copy = production.PRODUCTION[1].replace(" -C .. cluster.yml", "")
+        copy = for_the_release(production.PRODUCTION[1])
         site.follow([production.PRODUCTION[0], copy, production.PRODUCTION[2]])
         users = []
 
@@ -128,13 +135,13 @@ def test_a_cluster_from_init_keeps_all_users_and_takes_a_new_node(previous, tmp_
         (own := site.home / "bin/corqtt").unlink()
         own.symlink_to(os.path.abspath(binary()))
         site.replace_binary(4, binary())
-        site.edit("site/c01/corqtt.yml", edit := "mqtt: {limits: {subscriptions: 7}}")
-        site.edit("site/c02/corqtt.yml", edit)
-        site.edit("site/c03/corqtt.yml", edit)
+        for file in ["cluster.yml"] if has_cluster_file else [f"c0{number}/corqtt.yml" for number in (1, 2, 3)]:
+            site.edit(f"site/{file}", "mqtt: {limits: {subscriptions: 7}}")
         site.run(copy.replace("restart --no-block", "reload"))
         site.await_problem("old copy")
-        site.follow(block.replace(" -C .. cluster.yml", "") for block in production.OPERATIONS["Add a node"])
-        assert 'subscriptions: "7"' in (site.home / "site/c04/corqtt.yml").read_text()
+        site.follow(map(for_the_release, production.OPERATIONS["Add a node"]))
+        settings = site.home / "site/c04" / ("cluster.yml" if has_cluster_file else "corqtt.yml")
+        assert re.search(r'subscriptions: "?7', settings.read_text())
         assert all(site.logs_in(host, user) for host in (1, 2, 3, 4) for user in users)
         site.run("echo one of her own | corqtt ctl login ann --url https://10.0.0.4:8080")
 
