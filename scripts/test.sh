@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs the tests and installs what they need: scripts/test.sh [--ci | --rest | --full] [STAGE...]
+# Runs the tests and installs what they need: scripts/test.sh [--ci | --rest | --full | --gate] [STAGE...]
 # `--help` lists the stages; scripts/test/stages.py defines them.
 
 set -euo pipefail

@@ -14,6 +14,8 @@ from paths import RESULTS, ROOT
 class Load(enum.IntEnum):
     """How a job uses the machine, which decides what may run beside it. Jobs start in this order."""
 
+    # Reads the sources for seconds. All other jobs wait for it, and are skipped if it fails.
+    CHECK = enum.auto()
     # Installs or builds what other jobs wait for.
     SETUP = enum.auto()
     # Has short deadlines, or takes the whole machine. Only a BACKGROUND job runs beside it.

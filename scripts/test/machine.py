@@ -7,6 +7,7 @@ import os
 import resource
 import subprocess
 
+from paths import ROOT
 from tools import has_program
 
 UNSHARE_MOUNTS = ("unshare", "--map-root-user", "--mount")
@@ -19,6 +20,17 @@ LOCKED_BYTES_MIN = 1280 << 10
 
 def without_root() -> str | None:
     return None if os.geteuid() == 0 else "needs root"
+
+
+def without_git() -> str | None:
+    return None if has_program("git") and (ROOT / ".git").exists() else "needs a git checkout"
+
+
+def without_rustfmt() -> str | None:
+    # rustup has a program of that name even without the component.
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    is_installed = has_program("rustfmt") and not subprocess.call(["rustfmt", "--version"], **quiet)
+    return None if is_installed else "rustfmt is not installed"
 
 
 def without_mounts() -> str | None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The full tier in parts, each of which takes at most 30 minutes on two cores once its builds are made."""
+"""The full tier in parts. docs/testing.md has their times, and the changes that call for each."""
 
 from fnmatch import fnmatchcase
 
@@ -22,7 +22,6 @@ PARTS = {
     "short-soaks": ("soak/soak-2",),
     **{name: (f"soak/{name}",) for name in SOAKS},
     "library": ("library",),
-    "release": ("release",),
     "package": ("package/package",),
     "cargo-install": ("package/package-cargo-install",),
     **{name: (f"mutants/{name}",) for name in MUTANT_JOBS},

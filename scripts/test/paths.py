@@ -18,6 +18,8 @@ DEPLOY_TOOLS = TARGET / "test-deploy"
 JS_LINTERS = TARGET / "test-linters"
 # Runs the broker for arm64 under emulation.
 ARM64_BINARY = TARGET / "test-arm64/corqtt"
+# The broker that scripts/package.sh builds.
+DIST_BINARY = TARGET / "dist/corqtt"
 # The commit of the latest release, and the broker that is built from it.
 LATEST_RELEASE = (ROOT / "scripts/latest-release").read_text().strip()
 PREVIOUS_BINARY = TARGET / "test-previous" / LATEST_RELEASE / "corqtt"

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """From the names of stages to the jobs of a run, with the set-up that they need."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import tools
-from job import Job, Package
+from gate import GATE
+from job import Job, Load, Package
 from parts import is_in
 from stages import STAGES
 from tiers import Tier
@@ -42,7 +43,7 @@ def plan(stages: Sequence[str], tier: Tier, part: str | None, done: Collection[s
                 step.after.append(need.name)
 
     for stage in stages:
-        for job in map(tier.share_of, STAGES[stage](tier is Tier.FULL)):
+        for job in map(tier.share_of, GATE[stage] if tier is Tier.GATE else STAGES[stage](tier is Tier.FULL)):
             if job and (part is None or is_in(part, stage, job.name)):
                 add(job, stage)
     if tools.BROKER.name in steps and steps.pop(tools.UNIT_TESTS.name, None):
@@ -55,5 +56,17 @@ def plan(stages: Sequence[str], tier: Tier, part: str | None, done: Collection[s
         for waiting in missing.values():
             for step in waiting:
                 step.after.append(apt.name)
+    put_checks_first(steps)
     # A build that tests wait for goes before the linters, which also use the compiler.
     return sorted(steps.values(), key=lambda step: (step.job.load, step.stage != SETUP))
+
+
+def put_checks_first(steps: Mapping[str, Step]) -> None:
+    """Makes each step wait for the checks, except the set-up that those need."""
+    checks = [name for name, step in steps.items() if step.job.load is Load.CHECK and not step.job.skip]
+    first = list(checks)
+    # The list grows while it is read, until it has the needs of the needs.
+    for name in first:
+        first += steps[name].after
+    for name in steps.keys() - first:
+        steps[name].after += checks

@@ -57,6 +57,8 @@ class Report:
         self._started = time.monotonic()
         self._stages: dict[str, Totals] = collections.defaultdict(Totals)
         self._failures: list[str] = []
+        # By name, whether each job that has ended has passed.
+        self.verdicts: dict[str, bool] = {}
         # The jobs in which tests were skipped, by reason.
         self._skips: dict[str, list[str]] = collections.defaultdict(list)
 
@@ -82,6 +84,7 @@ class Report:
         totals.skipped += counts.skipped
         for reason in set(counts.skip_reasons):
             self._skips[reason].append(job.name)
+        self.verdicts[job.name] = not counts.failed
         verdict = "FAILED" if counts.failed else f"unavailable (see {job.log})" if ended.status else "ok"
         tests = f", {counts.passed} passed" if job.count else ""
         self._say(step, f"{verdict} after {clock(ended.seconds)}, CPU {clock(ended.cpu_seconds)}{tests}")

@@ -3,18 +3,19 @@
 
 A stage is a function that yields its jobs; `--help` prints the first line of its docstring. CI's tier runs every
 suite at least once, and spreads shard counts, drivers, stores and transports over the passes. The quick tier is a share of
-some of its jobs. The full tier adds the other combinations.
+some of its jobs. The full tier adds more combinations. gate.py has the stages of the release gate.
 """
 
 import dataclasses
 import itertools
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 import machine
 import tools
 from job import Job, Load, Package
+from passes import FULL_PASSES
 from paths import ARM64_BINARY, DEPLOY_TOOLS, MYSQL, PREVIOUS_BINARY, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, replay, simulate
 from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
@@ -22,7 +23,7 @@ from tools import CARGO_FLAGS, QUICK_CARGO_FLAGS, REST_CARGO_FLAGS
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("applications", "release", "package", "rust-api", "upgrade", "arm64", "fuzz", "mutants")
+FULL_ONLY = ("applications", "package", "rust-api", "upgrade", "arm64", "fuzz", "mutants")
 # The scripts, and into how many jobs each is split.
 MUTANTS = {"mutants": 1, "crash-mutants": 1, "simulation-mutants": 2, "replication-mutants": 1}
 MUTANT_JOBS = {
@@ -35,10 +36,9 @@ SOAKS = {f"soak-{nodes}-nodes-{store}": (store, nodes) for store, nodes in itert
 # Seeds that have found a fault.
 FOUND_WITH_COPIES = (524, 697, 1118, 1157, 1178, 1543, 2212, 2920)
 
-DOUBLES = Variant(build="doubles")
-MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
-TRANSPORTS = [Variant(transport=name) for name in ("tls", "mtls", "ws", "wss", "unix", "proxy1", "proxy2")]
 NAMESPACES = (tools.IPROUTE, tools.NFTABLES)
+SOAK_NEEDS = (tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES)
+RUST_API = Job("rust-api", ["scripts/test/rust-api.sh"], Load.COMPILER, [tools.SEMVER_CHECKS])
 
 
 def stage(function: Stage) -> Stage:
@@ -58,17 +58,21 @@ def full_only(full: bool) -> list[str]:
 
 @stage
 def lint(full: bool) -> Iterator[Job]:
-    """formatting, linters, the specification table, the systemd unit; with --full, licences"""
-    yield Job("statements", ["scripts/statements.py"], Load.BACKGROUND)
-    for script in MUTANTS:
-        yield Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.BACKGROUND)
-    linters = {"python": [tools.PYTHON], "shell": [tools.SHELLCHECK], "go": [], "javascript": [tools.NODE_LINTERS]}
+    """tests/tidy.rs, formatting, linters, the specification table, the systemd unit; with --full, licences"""
+    for check in (
+        Job("tidy", ["scripts/test/tidy.sh"], Load.CHECK, count=count_cargo),
+        Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.CHECK, skip=machine.without_rustfmt()),
+        Job("lint-python", ["scripts/lint/lint.sh", "python"], Load.CHECK, [tools.QUICK_PYTHON], skip=machine.without_git()),
+        Job("statements", ["scripts/statements.py"], Load.CHECK),
+        *(Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.CHECK) for script in MUTANTS),
+    ):
+        yield dataclasses.replace(check, quick=check)
+    linters = {"shell": [tools.SHELLCHECK], "go": [], "javascript": [tools.NODE_LINTERS]}
     for language, needs in linters.items():
         yield Job(f"lint-{language}", ["scripts/lint/lint.sh", language], Load.BACKGROUND, needs)
     skip = None if tools.has_program("systemd-analyze") else "systemd-analyze is not installed"
     yield Job("systemd-unit", ["scripts/lint/lint.sh", "systemd"], Load.BACKGROUND, skip=skip)
 
-    yield Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.BACKGROUND)
     yield Job("one-build", ["python3", "scripts/test/one_build.py"], Load.BACKGROUND)
     clippy = Job("clippy", tools.CLIPPY, Load.COMPILER)
     if os.environ.get("CLIPPY_IN_BUILD"):
@@ -122,14 +126,17 @@ def unit(_full: bool) -> Iterator[Job]:
 @stage
 def soak(full: bool) -> Iterator[Job]:
     """every feature at once, under overlapping faults; with --full for an hour in all"""
-    needs = [tools.MOSQUITTO, tools.POSTGRESQL, tools.FAKETIME, *NAMESPACES]
-    short = pytest("soak", Variant(), needs=needs, without=full_only(full), workers=0)
-    skip = machine.without_root()
     for seed, (name, (store, nodes)) in enumerate(SOAKS.items() if full else (), 1):
-        command = ["scripts/soak.sh", "--minutes=15", f"--seed={seed}", f"--nodes={nodes}", f"--store={store}"]
-        # Each takes more than a core, and a leaving node has only drain-timeout to move its queues.
-        yield Job(name, command, Load.EXCLUSIVE, [*short.needs, tools.PREVIOUS], env=short.env, skip=skip)
-    yield short
+        yield long_soak(name, Variant(), seed=seed, store=store, nodes=nodes)
+    yield pytest("soak", Variant(), needs=SOAK_NEEDS, without=full_only(full), workers=0)
+
+
+def long_soak(name: str, variant: Variant, *, seed: int, store: str, nodes: int) -> Job:
+    command = ["scripts/soak.sh", "--minutes=15", f"--seed={seed}", f"--nodes={nodes}", f"--store={store}"]
+    needs = [variant.binary, tools.PYTHON, *SOAK_NEEDS, tools.PREVIOUS]
+    env = {**variant.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY}
+    # It takes more than a core, and a leaving node has only drain-timeout to move its queues.
+    return Job(name, command, Load.EXCLUSIVE, needs, env, skip=machine.without_root())
 
 
 @stage
@@ -147,8 +154,7 @@ def behaviour(full: bool) -> Iterator[Job]:
     """MQTT behaviour, with paho-mqtt"""
     needs, quick = [tools.IPROUTE], "not test_defaults.py"
     yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs, without=full_only(full), quick=quick)
-    others = (Variant(store="redb"), Variant(store="fjall"), Variant(transport="unix", build="doubles"), Variant(transport="quic"))
-    for variant in extra(full, *MATRIX, *others, *TRANSPORTS):
+    for variant in extra(full, *FULL_PASSES["behaviour"]):
         yield pytest("behaviour", variant, needs=needs)
 
 
@@ -156,12 +162,7 @@ def behaviour(full: bool) -> Iterator[Job]:
 def wire(full: bool) -> Iterator[Job]:
     """the rules of the protocol, with hand-written bytes"""
     yield pytest("wire", Variant(1, "epoll", store="redb"), quick="")
-    spread = (
-        Variant(transport="mtls", build="doubles"),
-        *extra(full, Variant(2, "glommio", transport="wss"), Variant(4, "epoll", store="fjall", transport="proxy2")),
-    )
-    others = extra(full, Variant(2, "epoll"), Variant(2, "glommio"), Variant(store="redb"), DOUBLES, *TRANSPORTS)
-    for variant in (*spread, *others):
+    for variant in (Variant(transport="mtls", build="doubles"), *extra(full, *FULL_PASSES["wire"])):
         yield pytest("wire", variant)
 
 
@@ -236,16 +237,21 @@ def small(full: bool) -> Iterator[Job]:
 @stage
 def cluster(full: bool) -> Iterator[Job]:
     """clusters of real brokers, with kills and network faults"""
-    common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE, "without": full_only(full)}
-    quick = None if full else "test_routing.py or goes_round"
-    passes = [(Variant(2, "glommio"), ()), (Variant(1, "epoll"), ("test_keeping.py", "test_adoption.py"))]
+    yield from cluster_pass(Variant(2, "glommio"), without=full_only(full), quick=None if full else "test_routing.py or goes_round")
+    if full:
+        yield from cluster_pass(Variant(1, "epoll"), without=[], too_long=("test_keeping.py", "test_adoption.py"))
+
+
+def cluster_pass(
+    variant: Variant, *, without: Sequence[str], too_long: Sequence[str] = (), quick: str | None = None
+) -> Iterator[Job]:
+    common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE, "without": without}
     # A start shows progress only with a twentieth of a core, which the other tests' clusters would not leave it.
     slow_start = "test_slow_start.py"
-    for variant, too_long in passes if full else passes[:1]:
-        ignored = [f"--ignore=tests/cluster/{name}" for name in (slow_start, *too_long)]
-        yield pytest("cluster", variant, arguments=ignored, quick=quick, **common)
-        job = pytest("cluster", variant, arguments=["-o", f"python_files={slow_start}"], workers=2, **common)
-        yield dataclasses.replace(job, name=f"{job.name}-slow-start")
+    ignored = [f"--ignore=tests/cluster/{name}" for name in (slow_start, *too_long)]
+    yield pytest("cluster", variant, arguments=ignored, quick=quick, **common)
+    job = pytest("cluster", variant, arguments=["-o", f"python_files={slow_start}"], workers=2, **common)
+    yield dataclasses.replace(job, name=f"{job.name}-slow-start")
 
 
 @stage
@@ -309,7 +315,7 @@ def simulation(full: bool) -> Iterator[Job]:
 @stage
 def mqttjs(full: bool) -> Iterator[Job]:
     """MQTT.js under Node"""
-    yield from map(mqtt_js, (Variant(1, "epoll", transport="ws"), *extra(full, *MATRIX, *TRANSPORTS)))
+    yield from map(mqtt_js, (Variant(1, "epoll", transport="ws"), *extra(full, *FULL_PASSES["mqttjs"])))
 
 
 @stage
@@ -327,13 +333,13 @@ def dashboard(_full: bool) -> Iterator[Job]:
 @stage
 def go(full: bool) -> Iterator[Job]:
     """paho.mqtt.golang, with the workload of mqtt-stresser"""
-    yield from map(paho_go, (Variant(4, "epoll"), *extra(full, *MATRIX)))
+    yield from map(paho_go, (Variant(4, "epoll"), *extra(full, *FULL_PASSES["go"])))
 
 
 @stage
 def mosquitto(full: bool) -> Iterator[Job]:
     """mosquitto_pub, mosquitto_sub and mosquitto_rr"""
-    for variant in (Variant(1, "glommio"), *extra(full, *MATRIX)):
+    for variant in (Variant(1, "glommio"), *extra(full, *FULL_PASSES["mosquitto"])):
         yield pytest("mosquitto_clients", variant, needs=[tools.MOSQUITTO_CLIENTS])
 
 
@@ -378,25 +384,16 @@ def applications(_full: bool) -> Iterator[Job]:
 @stage
 def package(_full: bool) -> Iterator[Job]:
     """the .deb in a clean root, the tarball, cargo package and cargo install; makes a dist build"""
-    servers = [tools.POSTGRESQL, tools.MOSQUITTO, *NAMESPACES]
-    for name, tests, needs in (
-        ("package", "not cargo_install", [tools.PACKAGES, tools.DEBOOTSTRAP, tools.PREVIOUS, *servers]),
-        ("package-cargo-install", "cargo_install", []),
-    ):
-        job = pytest("package", Variant(), load=Load.EXCLUSIVE, arguments=["-k", tests], workers=0)
-        env = {**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY}
-        yield dataclasses.replace(job, name=name, needs=[tools.PYTHON, tools.MOSQUITTO_CLIENTS, *needs], env=env)
+    yield package_tests()
+    job = pytest("package", Variant(), load=Load.EXCLUSIVE, arguments=["-k", "cargo_install"], workers=0)
+    yield dataclasses.replace(job, name="package-cargo-install", needs=[tools.PYTHON, tools.MOSQUITTO_CLIENTS])
 
 
-@stage
-def release(_full: bool) -> Iterator[Job]:
-    """one pass of the main suites against the release build"""
-    variant = Variant(build="release")
-    for folder in ("behaviour", "wire", "transports", "stores"):
-        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.NGINX, tools.REDIS], without=["doubles"])
-    needs = [tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
-    for folder in ("cluster", "compatibility"):
-        yield pytest(folder, variant, needs=needs, load=Load.EXCLUSIVE, without=["full", "doubles"])
+def package_tests() -> Job:
+    needs = [tools.DEBOOTSTRAP, tools.PREVIOUS, tools.POSTGRESQL, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    variant, selection = Variant(build="dist"), ["-k", "not cargo_install"]
+    job = pytest("package", variant, needs=needs, load=Load.EXCLUSIVE, arguments=selection, workers=0)
+    return dataclasses.replace(job, name="package", env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
 
 
 @stage
@@ -420,15 +417,19 @@ def arm64(_full: bool) -> Iterator[Job]:
 @stage
 def rust_api(_full: bool) -> Iterator[Job]:
     """the public Rust API against the latest release, with cargo-semver-checks"""
-    yield Job("rust-api", ["scripts/test/rust-api.sh"], Load.COMPILER, [tools.SEMVER_CHECKS])
+    yield RUST_API
 
 
 @stage
 def upgrade(_full: bool) -> Iterator[Job]:
     """a rolling upgrade from the latest release, under numbered traffic; builds that release once"""
+    yield rolling_upgrade(Variant())
+
+
+def rolling_upgrade(variant: Variant) -> Job:
     needs = [tools.PREVIOUS, tools.REDIS, tools.POSTGRESQL, *NAMESPACES]
-    job = pytest("upgrade", Variant(), needs=needs, load=Load.EXCLUSIVE, workers=0)
-    yield dataclasses.replace(job, env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
+    job = pytest("upgrade", variant, needs=needs, load=Load.EXCLUSIVE, workers=0)
+    return dataclasses.replace(job, env={**job.env, "CORQTT_PREVIOUS_BIN": PREVIOUS_BINARY})
 
 
 @stage

@@ -12,7 +12,7 @@ from pathlib import Path
 import machine
 import tools
 from job import Counts, Job, Load, Package
-from paths import MQTTJS, ROOT, TARGET, VENV
+from paths import DIST_BINARY, MQTTJS, ROOT, TARGET, VENV
 
 DOUBLES_SEED = os.environ.get("CORQTT_DOUBLES_SEED") or str(random.randrange(1 << 15))
 
@@ -25,7 +25,7 @@ class Variant:
     driver: str = "auto"
     store: str = "memory"
     transport: str = "tcp"
-    # "ci", "release", or "doubles": the ci build whose auth, store and routes answer late and out of order.
+    # "ci", "dist", or "doubles": the ci build whose auth, store and routes answer late and out of order.
     build: str = "ci"
 
     def __str__(self) -> str:
@@ -34,12 +34,12 @@ class Variant:
 
     @property
     def binary(self) -> Job:
-        return tools.RELEASE if self.build == "release" else tools.BROKER
+        return tools.PACKAGES if self.build == "dist" else tools.BROKER
 
     @property
     def env(self) -> dict[str, str | Path]:
         env: dict[str, str | Path] = {
-            "CORQTT_BIN": TARGET / ("release" if self.build == "release" else "ci") / "corqtt",
+            "CORQTT_BIN": DIST_BINARY if self.build == "dist" else TARGET / "ci/corqtt",
             "CORQTT_DOUBLES_BIN": TARGET / "ci/corqtt-doubles",
             "CORQTT_STORAGE_WAY": self.store,
             "CORQTT_TEST_SHARDS": str(self.shards),

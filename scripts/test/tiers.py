@@ -14,6 +14,8 @@ class Tier(enum.Enum):
     REST = enum.auto()
     CI = enum.auto()
     FULL = enum.auto()
+    # Has stages of its own, in gate.py.
+    GATE = enum.auto()
 
     def share_of(self, job: Job) -> Job | None:
         if self is Tier.QUICK:

@@ -88,7 +88,6 @@ QUICK_BUILD = Job(
     Load.SETUP,
     env=RUSTC_WRAPPER,
 )
-RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
 PREVIOUS = Job("build-previous", [INSTALL, "previous", LATEST_RELEASE, PREVIOUS_BINARY], Load.COMPILER)
 CROSS_COMPILER = [
     debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
@@ -116,7 +115,8 @@ HELM_AND_COMPOSE = Job(
 CARGO_DENY = Job("cargo-deny", [INSTALL, "cargo_deny"], Load.SETUP, optional="the licence check needs micromamba or cargo-deny")
 CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
 SEMVER_CHECKS = Job("cargo-semver-checks", [INSTALL, "semver_checks"], Load.COMPILER)
-PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_DEB, DPKG_DEV])
+# Makes the dist build. The API check takes the compiler first, because it is much shorter.
+PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_DEB, DPKG_DEV], follows="rust-api")
 # By version, the newest first.
 KAFKA_JARS = {
     version: Job(f"kafka-jars-{version}", [INSTALL, "kafka", version], Load.SETUP, [JDK, MAVEN])

@@ -15,7 +15,7 @@ import pytest
 
 from docs.pages import Page
 from harness import DEADLINE, Deadline
-from harness.broker import ROOT
+from harness.broker import ROOT, binary
 from harness.ports import free_ports
 from package.built import PACKAGES, output, package
 
@@ -94,9 +94,16 @@ def test_the_binary_names_its_commit(unpacked):
 
 
 def test_the_symbols_are_a_file_of_their_own(unpacked):
-    binary, symbols = (output("readelf", "--sections", "--notes", "-W", file) for file in (unpacked / "corqtt", package(".debug")))
-    assert ".symtab" not in binary and ".debug_line" not in binary and ".symtab" in symbols
-    assert re.search(r"Build ID: \w+", binary)[0] in symbols
+    program, symbols = (output("readelf", "--sections", "--notes", "-W", file) for file in (unpacked / "corqtt", package(".debug")))
+    assert ".symtab" not in program and ".debug_line" not in program and ".symtab" in symbols
+    assert re.search(r"Build ID: \w+", program)[0] in symbols
+
+
+def test_the_packages_have_the_binary_that_the_other_stages_of_the_gate_test(unpacked, tmp_path):
+    output("dpkg-deb", "--extract", package(".deb"), tmp_path)
+    assert (tmp_path / "usr/bin/corqtt").read_bytes() == (unpacked / "corqtt").read_bytes()
+    tested, packaged = (output("readelf", "--notes", file) for file in (binary(), unpacked / "corqtt"))
+    assert re.search(r"Build ID: \w+", tested)[0] in packaged
 
 
 def test_the_packages_are_built_as_the_manual_says():
