@@ -89,7 +89,7 @@ chmod 644 "$made/$name.debug"
 sed -e "s/@VERSION@/$release/; s/@DATE@/$(date -u -d "@$SOURCE_DATE_EPOCH" +%F)/" -e "/@FLAGS@/ { r $work/flags" -e 'd }' \
   configs/debian/corqtt.1.in | gzip -9 --no-name >"$files/corqtt.1.gz"
 scripts/notices.py "$machine-unknown-linux-gnu" >"$files/THIRD-PARTY-NOTICES"
-cp -r README.md CHANGELOG.md ARCHITECTURE.md LICENSE docs examples "$files/"
+cp -r README.md CHANGELOG.md ARCHITECTURE.md CONTRIBUTING.md SECURITY.md LICENSE docs examples "$files/"
 git ls-files -z configs ':!configs/debian' | xargs -0 cp --parents --target-directory="$files"
 
 tar --create --directory="$work/$triple" --transform="s/^release/$name/" --sort=name --mtime="@$SOURCE_DATE_EPOCH" \
