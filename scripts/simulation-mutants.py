@@ -119,8 +119,16 @@ OVERTAKING = {
         "self.is_catching_up() && self.holder.lease.is_current()",
     ),
 }
-MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING}
-MUTANTS |= KEEPING | ABSENCE | OVERTAKING
+# these need devices that return with new client ids: corqtt-simulation --held-wills
+HELD_WILLS = {
+    "held-will-never-yields": (
+        "cluster/src/member/hold_ups.rs",
+        "proposer.protocol_level() >= ProtocolLevel::DATED_WILLS",
+        "proposer.protocol_level() > ProtocolLevel::DATED_WILLS.max(ProtocolLevel::SUPPORTED)",
+    ),
+}
+MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--held-wills": HELD_WILLS}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING | HELD_WILLS
 
 
 def main():

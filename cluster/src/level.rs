@@ -52,8 +52,10 @@ impl ProtocolLevel {
     pub(crate) const RAFT_JOURNAL: Self = Self(7);
     /// A starting node sends notices, which delay its adoption.
     pub(crate) const START_NOTICES: Self = Self(8);
+    /// Wills have a date, and the timestamps of retained messages say when their connections began.
+    pub(crate) const DATED_WILLS: Self = Self(9);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::START_NOTICES;
+    pub const SUPPORTED: Self = Self::DATED_WILLS;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

@@ -303,6 +303,7 @@ def simulation(full: bool) -> Iterator[Job]:
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
+    yield simulate("simulation-held-wills", 200 if full else 12, "--held-wills")
     yield simulate("simulation-starts", 500 if full else 12, "--starts")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
     # with 62 shards, the streams to the two peers are numbered 63 and 64

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Typed indexes into a shard's tables of connections and sessions.
+//! Typed indexes into a shard's tables of connections, sessions and unconfirmed routes.
 //!
 //! Slots are reused. Whatever keeps one beyond the current call must allow for that, for example by keeping its generation.
 
@@ -63,5 +63,25 @@ impl SessionSlot {
     #[inline]
     pub(crate) const fn key(self) -> ClientKey {
         ClientKey(self.0)
+    }
+}
+
+/// The number of an announcement of routes, in two bytes for the session's row. The number wraps, so a very old mark can
+/// cause one needless wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RouteMark(u16);
+
+impl RouteMark {
+    pub(crate) const NONE: Self = Self(0);
+    /// The bit that every other mark has beside its number.
+    const IS_SET: u16 = 1 << 15;
+
+    pub(crate) const fn new(number: u16) -> Self {
+        Self(number | Self::IS_SET)
+    }
+
+    /// The announcement's index in a list that begins with the number `first`.
+    pub(crate) fn index_from(self, first: u16) -> Option<usize> {
+        (self != Self::NONE).then(|| usize::from(self.0.wrapping_sub(first) & !Self::IS_SET))
     }
 }

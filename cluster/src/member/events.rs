@@ -43,6 +43,7 @@ impl Member {
             }
             CoreEvent::Applied(applied) => {
                 let index = self.exchange.apply(applied.index, &applied.outputs);
+                self.watch_protocol_level();
                 // after the routes, so that wills reach the subscribers that these entries add
                 for output in &applied.outputs {
                     self.handle_output(output);

@@ -12,6 +12,7 @@ mod bans;
 mod claims;
 mod earlier_wills;
 mod events;
+mod hold_ups;
 mod opening;
 mod requests;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use corqtt_port::locks::lock;
 use corqtt_port::orphan::OrphanedStores;
 use corqtt_port::replica::ReplicaState;
 use corqtt_topics::ShardId;
+use tokio::time::Instant;
 
 use crate::carrier::Carrier;
 use crate::core::{CoreEvent, OwnRows, Proposer};
@@ -118,6 +120,7 @@ pub struct Member {
     exclusion: OnceLock<String>,
     /// This node is announcing the end of its own incarnation, so being declared dead is no error.
     is_stopping: AtomicBool,
+    started: Instant,
 }
 
 impl Member {
@@ -168,6 +171,7 @@ impl Member {
             ready: Mutex::new(Some(settings.ready)),
             exclusion: OnceLock::new(),
             is_stopping: AtomicBool::default(),
+            started: Instant::now(),
         })
     }
 
@@ -217,6 +221,7 @@ impl Member {
             .get_or_init(|| HandOvers::start(proposer, holder));
         let _ = self.proposer.set(proposer.clone());
         self.exchange.set_tables(proposer.clone());
+        self.watch_protocol_level();
         // report the entries that the shards applied before there was a proposer
         proposer.applied(self.lease.applied());
         proposer.spawn(self.exchange.clone().keep_rerouting());

@@ -9,10 +9,9 @@ use corqtt_port::claims::ToCluster;
 use corqtt_port::locks::lock;
 use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_topics::ShardId;
-use corqtt_wire::encode_will;
 
 use super::{Member, hold};
-use crate::entry::{Delta, Will};
+use crate::entry::Delta;
 
 impl Member {
     /// Handles a batch that a shard has sent on a stream: changes to this node's routes, or publishes for a peer.
@@ -75,10 +74,7 @@ impl Member {
                 username,
                 will,
             } => {
-                let will = will.map(|will| Will {
-                    delay_secs: will.delay_secs,
-                    message: encode_will(&will, username.as_deref()),
-                });
+                let will = will.map(|will| self.will_row(&will, username.as_deref()));
                 let push = |message| proposer.push(vec![message]);
                 lock(&self.wills).announce((*client_id).into(), will, push);
             }

@@ -26,10 +26,11 @@ impl Member {
             return;
         };
         let is_deferred = is_deferred(&will.message);
+        let held_since_ms = self.held_since_ms(id.node, will);
         // publish without a task: a will without a delay must go out even if the next entry reconnects its client
         if will.delay_secs == 0 && !is_deferred && self.lease.is_current() {
             lock(&self.wills).give(id, number);
-            return self.send_will(client_id, will, number);
+            return self.send_will(client_id, will, number, held_since_ms);
         }
         let member = self.clone();
         let (client_id, will) = (Box::<str>::from(client_id), will.clone());
@@ -44,7 +45,7 @@ impl Member {
                 return member.finish_will(number);
             }
             if lock(&member.wills).give(id, number) {
-                member.send_will(&client_id, &will, number);
+                member.send_will(&client_id, &will, number, held_since_ms);
             }
         });
         lock(&self.wills).waits(id, number, waiting);
@@ -56,15 +57,17 @@ impl Member {
         let proposer = self.proposer();
         let delay_secs = self.drain_timeout.as_secs().clamp(1, u32::MAX.into()) as u32;
         let push = |delta| proposer.push(vec![delta]);
+        lock(&self.wills).change_row(&client_id, |will| self.date_deferred_will(will));
         let Some((will, number)) = lock(&self.wills).defer(&client_id, delay_secs, push) else {
             return;
         };
+        let held_since_ms = self.held_since_ms(proposer.me(), &will);
         let member = self.clone();
         proposer.spawn(async move {
             if !member.comes_back(&client_id, connection).await
                 && lock(&member.wills).is_still_deferred(number)
             {
-                member.send_will(&client_id, &will, number);
+                member.send_will(&client_id, &will, number, held_since_ms);
             } else {
                 member.finish_will(number);
             }
@@ -94,7 +97,7 @@ impl Member {
         }
     }
 
-    fn send_will(&self, client_id: &str, will: &Will, number: u64) {
+    fn send_will(&self, client_id: &str, will: &Will, number: u64, held_since_ms: Option<u64>) {
         let proposer = self.proposer();
         let (mut will, username) = match decode_will(&will.message, 0) {
             Ok(decoded) => decoded,
@@ -110,6 +113,9 @@ impl Member {
         if connected.is_some_and(|(node, _)| !is_waiting(node)) {
             // the client has reconnected, and may have retained a newer message on this topic
             Arc::make_mut(&mut will.message).retain = false;
+        }
+        if let Some(since_ms) = held_since_ms {
+            self.replica.held_wills().insert(number, since_ms);
         }
         let is_known = !self.exchange.intake().note(Serial::of_will(will.name));
         self.notify_owner(client_id, |client_id| FromCluster::Will {

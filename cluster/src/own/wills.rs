@@ -110,6 +110,13 @@ impl OwnWills {
         self.published.front().map(|(_, index)| *index)
     }
 
+    /// Changes this node's record of a client's will, if it has one. [`Self::defer`] must follow, which announces it.
+    pub(crate) fn change_row(&mut self, client_id: &str, change: impl FnOnce(&mut Will)) {
+        if let Some((will, _)) = self.announced.get_mut(client_id) {
+            change(will);
+        }
+    }
+
     /// Defers the will of a redirected client, which has `delay_secs` to reconnect. `push` is as for [`Self::announce`]. Returns
     /// the will and its number for [`Self::handle_sent`], or `None` if the client has no will.
     pub fn defer(

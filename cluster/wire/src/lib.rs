@@ -33,6 +33,8 @@ pub use sessions::{
 const VERSION: u8 = 4;
 /// The format version of encoded wills, which the cluster state stores.
 const WILL_VERSION: u8 = 2;
+/// A will of [`WILL_VERSION`], followed by the time of [`date_will`] in 8 bytes.
+const DATED_WILL_VERSION: u8 = 3;
 
 const QOS: u8 = 0b0000_0011;
 const RETAIN: u8 = 0b0000_0100;
@@ -61,7 +63,7 @@ pub struct StreamHeader {
 pub enum InvalidWire {
     /// The bytes have a format version that this release does not know.
     #[error(
-        "a stream or will of version {0}, this node knows {VERSION} and {WILL_VERSION}: it needs the release of its peers"
+        "a stream or will of version {0}, this node knows {VERSION} and {DATED_WILL_VERSION}: it needs the release of its peers"
     )]
     Version(u8),
     /// A stream header is malformed.
@@ -180,7 +182,7 @@ pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
 /// Flags an encoded will as deferred: its client was redirected, and the will is cancelled if the client reconnects to any
 /// node within `drain-timeout`.
 pub fn defer_will(bytes: &mut [u8]) {
-    if let [WILL_VERSION, flags, ..] = bytes {
+    if let [WILL_VERSION | DATED_WILL_VERSION, flags, ..] = bytes {
         *flags |= DEFERRED;
     }
 }
@@ -188,15 +190,49 @@ pub fn defer_will(bytes: &mut [u8]) {
 /// Whether [`defer_will`] has flagged this encoded will.
 #[must_use]
 pub const fn is_deferred(bytes: &[u8]) -> bool {
-    matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
+    matches!(bytes, [WILL_VERSION | DATED_WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
+}
+
+/// Records in an encoded will that it may yield only to connections that began after `at_ms` (ms of the wall clock). A later
+/// time that the will has already stays.
+#[doc(hidden)]
+pub fn date_will(bytes: &mut Vec<u8>, at_ms: u64) {
+    let before = will_date_ms(bytes);
+    if before.is_some() {
+        bytes.truncate(bytes.len() - size_of::<u64>());
+    }
+    if let [version @ (WILL_VERSION | DATED_WILL_VERSION), ..] = &mut bytes[..] {
+        *version = DATED_WILL_VERSION;
+        bytes.reserve_exact(size_of::<u64>());
+        bytes.extend(at_ms.max(before.unwrap_or(0)).to_le_bytes());
+    }
+}
+
+/// The time that [`date_will`] has recorded.
+#[doc(hidden)]
+#[must_use]
+pub fn will_date_ms(bytes: &[u8]) -> Option<u64> {
+    match bytes {
+        [DATED_WILL_VERSION, rest @ ..] => rest.last_chunk().copied().map(u64::from_le_bytes),
+        _ => None,
+    }
+}
+
+fn will_fields(bytes: &[u8]) -> Result<WillFields<'_>, InvalidWire> {
+    match bytes {
+        [DATED_WILL_VERSION, ..] => {
+            let undated = &bytes[..bytes.len().saturating_sub(size_of::<u64>())];
+            decode(undated, DATED_WILL_VERSION, InvalidWire::Will)
+        }
+        _ => decode(bytes, WILL_VERSION, InvalidWire::Will),
+    }
 }
 
 /// The id of an encoded will, by which nodes recognise a second copy; `None` if the bytes are malformed or have an unknown
 /// version.
 #[must_use]
 pub fn will_name(bytes: &[u8]) -> Option<u64> {
-    let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will).ok()?;
-    Some(fields.name)
+    Some(will_fields(bytes).ok()?.name)
 }
 
 /// Decodes a will and its client's user name, and gives the will the delay `delay_secs`.
@@ -204,7 +240,7 @@ pub fn will_name(bytes: &[u8]) -> Option<u64> {
 /// # Errors
 /// The bytes are malformed, or have an unknown version.
 pub fn decode_will(bytes: &[u8], delay_secs: u32) -> Result<(Will, Option<Arc<str>>), InvalidWire> {
-    let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will)?;
+    let fields = will_fields(bytes)?;
     let qos = QoS::from_bits(fields.flags & QOS).ok_or(InvalidWire::Will)?;
     let is_good = fields.flags & !(QOS | RETAIN | DEFERRED) == 0
         && TopicName::parse_qualified(fields.topic).is_ok()
@@ -261,11 +297,33 @@ mod tests {
         }
         let longer = [&bytes[..], &[0]].concat();
         assert_eq!(decode_will(&longer, 7), Err(InvalidWire::Will));
-        let later = [&[WILL_VERSION + 1], &bytes[1..]].concat();
+        let later = [&[DATED_WILL_VERSION + 1], &bytes[1..]].concat();
         assert_eq!(
             decode_will(&later, 7),
-            Err(InvalidWire::Version(WILL_VERSION + 1))
+            Err(InvalidWire::Version(DATED_WILL_VERSION + 1))
         );
+    }
+
+    #[test]
+    fn a_will_keeps_its_latest_date() {
+        // a retained will with the id 9 and QoS 1, as the cluster state stores it before and after it is deferred
+        const UNDATED: &[u8] = b"\x02\x05\x09\x00\x00\x01t\x00\x03off";
+        const DEFERRED: &[u8] =
+            b"\x03\x0d\x09\x00\x00\x01t\x00\x03off\x00\x50\x5c\x18\xa3\x01\x00\x00";
+        let mut bytes = UNDATED.to_vec();
+        assert_eq!(will_date_ms(&bytes), None);
+        for at_ms in [5, 1_800_000_000_000, 7] {
+            date_will(&mut bytes, at_ms);
+        }
+        defer_will(&mut bytes);
+        assert_eq!(bytes, DEFERRED);
+        assert_eq!(will_date_ms(DEFERRED), Some(1_800_000_000_000));
+        assert!(is_deferred(DEFERRED));
+        assert_eq!(will_name(DEFERRED), Some(9));
+        assert_eq!(decode_will(DEFERRED, 0), decode_will(UNDATED, 0));
+        for end in 0..DEFERRED.len() {
+            assert!(decode_will(&DEFERRED[..end], 0).is_err(), "{end}");
+        }
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub mod events;
 pub mod files;
 mod forwarding;
 pub mod handover;
+#[doc(hidden)]
+pub mod held_wills;
 pub mod histogram;
 pub mod inspect;
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use corqtt_topics::{Digests, Nodes, Parts, RouteIndex, ShardId, Stamp, StreamSet};
 
+use crate::held_wills::{AGE_BITS, AGE_MS_MAX, HeldWills};
 use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
 use crate::superseded::SupersededWills;
@@ -29,6 +30,7 @@ pub struct ReplicaState {
     route_index: Option<Arc<RouteIndex>>,
     backlogs: Backlogs,
     superseded_wills: SupersededWills,
+    held_wills: HeldWills,
 }
 
 /// A [`StreamSet`] that threads share. Its streams change independently, so its two words need not be read at one instant.
@@ -56,10 +58,10 @@ impl ReplicaState {
     /// Whether this node has made the stamp since it started.
     #[must_use]
     pub const fn is_own(&self, stamp: Stamp) -> bool {
-        stamp.origin == self.origin
+        stamp.origin & !AGE_MS_MAX == self.origin << AGE_BITS
     }
 
-    /// The state of a node in a cluster. `origin` must differ from that of every other node.
+    /// The state of a node in a cluster. The low 40 bits of `origin` must differ from those of every other node.
     #[must_use]
     pub fn shared(newest: u64, origin: u64) -> Self {
         Self {
@@ -103,7 +105,7 @@ impl ReplicaState {
     pub const fn stamp_at(&self, time: u64) -> Stamp {
         Stamp {
             time,
-            origin: self.origin,
+            origin: self.origin << AGE_BITS,
         }
     }
 
@@ -192,6 +194,13 @@ impl ReplicaState {
     #[must_use]
     pub const fn superseded_wills(&self) -> &SupersededWills {
         &self.superseded_wills
+    }
+
+    /// The wills that the cluster has held up.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn held_wills(&self) -> &HeldWills {
+        &self.held_wills
     }
 
     /// The digests of all shards' retained messages; `None` outside a cluster.

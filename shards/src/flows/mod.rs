@@ -82,6 +82,7 @@ pub(crate) mod persist {
     pub(crate) mod restore;
 }
 pub(crate) mod retained {
+    pub(crate) mod held_will;
     pub(crate) mod own_publish;
     pub(crate) mod paging;
     pub(crate) mod query;
@@ -97,6 +98,7 @@ pub(crate) mod route {
     pub(crate) mod inbound;
     pub(crate) mod matching;
     pub(crate) mod outbound;
+    pub(crate) mod own_routes;
     pub(crate) mod run;
 }
 pub(crate) mod sinks;

@@ -40,6 +40,8 @@ pub(crate) struct Subscribing {
     pub(crate) retained: Wanting,
     /// The round for its tenant's quota that the packet has waited for; 0: none.
     pub(crate) round: u64,
+    /// A filter was granted whose route was not announced ahead of the packet.
+    pub(crate) has_new_routes: bool,
 }
 
 /// The filters of a SUBSCRIBE that are to get retained messages.
@@ -71,6 +73,7 @@ impl Subscribing {
             codes: Codes::new(),
             retained: SmallVec::new(),
             round: 0,
+            has_new_routes: false,
         }
     }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod filters;
+pub(crate) mod held_wills;
 pub(crate) mod pending;
 pub(crate) mod pending_wills;
 pub(crate) mod problems;

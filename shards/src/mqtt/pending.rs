@@ -41,6 +41,8 @@ pub(crate) enum Pending {
     LookUp { packet: Bytes, topic: Box<str> },
     /// A retained PUBLISH waits in the carry until its client's own new subscription has got the message that it replaces.
     Retain,
+    /// A PUBLISH waits in the carry until all shards and nodes know its connection's routes. `searched` is as in [`Held`].
+    Routes { searched: usize },
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
     /// CONNECT is refused, and the connection is about to close. The client id and user name are for operators.
@@ -60,6 +62,7 @@ impl Pending {
             | Self::Publish { .. }
             | Self::LookUp { .. }
             | Self::Retain
+            | Self::Routes { .. }
             | Self::Held(_) => return None,
         };
         connect_of(packet).map(|connect| (connect.client_id, connect.username))

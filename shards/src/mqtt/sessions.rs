@@ -12,7 +12,7 @@ use corqtt_topics::{Index, Publisher};
 use crate::access::privileges::Privileges;
 use crate::event_loop::wheel::Earliest;
 use crate::mqtt::activity::Activity;
-use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::slot::{ConnectionSlot, RouteMark, SessionSlot};
 use crate::tenants::member::Member;
 use crate::tenants::tenant::Tenant;
 use crate::waiter::Waiter;
@@ -34,6 +34,12 @@ pub(crate) struct SessionEntry {
     /// The session's will has been sent to the cluster, which replicates it, or is withheld until earlier wills are
     /// finished.
     pub(crate) will_is_announced: bool,
+    /// The routes of its SUBSCRIBE packets, for which its next PUBLISH may have to wait.
+    pub(crate) awaited_routes: RouteMark,
+    /// The last CONNECT had an empty client id.
+    pub(crate) has_assigned_id: bool,
+    /// When the last connection got its CONNACK: the low bits of the wall clock's milliseconds, which nodes can compare.
+    pub(crate) connected_at_wall_ms: u32,
     /// The slot's earliest entry in the timer wheel. It outlives the session.
     pub(crate) timer: Earliest,
     /// Keyed hash of its client id.
@@ -175,6 +181,9 @@ impl Sessions {
             number: 0,
             is_held: false,
             will_is_announced: false,
+            awaited_routes: RouteMark::NONE,
+            has_assigned_id: false,
+            connected_at_wall_ms: 0,
             timer: old.map(|old| old.timer).unwrap_or_default(),
             hash,
             publisher,

@@ -141,6 +141,12 @@ impl Connection {
         matches!(self.pending.as_deref(), Some(Pending::Held(_)))
     }
 
+    /// Whether decoding is stopped at a PUBLISH that acknowledgements and pings may overtake.
+    pub(crate) fn reads_ahead(&self) -> bool {
+        let pending = self.pending.as_deref();
+        matches!(pending, Some(Pending::Held(_) | Pending::Routes { .. }))
+    }
+
     /// Whether any input waits behind CONNECT, even if only the layers' own.
     pub(crate) fn has_more_than_connect(&self) -> bool {
         self.has_bytes_after_connect

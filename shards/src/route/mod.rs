@@ -4,5 +4,6 @@
 pub(crate) mod fan_outs;
 pub(crate) mod inbound_streams;
 pub(crate) mod outbound_streams;
+pub(crate) mod route_waits;
 pub(crate) mod router;
 pub(crate) mod stream;

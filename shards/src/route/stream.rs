@@ -147,6 +147,10 @@ impl Stream {
         item <= self.released()
     }
 
+    pub(crate) const fn has_handled(&self, item: u64) -> bool {
+        item <= self.handled
+    }
+
     /// Whether every item is [released](Self::has_released).
     pub(crate) const fn is_idle(&self) -> bool {
         self.has_released(self.next - 1)

@@ -33,8 +33,10 @@ impl Shard {
         self.connections.assert_invariants();
         self.sessions.assert_invariants();
         self.wills.assert_invariants();
+        self.held_wills.assert_invariants();
         self.access.assert_invariants();
         self.router.assert_invariants();
+        self.route_waits.assert_invariants();
         self.fan_outs.assert_invariants();
         self.outbound.assert_invariants();
         self.inbound.assert_invariants();

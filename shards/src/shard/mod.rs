@@ -32,6 +32,7 @@ use crate::event_loop::poller::Poller;
 use crate::event_loop::timers::{SWEEP_MS, Timers};
 use crate::event_loop::wheel::Timer;
 use crate::limits::limiters::Limiters;
+use crate::mqtt::held_wills::HeldWills;
 use crate::mqtt::pending_wills::Wills;
 use crate::mqtt::sessions::Sessions;
 use crate::net::connections::Connections;
@@ -45,6 +46,7 @@ use crate::retained::page_table::PageTable;
 use crate::route::fan_outs::FanOuts;
 use crate::route::inbound_streams::InboundStreams;
 use crate::route::outbound_streams::OutboundStreams;
+use crate::route::route_waits::RouteWaits;
 use crate::route::router::Router;
 
 /// A shard's connections to the other threads.
@@ -102,9 +104,11 @@ pub struct Shard {
     pub(crate) connections: Connections,
     pub(crate) sessions: Sessions,
     pub(crate) wills: Wills,
+    pub(crate) held_wills: HeldWills,
     pub(crate) access: Access,
 
     pub(crate) router: Router,
+    pub(crate) route_waits: RouteWaits,
     pub(crate) fan_outs: FanOuts,
     pub(crate) outbound: OutboundStreams,
     pub(crate) inbound: InboundStreams,
@@ -175,8 +179,10 @@ impl Shard {
             connections: Connections::new(),
             sessions: Sessions::new(config.hash_seed),
             wills: Wills::default(),
+            held_wills: HeldWills::default(),
             access: Access::new(ports.auth),
             router: Router::new(topics, routes, seed),
+            route_waits: RouteWaits::default(),
             fan_outs: FanOuts::default(),
             outbound: OutboundStreams::new(me, ports.shards, &config, node.flush_locks.clone()),
             inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),

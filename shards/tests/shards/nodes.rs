@@ -26,6 +26,8 @@ mod backpressure;
 mod cut;
 #[path = "nodes/durability.rs"]
 mod durability;
+#[path = "nodes/own_routes.rs"]
+mod own_routes;
 
 /// The number of peers. Their streams follow the one to the cluster state.
 const NODES: u8 = 2;

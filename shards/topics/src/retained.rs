@@ -316,6 +316,14 @@ impl Retained {
         Some((&entry.message, entry.stamp))
     }
 
+    /// The stamp of a topic's message, expired or not, or of its deletion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_stamp(&self, topic: &str) -> Option<Stamp> {
+        let of_message = self.messages.get(topic).map(|entry| entry.stamp);
+        of_message.or_else(|| self.removed.stamp(topic))
+    }
+
     /// All topics from this one on, in order. The message of a topic is `None` if it has expired.
     pub fn list(
         &self,

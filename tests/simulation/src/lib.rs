@@ -29,6 +29,7 @@ mod disk;
 mod drive;
 mod durability;
 mod faults;
+mod held_wills;
 mod history;
 mod invariants;
 mod loading;
@@ -84,7 +85,7 @@ struct Options {
     /// this seed alone, with what its nodes log
     #[argh(option)]
     seed: Option<u64>,
-    /// how many nodes, 3 to 32 (default: 3; with --copies the seed draws 3 to 5); not with --placement, --absence, --overtaking or --starts
+    /// how many nodes, 3 to 32 (default: 3; with --copies the seed draws 3 to 5); not with --placement, --absence, --overtaking, --starts or --held-wills
     #[argh(option)]
     nodes: Option<usize>,
     /// how many shards each node has (default: the seed draws 1 or 2)
@@ -102,6 +103,9 @@ struct Options {
     /// a node is killed, and its next start is slow, hangs, loops or never ends
     #[argh(switch)]
     starts: bool,
+    /// a node is killed or cut off, and some of its devices return to other nodes with new client ids
+    #[argh(switch)]
+    held_wills: bool,
     /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the options below leave open
     #[argh(switch)]
     keeping: bool,
@@ -156,7 +160,7 @@ impl Options {
         if !(NODES..=most).contains(&nodes) {
             Err(format!("--nodes must be from {NODES} to {most}"))
         } else if nodes != NODES
-            && (self.placement || self.absence || self.overtaking || self.starts)
+            && (self.placement || self.absence || self.overtaking || self.starts || self.held_wills)
         {
             Err(format!(
                 "this scenario is written for {NODES} nodes; drop --nodes"
@@ -182,6 +186,7 @@ impl Options {
         words.extend(self.absence.then(|| "--absence".to_owned()));
         words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
         words.extend(self.starts.then(|| "--starts".to_owned()));
+        words.extend(self.held_wills.then(|| "--held-wills".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
         words.extend(self.tenants.then(|| "--tenants".to_owned()));
@@ -259,6 +264,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
         false if options.absence => Absence::new(world).run(),
         false if options.overtaking => overtaking::run(world),
         false if options.starts => starts::run(world),
+        false if options.held_wills => held_wills::run(world),
         false if options.keeping || options.copies => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });

@@ -146,6 +146,24 @@ impl Shard {
         self.access.count(Judged::Subscribe, is_allowed)
     }
 
+    /// As [`Self::rules_allow_subscription`], ahead of the SUBSCRIBE: nothing is counted or recorded.
+    pub(crate) fn rules_may_allow_subscription(
+        &mut self,
+        session: SessionSlot,
+        filter: TopicFilter<'_>,
+    ) -> bool {
+        let names = names_of(&self.sessions[session].session);
+        match self.access.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => true,
+            Rules::Lapsed(_) => false,
+            Rules::Acl(acl) => {
+                self.budget
+                    .spend((acl.rule_count() / RULES_PER_WORK) as i64);
+                acl.judge_subscription(filter.filter(), names).allowed
+            }
+        }
+    }
+
     /// Whether the deliveries of a subscription need no judgement.
     fn reads_all_of(&self, acl: &Acl, filter: TopicFilter<'_>, names: Names<'_>) -> bool {
         let filter = filter.filter();

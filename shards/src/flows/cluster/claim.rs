@@ -89,6 +89,7 @@ impl Shard {
                 if let Some(session) = self.sessions.find(&client_id)
                     && self.sessions[session].number <= number
                 {
+                    self.handle_input_behind_routes(session);
                     self.close_taken(session);
                 }
             }
@@ -137,7 +138,10 @@ impl Shard {
                 number,
                 is_known,
             } => {
-                let owner = WillOwner::new(client_id.clone(), Owner::decode(username.as_deref()));
+                let owner = WillOwner {
+                    held_since_ms: self.cluster.replica().held_wills().take(number),
+                    ..WillOwner::new(client_id.clone(), Owner::decode(username.as_deref()))
+                };
                 let mut will = will_of(&will);
                 will.is_known = is_known;
                 self.send_will(will, owner);

@@ -2,7 +2,7 @@
 //! Holds back publishes and persistent sessions while the node has no lease.
 //!
 //! No client's QoS 1 or 2 message begins to be matched, unless `publishes_without_lease` is set. A clean session's SUBACK
-//! does not wait for the cluster. Persistent sessions are *fenced*, neither read nor written, because their clients may have
+//! and its QoS 0 messages do not wait for its routes. Persistent sessions are *fenced*, neither read nor written, because their clients may have
 //! begun new sessions elsewhere.
 
 use corqtt_codec::ReasonCode;
@@ -93,6 +93,7 @@ impl Shard {
             self.resume_fenced();
         } else {
             self.release_clean_subacks();
+            self.stop_awaiting_routes();
             self.close_fenced();
         }
     }

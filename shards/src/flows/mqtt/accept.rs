@@ -7,6 +7,7 @@ use corqtt_codec::{
     ConnAck, ConnAckProperties, Connect, Packet, PropertiesBuf, QoS, ReasonCode, Version, encode,
 };
 use corqtt_port::ConnectionKey;
+use corqtt_port::kernel::wall_ms;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Opening, Session, View, Will};
 
@@ -89,7 +90,7 @@ impl Shard {
             return None;
         }
         let goes_on = connection.fanning_out
-            || connection.is_held()
+            || connection.reads_ahead()
             || matches!(connection.pending.as_deref(), Some(Pending::Retain));
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
         let awaits_turn = is_pipelined && is_read && self.connections[old].ready;
@@ -590,7 +591,13 @@ impl Shard {
             will.retained_after_ns = self.cluster.replica().stamp().time;
         }
         if !terms.earlier_wills.is_empty() {
-            self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
+            let client_id = self.sessions[session].client_id();
+            self.supersede_wills(client_id, std::mem::take(&mut terms.earlier_wills));
+        }
+        if self.cluster.is_on() {
+            let entry = &mut self.sessions[session];
+            entry.has_assigned_id = terms.assigned.is_some();
+            entry.connected_at_wall_ms = wall_ms() as u32;
         }
         let expiry_secs = terms.opening.session_expiry_secs;
         let has_no_window = terms.opening.receive_maximum == u16::MAX;

@@ -206,6 +206,7 @@ impl Shard {
             | Pending::Claim(_)
             | Pending::LookUp { .. }
             | Pending::Retain
+            | Pending::Routes { .. }
             | Pending::Held(_)
             | Pending::Refused(..)) => {
                 // the connection waits for something other than a verdict

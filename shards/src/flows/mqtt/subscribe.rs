@@ -191,6 +191,9 @@ impl Shard {
         // [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT5-3.10.4-4] [MQTT5-3.10.4-5]
         let awaits_first_pages = self.awaits_first_pages(slot, under_way, filters);
         let key = self.acknowledge_subscription(slot, under_way, awaits_first_pages);
+        if !under_way.unsubscribe {
+            self.handle_subscribed(slot, under_way.has_new_routes);
+        }
         Progress::Acknowledged {
             key,
             awaits_first_pages,
@@ -333,6 +336,7 @@ impl Shard {
             id: under_way.subscription_id.and_then(NonZeroU32::new),
         };
         let is_new = self.router.subscribe(session, filter, sub);
+        under_way.has_new_routes |= !self.is_announced_ahead(slot, filter, sub.qos);
         self.trace_allowed(session, "subscribed", Judged::Subscribe, filter.full());
         let wants_retained = match options.retain_handling {
             // [MQTT-3.3.1-6] [MQTT-3.8.4-3] [MQTT5-3.3.1-9] [MQTT5-3.8.4-4]

@@ -144,7 +144,13 @@ impl Shard {
         if self.is_reserved_for_births(&will.message.topic) {
             return self.refuse_will(&owner.identity, &will, &"only the broker publishes there");
         }
-        self.release_will(owner.identity.client_id, will);
+        let client_id = owner.identity.client_id;
+        match owner.held_since_ms {
+            Some(since_ms) if will.message.retain => {
+                self.check_held_will(client_id, will, since_ms)
+            }
+            _ => self.release_will(client_id, will, None),
+        }
     }
 
     fn refuse_will(&mut self, owner: &Identity, will: &Will, rule: &dyn Display) {
@@ -154,15 +160,19 @@ impl Shard {
         }
     }
 
-    /// Publishes an authorized will, unless a later connection of its client has superseded it, or its tenant is deleted.
-    fn release_will(&mut self, client_id: Arc<str>, will: Will) {
+    /// Publishes an authorized will, unless a later connection has superseded it, or its tenant is deleted. `stamp` is the
+    /// timestamp of a retained will that was held up.
+    pub(crate) fn release_will(&mut self, client_id: Arc<str>, will: Will, stamp: Option<Stamp>) {
         let (is_replicated, index) = (will.name != 0, self.fence.applied());
-        let is_dropped = is_replicated && self.is_superseded(will.name)
+        let stamp = stamp.or_else(|| self.will_stamp(&will));
+        let retained = stamp.filter(|_| will.message.retain);
+        let is_dropped = is_replicated
+            && self.is_superseded(will.name, &will.message.topic, retained)
             || self.drops_for_deleted_tenant(&will.message.topic);
         if is_replicated && !is_dropped {
             self.wills.note_published(&client_id, &will, index);
         }
-        let is_stored = !is_dropped && self.publish_will(&client_id, will);
+        let is_stored = !is_dropped && self.publish_will(&client_id, will, stamp);
         if is_replicated && is_stored && !self.persistence.is_full() {
             self.wills.await_store(client_id, index);
             self.persistence.wait(Waiter::Will);
@@ -202,10 +212,10 @@ impl Shard {
         self.resolve(&mut resolved);
     }
 
-    /// Makes every shard and peer drop these earlier wills of a client that is getting its CONNACK. The notice to a peer
-    /// travels ahead of the client's messages, on the same stream. A peer that is not linked gets none if its stream is half
-    /// full.
-    pub(crate) fn supersede_wills(&mut self, session: SessionSlot, names: Vec<u64>) {
+    /// Makes every shard and peer drop these wills of a client, for example because it is getting its CONNACK. The notice to a
+    /// peer travels ahead of the client's messages, on the same stream. A peer that is not linked gets none if its stream is
+    /// half full.
+    pub(crate) fn supersede_wills(&mut self, client_id: Arc<str>, names: Vec<u64>) {
         let replica = self.cluster.replica();
         replica.superseded_wills().extend(names.iter().copied());
         let notice = superseded::notice(&names);
@@ -215,14 +225,15 @@ impl Shard {
                 self.outbound[to].push_unrouted(self.me, &notice.as_ref());
             }
         }
-        let client_id = self.sessions[session].client_id();
         self.cluster
             .send(ToCluster::WillsSuperseded { client_id, names });
     }
 
-    /// Whether the will with this id is superseded by a later connection. If so, counts it as dropped.
-    pub(crate) fn is_superseded(&mut self, name: u64) -> bool {
-        let is_superseded = self.cluster.replica().superseded_wills().contains(name);
+    /// Whether a later connection has superseded the will with this id, topic and retained timestamp. If so, counts the will
+    /// as dropped.
+    pub(crate) fn is_superseded(&mut self, name: u64, topic: &str, stamp: Option<Stamp>) -> bool {
+        let is_superseded = self.cluster.replica().superseded_wills().contains(name)
+            || stamp.is_some_and(|stamp| self.is_will_overtaken(topic, stamp));
         if is_superseded {
             self.metrics.count_drop(DropReason::WillSuperseded);
         }
@@ -245,7 +256,7 @@ impl Shard {
     /// The stamp for retaining a replicated will while this node has no lease; `None`: stamp it now. The client may have
     /// connected elsewhere since the lease ended, and the will must lose to what it has retained there. The will is
     /// therefore dated at the lease's end, or just after `retained_after_ns` if that is later.
-    pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
+    fn will_stamp(&self, will: &Will) -> Option<Stamp> {
         let until_ns = self
             .fence
             .lease_until_ns()
@@ -345,12 +356,13 @@ impl Shard {
         }
     }
 
-    /// Whether the session's will is replicated, and may be left out if its client returns. A Sparkplug host needs a death
-    /// certificate for every birth.
+    /// Whether the session's will is replicated, and may be left out if its client returns. A client with an empty id and a
+    /// clean session cannot be recognised when it returns. A Sparkplug host needs a death certificate for every birth.
     pub(crate) fn may_defer_will(&self, session: SessionSlot) -> bool {
         let entry = &self.sessions[session];
         let is_certificate = |will: &Will| sparkplug::is_sparkplug(&will.message.topic);
         entry.will_is_announced
+            && (!entry.has_assigned_id || entry.session.is_persistent())
             && !(self.limits.options().is_sparkplug_aware
                 && entry.session.will().is_some_and(is_certificate))
     }

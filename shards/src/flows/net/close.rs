@@ -88,6 +88,7 @@ impl Shard {
         self.metrics.connection_ended(close, was_live);
         self.record_disconnect(slot, &close.why);
         if was_live {
+            self.end_stand_in(slot);
             self.end_overflow(slot, session);
             self.report_disconnected(slot, close);
             self.log_disconnect(self.client_of(slot), peer, close);

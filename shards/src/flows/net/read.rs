@@ -50,7 +50,7 @@ impl Shard {
             Stage::Opening | Stage::Connecting | Stage::Live => {}
         }
         let waits = connection.decoding_waits();
-        if connection.closing || waits && !connection.is_held() || self.is_fenced(slot) {
+        if connection.closing || waits && !connection.reads_ahead() || self.is_fenced(slot) {
             return;
         }
         if self.has_too_many_replies(slot) {

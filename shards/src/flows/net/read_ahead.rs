@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Handles the acknowledgements and pings that a client sends behind a PUBLISH that backpressure holds.
+//! Handles the acknowledgements and pings that a client sends behind a PUBLISH that is held, by backpressure or for
+//! its connection's routes.
 //!
 //! A publisher may be a subscriber too, and it expects answers to its pings. All other packets keep their order in the
 //! connection's read buffer. That includes PUBREL, which must not overtake a repeat of its own PUBLISH.
@@ -13,7 +14,7 @@ use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// Reading stops once this many bytes are buffered behind a PUBLISH that backpressure holds. The rest stays in the socket,
+/// Reading stops once this many bytes are buffered behind a PUBLISH that is held. The rest stays in the socket,
 /// where TCP slows the client down.
 const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
 /// Skipping this many packets costs one unit of the turn's work budget.
@@ -107,6 +108,7 @@ impl Shard {
     fn searched(&mut self, slot: ConnectionSlot) -> Option<&mut usize> {
         match self.connections[slot].pending.as_deref_mut() {
             Some(Pending::Held(held)) => Some(&mut held.searched),
+            Some(Pending::Routes { searched }) => Some(searched),
             _ => None,
         }
     }

@@ -6,6 +6,7 @@ use corqtt_port::routes::{RetainedAsk, RetainedPage};
 use corqtt_topics::ShardId;
 
 use crate::flows::retained::paging::{PAGE_ENTRIES, page_work};
+use crate::mqtt::held_wills::HeldWills;
 use crate::retained::pages::{AskOrPage, Late};
 use crate::shard::Shard;
 
@@ -55,7 +56,21 @@ impl Shard {
     }
 
     fn answer_retained(&mut self, ask: RetainedAsk) {
-        let (reply_to, mut cursor) = (ask.reply_to, ask.cursor);
+        let reply_to = ask.reply_to;
+        let page = match HeldWills::is_key(ask.subscription) {
+            true => self.page_for_held_will(&ask),
+            false => self.next_page(ask),
+        };
+        if reply_to == self.me {
+            // a later batch may have paused between a retained message and its live copy
+            self.handle_retained_page(page);
+        } else {
+            self.outbound.send_page(reply_to, page);
+        }
+    }
+
+    fn next_page(&mut self, ask: RetainedAsk) -> RetainedPage {
+        let mut cursor = ask.cursor;
         let mut messages = Vec::new();
         let parsed = TopicFilter::trusted(&ask.filter);
         let finished = self.retained.page(
@@ -67,17 +82,11 @@ impl Shard {
         );
         self.budget.spend(page_work(parsed));
         let next = (!finished).then_some(cursor);
-        let page = RetainedPage {
+        RetainedPage {
             from: self.me,
             subscription: ask.subscription,
             messages,
             next,
-        };
-        if reply_to == self.me {
-            // a later batch may have paused between a retained message and its live copy
-            self.handle_retained_page(page);
-        } else {
-            self.outbound.send_page(reply_to, page);
         }
     }
 
@@ -92,6 +101,9 @@ impl Shard {
     }
 
     fn take_page(&mut self, page: RetainedPage) {
+        if HeldWills::is_key(page.subscription) {
+            return self.decide_held_will(&page);
+        }
         let Some(slot) = self.connections.find(page.subscription.connection) else {
             return;
         };

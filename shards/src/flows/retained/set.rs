@@ -51,10 +51,14 @@ impl Shard {
             self.metrics.count_drop(DropReason::StoreFull);
             message = cleared(message);
         }
-        let stamp = stamp
+        let mut stamp = stamp
             .or_else(|| self.presence_stamp(SessionSlot::of(publisher.client?), &message))
             .unwrap_or_else(|| self.cluster.replica().stamp());
         if let Some(client) = publisher.client {
+            if self.cluster.is_on() {
+                stamp = self.with_connection_age(stamp, SessionSlot::of(client));
+                self.record_retained_by(&message.topic, stamp);
+            }
             self.sessions[SessionSlot::of(client)]
                 .session
                 .note_retained(message.topic.as_str(), stamp.time);

@@ -100,6 +100,7 @@ impl Shard {
                 .budget
                 .spend((resolved.len() / RESOLVED_PER_WORK) as i64);
         });
+        self.resume_confirmed_routes();
         if !self.outbound[ack.from].is_half_full() {
             self.jobs.resume_repairs(ack.from);
         }

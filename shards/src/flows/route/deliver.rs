@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use corqtt_codec::{QoS, ReasonCode};
-use corqtt_session::{Delivered, DropReason, Grant, Outgoing, Receipt};
+use corqtt_session::{Delivered, DropReason, Drops, Grant, Outgoing, Receipt};
 use corqtt_topics::{ClientKey, Hit, Matches, Publisher, Subscription};
 
 use crate::access::table::Reading;
@@ -301,6 +301,10 @@ impl Shard {
                 }
             }
             Delivered::Dropped(DropReason::QueueFullRejected) => routed.refused = true,
+            Delivered::Dropped(_) if self.route_waits.is_stand_in(session) => {
+                // no client has lost the message, because the subscription does not exist yet
+                *self.metrics.session_drops_mut() = Drops::default();
+            }
             Delivered::Dropped(reason) => {
                 is_taken =
                     to.qos == QoS::AtMostOnce && self.overflow(session, outgoing, grant, reason);

@@ -365,22 +365,23 @@ impl Shard {
         groups: &str,
         is_node: bool,
     ) -> bool {
+        let (topic, stamp) = (message.topic.as_str(), publish.retained.as_deref().copied());
+        if let Some(stamp) = stamp {
+            self.record_retained_by(topic, stamp);
+        }
         let has_subscribers = publish.plain || !groups.is_empty();
         if is_node && !has_subscribers {
             let superseded = self.cluster.replica().superseded_wills();
             superseded.handle_notice(message);
             return false;
         }
-        // a will is superseded if its client has connected again
         if publish
             .will()
-            .is_some_and(|name| has_subscribers && self.is_superseded(name))
+            .is_some_and(|name| has_subscribers && self.is_superseded(name, topic, stamp))
         {
             return false;
         }
-        !(is_node
-            && publish.label.is_some()
-            && self.drops_for_deleted_tenant(message.topic.as_str()))
+        !(is_node && publish.label.is_some() && self.drops_for_deleted_tenant(topic))
     }
 
     /// The options with which a forwarded message is routed. Stores the dedup watermark of a peer's message that has one.

@@ -359,9 +359,15 @@ impl Shard {
         left
     }
 
-    /// Publishes a will. Returns whether that may add anything to this shard's open store batch.
-    pub(crate) fn publish_will(&mut self, client_id: &str, will: Will) -> bool {
-        let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
+    /// Publishes a will, which is retained with `stamp` or else as of now. Returns whether that may add anything to this
+    /// shard's open store batch.
+    pub(crate) fn publish_will(
+        &mut self,
+        client_id: &str,
+        will: Will,
+        stamp: Option<Stamp>,
+    ) -> bool {
+        let (name, is_known) = (will.name, will.is_known);
         let message = will.into_message(self.now);
         let own = self.sessions.find(client_id);
         let skipped = own.filter(|own| self.lifecycle.is_past_will(self.sessions[*own].connection));

@@ -104,11 +104,12 @@ impl Removed {
 
     /// Whether the topic has a tombstone that is at least as new as `stamp`.
     pub(super) fn is_after(&self, topic: &str, stamp: Stamp) -> bool {
-        !self.stamps.is_empty()
-            && self
-                .stamps
-                .get(&self.hash(topic))
-                .is_some_and(|removed| stamp <= *removed)
+        !self.stamps.is_empty() && self.stamp(topic).is_some_and(|removed| stamp <= removed)
+    }
+
+    /// The stamp of the topic's tombstone.
+    pub(super) fn stamp(&self, topic: &str) -> Option<Stamp> {
+        self.stamps.get(&self.hash(topic)).copied()
     }
 
     /// The tombstones from `number` on, each with its number, topic and stamp.

@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A retained will that the cluster has held up yields to a later connection's retained message, and to nothing else."""
+
+import re
+
+import pytest
+
+from cluster.sessions import HASTY, admitted
+from cluster.test_departure import order
+from cluster.test_presence import Watcher, await_retained
+from harness import V5, Deadline, unique
+from harness.wire import persistent, properties, will_of
+
+CLEAN = {"clean": True, "block": None}
+SOON = {"limits": {"drain-timeout": "4s"}}
+
+
+def device(node, topic, turn, client_id=None, *, reports=True, delay=0, **session):
+    """A connection with a client id of its own. Its will is `offline TURN`, and it retains `online TURN`."""
+    will = will_of(V5, topic, b"offline %d" % turn, properties(will_delay=delay))
+    name = unique("c") if client_id is None else client_id
+    wire, _ = admitted(node, V5, name, will=will, will_qos=1, will_retain=True, **CLEAN | session)
+    if reports:
+        wire.publish(topic, b"online %d" % turn, qos=1, retain=True)
+    return wire
+
+
+def await_replicated(node):
+    """Behind this SUBACK every node has the wills of this one."""
+    admitted(node, V5, unique("c"), **CLEAN)[0].subscribe(unique("t/"))
+
+
+def await_wills_left(node, count):
+    deadline = Deadline(f"{count} wills are left", 60)
+    while node.metric("corqtt_table_rows", table="wills") != count:
+        deadline.pause()
+
+
+def send_away(node, cause):
+    if cause == "drain":
+        assert order(node, "node3/drain")[0] == 200
+    elif cause == "sigterm":
+        node.terminate()
+    else:
+        node.kill()
+
+
+def await_end(wire):
+    while wire.receive():
+        pass
+    wire.close()
+
+
+@pytest.mark.parametrize("cause", ("sigterm", *(pytest.param(cause, marks=pytest.mark.full) for cause in ("sigkill", "drain"))))
+def test_only_a_later_connection_keeps_a_held_up_will_from_being_published(own_cluster, cause):
+    # the wills must not be due before the devices are back
+    cluster = own_cluster(store="memory", cluster={"dead-node-timeout": "6s"}, mqtt=SOON)
+    first, second, victim = cluster.nodes
+    base = unique("t")
+    new_id, empty_id, no_will, away, older, shared = topics = [f"{base}/{name}" for name in "abcdef"]
+    watchers = [Watcher(node, base) for node in (first, second)]
+    earlier, _ = admitted(first, V5, unique("c"), **CLEAN)
+    old = [device(victim, topic, 0, "" if topic == empty_id else None) for topic in topics]
+    old.append(device(victim, shared, 1, reports=False))
+    await_replicated(victim)
+    send_away(victim, cause)
+    for wire in old:
+        await_end(wire)
+
+    back = [device(first, new_id, 1), device(second, empty_id, 1, "")]
+    # a later connection need not have a will
+    admitted(second, V5, unique("c"), **CLEAN)[0].publish(no_will, b"online 1", qos=1, retain=True)
+    earlier.publish(older, b"note 0", qos=1, retain=True)
+    device(second, shared, 2, reports=False).close()
+    await_wills_left(first, len(back))
+
+    wanted = dict.fromkeys((new_id, empty_id, no_will), b"online 1") | dict.fromkeys((away, older), b"offline 0")
+    await_retained((first, second), base, wanted)
+    # a node that sends its clients away does not hold back the will of an empty client id
+    wills = {(away, 0), (older, 0), (shared, 0), (shared, 1), (shared, 2)} | ({(empty_id, 0)} if cause != "sigkill" else set())
+    for watcher in watchers:
+        watcher.catch_up((first, second))
+        got = {key: count for key, count in watcher.counts.items() if key[1].startswith(b"offline")}
+        assert got == {(topic, b"offline %d" % turn): 1 for topic, turn in wills}
+    alive = cluster.nodes if cause == "drain" else (first, second)
+    counts = (re.findall(r'reason="will-superseded"} (\d+)', node.metrics_page()) for node in alive)
+    assert sum(int(count) for of_node in counts for count in of_node) == (3 if cause == "sigkill" else 2)
+
+
+@pytest.mark.full
+def test_a_will_yields_to_a_later_connection_that_has_cleared_its_topic(own_cluster):
+    first, second, victim = own_cluster(store="memory", mqtt=SOON).nodes
+    topic = unique("t/")
+    old = device(victim, topic, 0)
+    await_replicated(victim)
+    send_away(victim, "sigterm")
+    await_end(old)
+    later, _ = admitted(second, V5, unique("c"), **CLEAN)
+    later.publish(topic, b"", qos=1, retain=True)
+    await_wills_left(first, 0)
+    later.subscribe(topic)
+    later.publish(topic, b"marker")
+    assert later.expect_message().payload == b"marker"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("cause", ("sigterm", "sigkill", None))
+def test_a_will_delay_is_no_hold_up(own_cluster, cause):
+    first, second, victim = own_cluster(store="memory", cluster=HASTY, mqtt=SOON).nodes
+    topic = unique("t/")
+    old = device(victim, topic, 0, delay=8, **persistent(V5))
+    await_replicated(victim)
+    if cause:
+        send_away(victim, cause)
+        await_end(old)
+    else:
+        old.close()
+    new = device(second, topic, 1)
+    new.subscribe(topic, amid_traffic=True)
+    assert [new.expect_message().payload for _ in range(2)] == [b"online 1", b"offline 0"]
+    later, _ = admitted(first, V5, unique("c"), **CLEAN)
+    later.subscribe(topic, amid_traffic=True)
+    while later.expect_message().payload != b"offline 0":
+        pass
+
+
+@pytest.mark.full
+def test_a_will_still_yields_after_every_node_has_restarted(own_cluster):
+    cluster = own_cluster(store="fjall", mqtt={"limits": {"drain-timeout": "15s"}})
+    base = unique("t")
+    back, away = f"{base}/back", f"{base}/away"
+    old = [device(cluster.nodes[2], topic, 0) for topic in (back, away)]
+    await_replicated(cluster.nodes[2])
+    for place in (2, 1, 0):
+        cluster.nodes[place].stop()
+        if place == 2:
+            for wire in old:
+                await_end(wire)
+            admitted(cluster.nodes[0], V5, unique("c"), **CLEAN)[0].publish(back, b"online 1", qos=1, retain=True)
+        cluster.bring_back(place)
+        cluster.await_ready()
+    await_wills_left(cluster.nodes[0], 0)
+    await_retained(cluster.nodes, base, {back: b"online 1", away: b"offline 0"})

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A client subscribes to its reply topic, and sends its request without waiting for SUBACK. The service is on another node."""
+
+import statistics
+import threading
+import time
+
+import pytest
+
+from cluster.sessions import admitted
+from harness import V5, unique
+from harness.wire import PUBLISH, publish, subscribe
+
+CLEAN = {"clean": True, "block": None}
+
+
+@pytest.fixture
+def requests(cluster):
+    """The topic of a service on the last node. It replies on the topic that a request's payload names."""
+    topic = unique("request/")
+    wire, _ = admitted(cluster.nodes[-1], V5, unique("c"), **CLEAN)
+    wire.subscribe(topic)
+
+    def serve():
+        while reply_topic := wire.expect_message().payload:
+            wire.send(publish(V5, reply_topic, b"reply"))
+
+    service = threading.Thread(target=serve)
+    service.start()
+    yield topic
+    admitted(cluster.nodes[-1], V5, unique("c"), **CLEAN)[0].publish(topic, qos=1)
+    service.join()
+
+
+def ask(wire, requests, count, qos=0):
+    """Sends so many pairs of SUBSCRIBE and request at once. Returns the seconds until the last reply."""
+    topics = [unique("reply/") for _ in range(count)]
+    packets = []
+    for topic in topics:
+        packets.append(subscribe(V5, wire.pid(), (topic, qos)))
+        packets.append(publish(V5, requests, topic.encode(), qos=qos, pid=wire.pid() if qos else None))
+    began = time.monotonic()
+    wire.send(*packets)
+    replies = []
+    while len(replies) < count:
+        if (found := wire.receive()).kind == PUBLISH:
+            replies.append(found.topic)
+    assert replies == topics
+    return time.monotonic() - began
+
+
+@pytest.mark.parametrize("session, qos", ((CLEAN, 0), ({}, 1)), ids=("clean", "persistent"))
+def test_every_reply_arrives(cluster, requests, session, qos):
+    for node in cluster.nodes[:2]:
+        wire, _ = admitted(node, V5, unique("c"), **session)
+        for count in (*[1] * 10, 300):
+            ask(wire, requests, count, qos)
+
+
+@pytest.mark.full
+def test_200_requests_at_once_take_at_most_20_times_as_long_as_one(cluster, requests):
+    times = {1: [], 200: []}
+    for _ in range(21):
+        for count, found in times.items():
+            wire, _ = admitted(cluster.nodes[0], V5, unique("c"), **CLEAN)
+            # the routes of the last client are withdrawn by the time of this SUBACK
+            wire.subscribe(unique("t/"))
+            found.append(ask(wire, requests, count))
+            wire.close()
+    one, many = map(statistics.median, times.values())
+    print(f"one pair: {one * 1000:.1f} ms; 200 pairs: {many * 1000:.1f} ms")
+    assert many <= 20 * one
