@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connection ids that a node recognises as its own, also after a restart.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quinn_proto::{ConnectionId, ConnectionIdGenerator, HashedConnectionIdGenerator, InvalidCid};
+use quinn_proto::{
+    ConnectionId, ConnectionIdGenerator, EndpointConfig, HashedConnectionIdGenerator, InvalidCid,
+};
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -11,6 +14,9 @@ const ID_BYTES: usize = 8;
 /// quinn does not check whether the id in a Retry packet is in use, and the dial times out if it is. With the three random
 /// bytes of quinn's own generator, a few dozen connections make that happen to one dial in 100,000.
 const NONCE_BYTES: usize = 5;
+/// Many stale connections may each send one packet and then back off, so the interval is short. A reset is smaller than the
+/// packet that causes it, so resets cannot amplify traffic.
+const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Generates ids that consist of a random nonce and its truncated HMAC. Only such ids are answered with a stateless reset.
 #[doc(hidden)]
@@ -22,7 +28,7 @@ pub struct ConnectionIds {
 }
 
 impl ConnectionIds {
-    pub(crate) fn new(reset_key: &hmac::Key) -> Self {
+    fn new(reset_key: &hmac::Key) -> Self {
         let key = hmac::sign(reset_key, b"key of connection ids");
         let earlier = hmac::sign(reset_key, b"connection ids");
         let earlier = earlier.as_ref().first_chunk().copied();
@@ -32,10 +38,25 @@ impl ConnectionIds {
         }
     }
 
-    /// For an endpoint whose ids no later process has to recognise.
+    /// The configuration of an endpoint that resets the connections of an earlier process with the same `secret` and `name`.
+    /// Endpoints that share a secret need different names, or one could be used to end the connections of another (RFC 9000,
+    /// section 21.11).
     #[must_use]
-    pub fn with_random_key() -> Self {
-        Self::new(&hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()))
+    pub fn lasting_endpoint(secret: &[u8], name: &str) -> EndpointConfig {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        let derived = hmac::sign(
+            &secret,
+            format!("corqtt listener reset 1 {name}").as_bytes(),
+        );
+        Self::endpoint(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
+    }
+
+    pub(crate) fn endpoint(reset_key: hmac::Key) -> EndpointConfig {
+        let mut config = EndpointConfig::new(Arc::new(reset_key.clone()));
+        config
+            .cid_generator(move || Box::new(Self::new(&reset_key)))
+            .min_reset_interval(RESET_INTERVAL);
+        config
     }
 
     fn id_of(&self, nonce: [u8; NONCE_BYTES]) -> ConnectionId {

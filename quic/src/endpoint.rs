@@ -24,8 +24,6 @@ use crate::runtime::LinkRuntime;
 /// carries a keep-alive every second.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// The minimum time between two stateless resets, which answer packets of links that no longer exist.
-const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// The flow-control window of a stream: bytes in transit, or received and not read yet. 1 GB/s at a round trip of 1 ms needs
 /// half of the window. Each unread stream can take this much memory, so 16 MiB in all if the peer has eight shards.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -261,13 +259,8 @@ impl PendingLink {
 /// link to this node's previous process then gets a reset for its next packet and redials, instead of waiting for
 /// [`SILENCE_MAX`].
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
-    let reset = identity.reset.clone();
-    let mut config = EndpointConfig::new(Arc::new(reset.clone()));
+    let mut config = ConnectionIds::endpoint(identity.reset.clone());
     config
-        .cid_generator(move || Box::new(ConnectionIds::new(&reset)))
-        // Several stale links may each send one packet and then back off, so the interval is short. A reset is smaller than
-        // the packet that causes it, so resets cannot amplify traffic.
-        .min_reset_interval(RESET_INTERVAL)
         .max_udp_payload_size(PACKET_BYTES_MAX)
         .expect("QUIC's packets may be so large");
     config

@@ -18,6 +18,7 @@ from . import DEADLINE, Deadline, certificates
 # How far the broker may send ahead of a stream's socket. It is as small as a new TCP window, since the broker takes
 # whatever fills a buffer for a reader's progress.
 WINDOW = 64 << 10
+RESET = "stateless reset"
 _UDP_SOURCES = {}
 
 
@@ -192,11 +193,18 @@ class Connection:
             elif key.fileobj is self._udp:
                 with contextlib.suppress(BlockingIOError):
                     for _ in range(64):
-                        self._quic.receive_datagram(self._udp.recv(65536), self._address, time.monotonic())
+                        self._receive(self._udp.recv(65536))
             else:
                 self._copy(key.data, mask)
         if (timer := self._quic.get_timer()) is not None and timer <= time.monotonic():
             self._quic.handle_timer(time.monotonic())
+
+    def _receive(self, datagram):
+        """aioquic ignores stateless resets, which end with the token of the connection id in use (RFC 9000, section 10.3.1)."""
+        token = self._quic._peer_cid.stateless_reset_token
+        if token and datagram.endswith(token):
+            self.ended = RESET
+        self._quic.receive_datagram(datagram, self._address, time.monotonic())
 
     def _copy(self, stream, mask):
         if mask & selectors.EVENT_WRITE:

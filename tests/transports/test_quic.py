@@ -11,7 +11,8 @@ import pytest
 from harness import DEADLINE, V5, V311, certificates, unique
 from harness import wire as mqtt
 from harness.broker import ExitedAtStart
-from harness.quic import Connection, Refused
+from harness.ports import free_ports
+from harness.quic import RESET, Connection, Refused
 from harness.transport import listener
 
 
@@ -41,6 +42,18 @@ def test_messages_travel_between_quic_and_tcp(spawn, version, qos):
             receiver.subscribe(topic, qos)
             sender.publish(topic, payload, qos=qos)
             assert receiver.expect_message().payload == payload
+
+
+def test_a_restarted_broker_resets_the_connections_of_its_killed_process(spawn):
+    (port,) = free_ports(1)
+    broker, address = start(spawn, address=f"127.0.0.1:{port}")
+    with Connection(address) as connection:
+        quic = client(broker, connection)
+        broker.kill()
+        start(spawn, address=f"127.0.0.1:{port}")
+        quic.send(mqtt.PING)
+        quic.expect_closed()
+        assert connection.ended == RESET
 
 
 @pytest.mark.full

@@ -4,9 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_quic::ConnectionIds;
+use corqtt_settings::TlsSettings;
+use corqtt_shards::Listener;
 use corqtt_transport::tls::Terms;
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{ServerConfig, TransportConfig, VarInt};
+use quinn::{EndpointConfig, ServerConfig, TransportConfig, VarInt};
 use rustls::server::ServerSessionMemoryCache;
 use rustls::version::TLS13;
 
@@ -26,6 +29,18 @@ const SESSIONS_MAX: usize = 16 * 1024;
 /// Handshakes that wait to be looked at, and the bytes of all their packets.
 const INCOMING_MAX: usize = 4096;
 const INCOMING_BYTES_MAX: u64 = 8 << 20;
+
+/// Derives the key for stateless resets from the listener's private key, so that a restarted broker can tell the clients of
+/// its previous process that their connections are gone. They would otherwise wait for `IDLE_TIMEOUT`.
+pub(super) fn endpoint(
+    node_name: &str,
+    listener: &Listener,
+    tls: &TlsSettings,
+) -> anyhow::Result<EndpointConfig> {
+    let (_, key) = corqtt_tls::chain_and_key(&tls.server_cert, &tls.server_key)?;
+    let name = format!("{node_name} {}", listener.bound.place);
+    Ok(ConnectionIds::lasting_endpoint(key.secret_der(), &name))
+}
 
 /// The parameters for new connections, with the certificates of `terms`.
 pub(super) fn server(terms: &Terms, zero_rtt: bool) -> anyhow::Result<ServerConfig> {

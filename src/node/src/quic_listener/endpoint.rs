@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use corqtt_quic::ConnectionIds;
 use corqtt_shards::{Certificates, Limited, Limits, Listener};
 use corqtt_transport::tls::Terms;
 use quinn::{EndpointConfig, Incoming, ServerConfig, TokioRuntime, VarInt};
@@ -39,6 +38,7 @@ impl Endpoint {
     /// Must be called within the runtime that will serve it.
     pub(super) fn open(
         listener: &Listener,
+        endpoint: EndpointConfig,
         zero_rtt: bool,
         limits: &Limits,
         memory: MemoryLimit,
@@ -47,8 +47,6 @@ impl Endpoint {
         let certificates = listener.certificates.clone().context("no certificate")?;
         let terms = certificates.current();
         let server = config::server(&terms, zero_rtt)?;
-        let mut endpoint = EndpointConfig::default();
-        endpoint.cid_generator(|| Box::new(ConnectionIds::with_random_key()));
         let quinn = quinn::Endpoint::new(
             endpoint,
             Some(server.clone()),

@@ -41,16 +41,16 @@ impl QuicListeners {
         config: &Config,
         inboxes: &[Sender<ToShard>],
     ) -> anyhow::Result<Option<Self>> {
-        let zero_rtt_of = |listener: &Listener| {
+        let tls_of = |listener: &Listener| {
             let mut all = settings.listeners.iter();
             match &all.find(|named| named.id == listener.id)?.socket {
-                ListenerSocket::Quic(_, tls) => Some(tls.zero_rtt),
+                ListenerSocket::Quic(_, tls) => Some(tls),
                 _ => None,
             }
         };
         let ours: Vec<_> = (0..)
             .zip(&config.listeners)
-            .filter_map(|(number, listener)| Some((number, listener, zero_rtt_of(listener)?)))
+            .filter_map(|(number, listener)| Some((number, listener, tls_of(listener)?)))
             .collect();
         if ours.is_empty() {
             return Ok(None);
@@ -61,11 +61,14 @@ impl QuicListeners {
             .context("no runtime for the QUIC listeners")?;
         let (stop, stopped) = watch::channel(false);
         let mut tasks = Vec::new();
-        for (number, listener, zero_rtt) in ours {
+        for (number, listener, tls) in ours {
             let _entered = runtime.enter();
             let shards = Arc::new(Shards::new(inboxes.to_vec(), number));
             let memory = MemoryLimit::new(config.limits.memory_bytes_max, config.taken_bytes);
-            let endpoint = Endpoint::open(listener, zero_rtt, &config.limits, memory, shards)
+            let endpoint = config::endpoint(&settings.node_name, listener, tls)
+                .and_then(|keys| {
+                    Endpoint::open(listener, keys, tls.zero_rtt, &config.limits, memory, shards)
+                })
                 .with_context(|| format!("listener {}", listener.id))?;
             tasks.push(runtime.spawn(endpoint.serve(stopped.clone())));
         }
