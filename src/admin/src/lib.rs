@@ -20,6 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use axum::Extension;
 use corqtt_bridges::MqttBridges;
 use corqtt_cluster::Proposer;
 use corqtt_events::dead_letters::DeadLetters;
@@ -48,6 +49,8 @@ use crate::sys_topics::{Mosquitto, System};
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
 const END_MAX: Duration = Duration::from_secs(2);
+/// How long the startup server waits at its end for the requests of the connections that it has accepted.
+const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
 
 /// Everything that the admin thread needs to start.
 pub struct Parts {
@@ -62,8 +65,6 @@ pub struct Parts {
     pub mqtt_bridges: Arc<MqttBridges>,
     pub has_dashboard: bool,
     pub http: Option<Http>,
-    /// Answers health checks until the admin thread takes HTTP over.
-    pub startup_server: Option<StartupServer>,
     /// The metrics of authentication; `None` if it is off.
     pub auth: Option<Arc<corqtt_auth::Metrics>>,
     /// The admin API's handle to authentication; `None` if it is off.
@@ -163,16 +164,22 @@ impl Http {
             runtime.block_on(async {
                 match listeners.into_iter().map(polled).collect() {
                     Ok(listeners) => {
-                        tokio::spawn(http::serve(listeners, tls, app, Arc::default()));
+                        // each connection has a copy of the router, and so of `in_use`
+                        let (connections, in_use) = watch::channel(());
+                        let app = app.layer(Extension(in_use));
+                        let accepting = http::serve(listeners, tls, app, Arc::default());
+                        let accepting = tokio::spawn(accepting);
                         // returns when the `StartupServer` is dropped
                         let _ = over.await;
+                        accepting.abort();
+                        let _ = timeout(LAST_ANSWERS_MAX, connections.closed()).await;
                     }
                     Err(error) => {
                         log::warn!(error:% = error; "cannot serve health checks during the start")
                     }
                 }
             });
-            // drop the open connections without waiting for them
+            // drop the connections that have sent no request
             runtime.shutdown_background();
         };
         let thread = corqtt_port::threads::spawn("meanwhile", answer)?;
@@ -201,7 +208,8 @@ fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// The thread that answers HTTP until the admin thread does. Dropping this stops the thread.
+/// The thread that answers HTTP until the admin thread does. Dropping this stops the thread. Later callers wait in the
+/// listeners' backlog for the admin thread.
 #[derive(Debug)]
 pub struct StartupServer {
     started: Option<oneshot::Sender<()>>,
@@ -443,7 +451,6 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();
         let app = http::router(sources.clone(), access);
-        drop(parts.startup_server);
         tokio::spawn(http::serve(listeners, guard.certificates(), app, evicted));
     }
     Ok(sources)

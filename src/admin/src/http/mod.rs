@@ -41,9 +41,9 @@ mod tests;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::header::{ALLOW, CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{ALLOW, CACHE_CONTROL, CONNECTION, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -102,6 +102,10 @@ pub(crate) fn starting() -> Router {
     Router::new()
         .route(health::HEALTH, get(async || Json(json!({"status": "ok"}))))
         .fallback(not_yet)
+        .layer(map_response(async |response: Response| {
+            // the caller's next request may be one for the admin thread
+            ([(CONNECTION, "close")], response)
+        }))
         .layer(from_fn(finish))
 }
 

@@ -50,8 +50,12 @@ impl Asked {
     }
 }
 
-/// Waits until every shard knows the subscriptions of all others, and then makes the shards accept clients.
-pub(super) fn open_to_clients(inboxes: &[Sender<ToShard>]) {
+/// Waits until every shard knows the subscriptions of all others.
+pub(super) fn await_restore(inboxes: &[Sender<ToShard>]) {
     Asked::new(inboxes, ToShard::Restored).wait(None);
+}
+
+/// Makes the shards accept clients. It must follow [`await_restore`].
+pub(super) fn open_to_clients(inboxes: &[Sender<ToShard>]) {
     Asked::new(inboxes, ToShard::Listen).wait(None);
 }

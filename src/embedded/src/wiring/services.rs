@@ -27,7 +27,7 @@ use corqtt_shards::{Config, Listener, NodeState};
 use corqtt_store::{self as store, StoreThread};
 use corqtt_tls::ListenerCertificates;
 
-use super::inboxes::open_to_clients;
+use super::inboxes::{await_restore, open_to_clients};
 use super::node::{Node, ToCluster};
 
 /// What a node runs while it starts.
@@ -186,12 +186,12 @@ impl Node<'_> {
         .map(Some)
     }
 
-    /// Starts the admin thread, which takes over HTTP from the startup server.
+    /// Starts the admin thread, which serves HTTP from now on.
     pub(super) fn start_admin(
         &self,
         events: &Events,
         node_state: Arc<NodeState>,
-        (http, startup_server): (Option<Http>, Option<StartupServer>),
+        http: Option<Http>,
         mqtt_bridges: Arc<MqttBridges>,
         (notifier, log): (&Arc<Notifier>, Option<&LogHandle>),
         hooks: Option<Arc<HookMonitor>>,
@@ -237,7 +237,6 @@ impl Node<'_> {
             mqtt_bridges,
             has_dashboard: settings.dashboard.is_some(),
             http,
-            startup_server,
             auth: authority.as_ref().map(Authority::metrics),
             auth_admin: authority.as_ref().map(Authority::admin),
             notifier: notifier.clone(),
@@ -281,6 +280,7 @@ impl Node<'_> {
         let open = move || {
             // an error means that the node will never join, or is stopping
             if joining.recv().is_ok() {
+                await_restore(&inboxes);
                 open_to_clients(&inboxes);
                 mqtt_bridges.name_cluster();
                 mqtt_bridges.await_subscriptions();

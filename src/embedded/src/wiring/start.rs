@@ -27,7 +27,7 @@ use corqtt_shards::{Config, Driven, Listener, NodeState, Place, Probe};
 
 use super::broker::Broker;
 use super::hook_set::HookSet;
-use super::inboxes::open_to_clients;
+use super::inboxes::{await_restore, open_to_clients};
 use super::node::{Node, ToCluster};
 #[cfg(feature = "full")]
 use super::services::Startup;
@@ -124,7 +124,14 @@ impl Broker {
                 .for_each(|cluster| events.join(cluster.proposer()));
             joining
         };
-        if settings.cluster.is_none() && node.store_thread.is_some() {
+        let opens_now = settings.cluster.is_none() && node.store_thread.is_some();
+        if opens_now {
+            await_restore(&node.inboxes);
+        }
+        // nobody who has had a CONNACK is told that the broker is starting
+        #[cfg(feature = "full")]
+        drop(startup.server);
+        if opens_now {
             open_to_clients(&node.inboxes);
         }
         let mqtt_bridges = node.start_mqtt_bridges(node_state.clone(), &events)?;
@@ -146,7 +153,7 @@ impl Broker {
             let admin = node.start_admin(
                 &events,
                 node_state,
-                (startup.http, startup.server),
+                startup.http,
                 mqtt_bridges.clone(),
                 (&notifier, process.map(|process| process.log)),
                 hooks.map(|hooks| hooks.monitor),
