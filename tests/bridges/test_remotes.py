@@ -69,6 +69,17 @@ def test_a_remote_that_takes_no_user_property_in_connect_is_connected(bed, actio
     assert report(bed.site(bridge(remote.bridge_port, rule("a"))))["failures"] == 0
 
 
+def test_a_corqtt_that_closes_without_connack_is_still_told_the_broker_id(bed):
+    actions = iter([None, CLOSE])
+    remote = unruly(bed, user_property=("corqtt-via", "remote"))
+    remote.judge = lambda packet: next(actions, None) if packet.kind == CONNECT else None
+    site = bed.site(bridge(remote.bridge_port, rule("a")))
+    remote.disconnect()
+    await_fact(lambda: len(remote.connects) == 2, "the bridge is back")
+    assert all("user_property" in packet.properties for packet in remote.connects)
+    site.spawned.await_line("closed without CONNACK", "the remote's log")
+
+
 def test_via_can_be_turned_off(bed):
     remote = unruly(bed)
     bed.client(bed.site(bridge(remote.bridge_port, rule("a"), via=False))).publish("a", qos=1)

@@ -53,6 +53,9 @@ class Remote:
         end(self._listener, *filter(None, [self._connection]))
         self._listener.close()
 
+    def disconnect(self):
+        end(self._connection)
+
     def payloads(self, topic):
         return [message.payload for message in self.messages if message.topic == topic]
 

@@ -1,14 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connects to a remote broker, and says what to do if that fails.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZeroU16;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use corqtt_codec::{Connect, PropertiesBuf, QoS, ReasonCode, UserProperties};
 use corqtt_platform::blocking::blocking;
+use corqtt_port::locks::lock;
 use corqtt_settings::bridges::{Endpoint, MqttBridgeSettings};
 use corqtt_settings::{Address, Host, side_file};
 use corqtt_shards::VIA_PROPERTY;
@@ -64,6 +66,9 @@ pub(super) struct Dialer {
     pub(super) placement: Placement,
     /// The bridge may have earlier incoming messages in the cluster, and the remote queues the next ones while it waits.
     pub(super) keeps_order: bool,
+    /// The addresses, by index, at which a corqtt has answered. It closes without CONNACK when a client is to try again, which
+    /// says nothing about the CONNECT's properties.
+    pub(super) known_as_corqtt: Arc<Mutex<BTreeSet<usize>>>,
 }
 
 impl Dialer {
@@ -120,6 +125,9 @@ impl Dialer {
             {
                 Ok(mut accepted) => {
                     narrow(&mut accepted.limits, settings);
+                    if accepted.broker_id.is_some() {
+                        lock(&self.known_as_corqtt).insert(endpoint);
+                    }
                     return Ok(Dialed {
                         link,
                         accepted,
@@ -137,6 +145,9 @@ impl Dialer {
                         error.kind(),
                         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
                     );
+                    if has_closed && lock(&self.known_as_corqtt).contains(&endpoint) {
+                        bail!("closed without CONNACK; if this lasts, see the remote's log");
+                    }
                     if has_closed && std::mem::take(&mut has_via) {
                         continue;
                     }

@@ -185,6 +185,7 @@ impl Task {
             local: local.limits,
             broker_id,
             placement,
+            known_as_corqtt: Arc::default(),
         };
         let relay = Relay::new(
             settings,
