@@ -503,6 +503,11 @@ mqtt:
   # address at which clients reach this node; other nodes send it to the MQTT 5.0 clients that they redirect
   # takes HOST:PORT; flag --server-reference; default: none
   #server-reference:
+  # time for which a node that drains or stops fails /readyz and still admits clients, so that a load balancer
+  # can notice; at a stop it takes at most half of drain-timeout; set it equally on every node
+  # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 0 to 3600 seconds; flag
+  # --drain-delay
+  #drain-delay: 3s
   # time after which a silent node is declared dead; at least three leases; the founder's value applies to the
   # whole cluster
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 31536000 seconds

@@ -219,7 +219,7 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context
     drop(requests);
     let drain_max = context.settings.limits.drain_timeout;
     context.notifier.stopping(drain_max);
-    match broker.drain(drain_max) {
+    match broker.drain_with(drain_max, &|| signals.is_repeated()) {
         Ok(()) => {
             log::info!("server stopped");
             ExitCode::SUCCESS

@@ -46,10 +46,10 @@ class Scene:
             with self.cluster.inside(place):
                 wire = Wire(self.cluster.nodes[place], V5)
             wire.send(connect(V5, client_id or unique("c"), keep_alive=0, **settings))
-            if (connack := wire.expect(CONNACK)).reason == 0:
+            if (connack := wire.receive()) is not None and (connack.kind, connack.reason) == (CONNACK, 0):
                 return wire
             # a node that was taken for dead begins another start
-            assert connack.reason == UNAVAILABLE, connack
+            assert connack is None or connack.reason == UNAVAILABLE, connack
             deadline.left()
 
     def heard(self, place, end):

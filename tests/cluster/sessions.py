@@ -2,6 +2,7 @@
 """Steps that tests of persistent sessions in a cluster share."""
 
 import contextlib
+import selectors
 import subprocess
 import time
 
@@ -24,21 +25,35 @@ def unavailable(version):
     return UNAVAILABLE if version == V5 else 3
 
 
-def attempt(node, version, name, **settings):
-    """A connection, persistent unless the settings say otherwise, and its CONNACK, whatever that says."""
+def asking(node, version, name, **settings):
+    """A connection that has sent its CONNECT, persistent unless the settings say otherwise."""
     wire = Wire(node, version)
     wire.send(connect(version, name, keep_alive=0, **persistent(version) | settings))
+    return wire
+
+
+def attempt(node, version, name, **settings):
+    """A connection as from `asking`, and its CONNACK, whatever that says."""
+    wire = asking(node, version, name, **settings)
     return wire, wire.expect(CONNACK)
+
+
+def is_unanswered(wire, seconds):
+    """Whether the node neither answers nor closes for so long."""
+    with selectors.PollSelector() as selector:
+        selector.register(wire.socket, selectors.EVENT_READ)
+        return not selector.select(seconds)
 
 
 def admitted(node, version, name, **settings):
     """The first attempt that succeeds: on a busy machine a node may be without a lease for a moment."""
     deadline = Deadline(f"{name} is let in")
     while True:
-        wire, connack = attempt(node, version, name, **settings)
-        if connack.reason == 0:
-            return wire, connack
-        assert connack.reason == unavailable(version), connack
+        wire = asking(node, version, name, **settings)
+        if (connack := wire.receive()) is not None:
+            assert (connack.kind, connack.reason) in ((CONNACK, 0), (CONNACK, unavailable(version))), connack
+            if connack.reason == 0:
+                return wire, connack
         wire.close()
         deadline.pause()
 

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from cluster.sessions import admitted, payloads_so_far
+from cluster.sessions import admitted, asking, payloads_so_far
 from harness import V5, V311, Deadline, unique
 from harness.cluster import Cluster, get
 from harness.wire import CONNACK, DISCONNECT, Wire, connect, opened, persistent, properties, will_of
@@ -76,9 +76,9 @@ def order(node, what, **settings):
     return get(node, f"/api/v1/node/{what}", method="POST", **settings)
 
 
-def refusal(node, version=V5, **settings):
-    client = Wire(node, version)
-    client.send(connect(version, "new", **settings))
+def refusal(node, **settings):
+    client = Wire(node, V5)
+    client.send(connect(V5, "new", **settings))
     return told(client, CONNACK)
 
 
@@ -94,7 +94,8 @@ def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
     assert order(first, "node3/drain") == (200, {"node": "node3", "drained": True})
     assert told(clean) == told(kept) == refusal(third) == (0x9C, ONE)
     old.expect_closed()
-    assert refusal(third, V311) == (3, None)
+    # MQTT 3 cannot name another server
+    asking(third, V311, "new").expect_closed()
     assert refusal(third, block=properties(maximum_packet_size=16)) == (0x9C, None)
     status, answer = get(third, "/readyz")
     assert status == 503

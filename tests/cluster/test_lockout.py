@@ -10,9 +10,11 @@ from cluster.sessions import (
     ADOPTION_SECONDS,
     HASTY,
     admitted,
+    asking,
     attempt,
     await_adoption,
     is_logged,
+    is_unanswered,
     leave,
     namespaces,
     payloads_so_far,
@@ -74,7 +76,7 @@ def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_clus
     assert third.wait() == 0
     for client in back:
         assert [client.expect_message().payload for _ in range(2)] == [b"before", b"after"]
-    assert attempt(first, V5, offline)[1].reason == 0x88
+    assert is_unanswered(asking(first, V5, offline), 0.5), "the session of an offline client stays with the node"
 
 
 def test_nodes_that_stop_together_keep_their_sessions(own_cluster):

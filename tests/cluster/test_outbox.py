@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from cluster.sessions import admitted, attempt, await_held, payloads_so_far, resumed, sleeper, throughout, unavailable
+from cluster.sessions import admitted, asking, await_held, is_unanswered, payloads_so_far, resumed, sleeper, throughout
 from harness import V5, V311, Deadline, unique
-from harness.wire import opened, persistent
+from harness.wire import CONNACK, opened, persistent
 
 QUOTA_EXCEEDED = 0x97
 SOON = {"link-stall": "1s"}
@@ -136,12 +136,12 @@ def test_clients_wait_for_the_node_that_holds_their_sessions(own_cluster):
     publisher.publish(topic, b"queued", qos=2)
     cluster.nodes[2].kill()
     publisher.publish(topic, b"held", qos=2)
-    for version, name in names.items():
-        assert attempt(cluster.nodes[1], version, name)[1].reason == unavailable(version)
+    waiting = [asking(cluster.nodes[1], version, name) for version, name in names.items()]
     assert not admitted(cluster.nodes[1], V5, impatient, clean=True)[1].resumed
+    assert all(is_unanswered(client, 0) for client in waiting)
     cluster.bring_back(2)
-    for version, name in names.items():
-        client = resumed(cluster.nodes[1], version, name)
+    for client in waiting:
+        assert client.expect(CONNACK).resumed
         assert [client.expect_message().payload for _ in range(2)] == [b"queued", b"held"]
 
 

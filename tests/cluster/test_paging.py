@@ -4,16 +4,17 @@
 import contextlib
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from cluster.keeping import READY_SECONDS
-from cluster.sessions import HASTY, UNAVAILABLE, attempt, await_adoption, await_held
+from cluster.sessions import HASTY, attempt, await_adoption, await_held
 from crash.backlog import PAGES_READ, SMALL_PAGES, Consumer, Producer, await_fact, await_pages, checked_rows, has_only
 from harness import V5
 from harness.redis import Redis, store_flags
-from harness.wire import CONNACK, Wire, connect, persistent
+from harness.wire import Wire, connect, persistent
 
 COUNT = 400
 ALL = list(range(COUNT))
@@ -69,6 +70,18 @@ def test_a_long_queue_moves_under_traffic(own_cluster, store):
 
 
 @pytest.mark.full
+def test_a_connect_waits_for_a_long_move_until_its_own_deadline(own_cluster):
+    """One claim lasts 1.5 s here, and the CONNECT may wait 8 s. A slow machine needs even longer for the move."""
+    settings = {"env": {"CORQTT_PAGE_BYTES": "256"}, "mqtt": {"limits": {"connect-timeout": "2s"}}}
+    holder, _, other = own_cluster(store="fjall", **settings).nodes
+    consumer, began = long_queue(holder, "t", 2000), time.monotonic()
+    with contextlib.closing(start_connect(other, consumer)) as mover:
+        connack, seconds = mover.receive(), time.monotonic() - began
+    print(f"{connack} after {seconds:.1f} s")
+    assert seconds > 7 if connack is None else (connack.reason, connack.resumed) == (0, True)
+
+
+@pytest.mark.full
 def test_a_connect_at_the_holder_is_admitted_during_a_long_move(own_cluster):
     # with a page for each message, the move takes far longer than a CONNECT
     cluster, count = own_cluster(store="fjall", env={"CORQTT_PAGE_BYTES": "256"}), 5000
@@ -79,7 +92,7 @@ def test_a_connect_at_the_holder_is_admitted_during_a_long_move(own_cluster):
     await_fact(lambda: holder.metric(PAGES_READ) > pages + 1, "the move has begun")
     _, connack = attempt(holder, V5, consumer.name)
     assert (connack.reason, connack.resumed) == (0, True)
-    assert mover.expect(CONNACK).reason == UNAVAILABLE
+    mover.expect_closed()
     assert consumer.resume(holder).drain(holder) == list(range(count))
     await_no_queues(cluster)
 

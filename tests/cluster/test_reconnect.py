@@ -87,15 +87,38 @@ def test_no_waiting_client_is_refused_at_the_moment_of_its_adoption(own_cluster)
     assert {(connack.reason, connack.resumed) for connack in connacks} == {(0, True)}
 
 
+@pytest.mark.parametrize(
+    ("victim", "replicas", "seconds"),
+    [(2, 3, 0), *(pytest.param(*each, 5, marks=pytest.mark.full) for each in ((0, 3), (2, 3), (2, 1)))],
+    ids=["at-once", "leader", "follower", "no-copies"],
+)
+def test_clients_wait_for_a_node_that_its_supervisor_starts_again(own_cluster, victim, replicas, seconds):
+    cluster = own_cluster(cluster={"replicas": replicas})
+    nodes = leader_first(cluster)
+    crashing = nodes.pop(victim)
+    names = [f"kept{number}" for number in range(10)]
+    with contextlib.ExitStack() as stack:
+        for name in names:
+            stack.callback(opened(crashing, V5, name, **persistent(V5))[0].close)
+        crashing.kill()
+        wires = [asking(nodes[at % 2], name, **persistent(V5)) for at, name in enumerate(names)]
+        for wire in wires:
+            stack.callback(wire.close)
+        time.sleep(seconds)
+        cluster.bring_back(cluster.nodes.index(crashing))
+        connacks = [wire.expect(CONNACK) for wire in wires]
+    assert [(connack.reason, connack.resumed) for connack in connacks] == [(0, True)] * len(names)
+
+
 @pytest.mark.full
-def test_the_wait_ends_with_0x88_at_four_times_connect_timeout(own_cluster):
+def test_the_wait_ends_without_a_connack_at_four_times_connect_timeout(own_cluster):
     cluster = own_cluster(mqtt={"limits": {"connect-timeout": "2s"}}, cluster={"dead-node-timeout": "30s"})
     _, other, crashing = leader_first(cluster)
     opened(crashing, V5, "kept", **persistent(V5))[0].close()
     crashing.kill()
     began = time.monotonic()
     with contextlib.closing(asking(other, "kept", **persistent(V5))) as wire:
-        assert wire.expect(CONNACK).reason == SERVER_UNAVAILABLE
+        wire.expect_closed()
     assert time.monotonic() - began > 7
     _, diagnosis = get(other, "/api/v1/client?id=kept")
     assert "did not end in time" in diagnosis["disconnects"][0]["reason"]

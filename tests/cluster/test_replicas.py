@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each node's store has copies on two other nodes."""
 
+import contextlib
 import json
 import shutil
 import subprocess
@@ -16,11 +17,11 @@ from cluster.keeping import READY_SECONDS, Plan, run
 from cluster.losses import destroy, fill, replace, small_disks
 from cluster.sessions import (
     HASTY,
-    UNAVAILABLE,
     admitted,
-    attempt,
+    asking,
     await_adoption,
     is_logged,
+    is_unanswered,
     leave,
     payloads_so_far,
     resumed,
@@ -275,7 +276,8 @@ def test_a_session_leaves_a_store_that_was_full_beyond_the_holder_timeout(tmp_pa
         while sum(each["messages"] for each in get(sender, "/api/v1/cluster/held")[1]) < 10:
             send()
         # the timeout runs from the first hand-over that waits for the outbox
-        assert attempt(taker, V5, first)[1].reason == UNAVAILABLE
+        with contextlib.closing(asking(taker, V5, first)) as waiting:
+            assert is_unanswered(waiting, 1)
         assert all(get(sender, "/api/v1/cluster/held")[1] for _ in throughout(3))
         if has_room:
             filler.unlink()

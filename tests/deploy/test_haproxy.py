@@ -2,18 +2,23 @@
 """configs/haproxy.cfg with a real HAProxy in front of three nodes."""
 
 import contextlib
+import time
 
 import pytest
 
 from deploy.balancer import CLIENT_ADDRESS, Balancer
-from harness.cluster import Cluster
+from harness import Deadline
+from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
 from harness.http import Api
 from harness.transport import listener
+from harness.wire import DISCONNECT
 
 
 @pytest.fixture
-def nodes(tmp_path):
-    cluster = Cluster(3, directory=tmp_path, store="memory", at_once=True, shards=1, listeners=[("proxy2", listener("proxy2"))])
+def nodes(tmp_path, request):
+    """The parameter is added to the nodes' environment."""
+    settings = {"shards": 1, "listeners": [("proxy2", listener("proxy2"))], "env": getattr(request, "param", None)}
+    cluster = Cluster(3, directory=tmp_path, store="memory", at_once=True, **settings)
     try:
         cluster.await_ready()
         cluster.await_votes()
@@ -49,3 +54,26 @@ def test_clients_keep_their_address_and_reach_only_ready_nodes(nodes, tmp_path):
         ids = [balancer.connect() for _ in range(5)]
         assert clients_at(second, ids)
         assert len(clients_at(first, ids) + clients_at(second, ids)) == len(ids)
+
+
+@pytest.mark.parametrize("nodes", [DEFAULT_DRAIN_DELAY], ids=["defaults"], indirect=True)
+@pytest.mark.parametrize("cause", ["drain", pytest.param("sigterm", marks=pytest.mark.full)])
+def test_nobody_is_refused_before_haproxy_has_noticed_that_a_node_goes(nodes, tmp_path, cause):
+    first, second, _ = nodes
+    with contextlib.closing(Balancer(nodes, tmp_path, connections=1000)) as balancer:
+        ids = [balancer.connect() for _ in range(6)]
+        if cause == "drain":
+            Api(first).post("/api/v1/node/node2/drain")
+        else:
+            second.terminate()
+        deadline = Deadline("HAProxy finds c02 DOWN")
+        while "Server mqtt/c02 is DOWN" not in balancer.log.read_text():
+            ids.append(balancer.connect())
+            time.sleep(min(deadline.left(), 0.05))
+        gone = {client["id"] for client in clients_at(second, ids)}
+        assert len(gone) >= 2
+        for client, client_id in list(zip(balancer.clients, ids, strict=True)):
+            if client_id in gone:
+                client.expect(DISCONNECT)
+                client.close()
+                balancer.connect()

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import yaml
 
 from . import DEADLINE, Deadline
-from .broker import SpawnedBroker
+from .broker import SpawnedBroker, binary
 from .ports import free_ports
 from .redis import store_flags
 from .transport import LOOPBACK
@@ -17,6 +17,8 @@ from .transport import LOOPBACK
 # what a node listens on beside its clients' listeners
 PORTS = ("bind-port", "raft-port", "peer-port")
 VOTERS_MAX = 5
+# Most tests have no load balancer to wait for. An empty variable counts as not set.
+NO_DRAIN_DELAY, DEFAULT_DRAIN_DELAY = {"CORQTT_DRAIN_DELAY": "0"}, {"CORQTT_DRAIN_DELAY": ""}
 
 
 class Cluster:
@@ -78,6 +80,9 @@ class Cluster:
         settings = {**self.settings, **settings}
         mqtt = {"options": {"sys-topic-resend-interval": 1}, **settings.pop("mqtt", {})}
         conf = yaml.safe_dump({"cluster": cluster, "mqtt": mqtt, **settings.pop("more", {})})
+        # a release may not know the variable
+        if settings.get("program") in (None, binary()):
+            settings["env"] = NO_DRAIN_DELAY | (settings.get("env") or {})
         if self.network:
             settings["prefix"] = (*self.network.prefix(place), *settings.get("prefix", ()))
         return SpawnedBroker(conf=conf, arguments=store, **settings)

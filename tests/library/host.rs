@@ -235,6 +235,7 @@ fn a_cluster_runs_in_one_process_and_a_node_starts_again() {
             let builder = Builder::new()
                 .set("node-name", format!("n{at}"))
                 .set("storage-way", "fjall")
+                .set("drain-delay", 0)
                 .set("raft-bootstrap", at == 0);
             let builder = builder
                 .set("gossip-port", ports[at].0)

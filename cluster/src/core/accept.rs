@@ -176,7 +176,7 @@ impl Answering {
                 let replication = shared.replication.as_ref()?;
                 replication.answer(question.slice_ref(rest)).await
             }
-            IS_RUNNING => Some(network::written(&!shared.is_stopping())),
+            IS_RUNNING => Some(network::written(&!shared.is_shutting_down())),
             RELEASE => Some(network::written(&shared.release().await)),
             REFERENCE => Some(network::written(&shared.reference())),
             DRAIN => {

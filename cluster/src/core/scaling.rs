@@ -124,7 +124,7 @@ impl Shared {
         }
     }
 
-    async fn is_running(&self, peer: NodeId) -> bool {
+    pub(super) async fn is_running(&self, peer: NodeId) -> bool {
         let answer = self.peers.ask(peer, IS_RUNNING, &(), ANSWER_MAX).await;
         answer.unwrap_or(false)
     }

@@ -117,6 +117,11 @@ pub(super) struct Reception {
     /// This node's `server-reference`, once it is listening.
     pub(super) reference: Option<String>,
     pub(super) departure: Option<Departure>,
+    /// `cluster.drain-delay`.
+    pub(super) drain_delay: Duration,
+    /// Since when the health check fails because of a drain or a stop. `departure` follows after `drain_delay`.
+    pub(super) unready_since: Option<Instant>,
+    pub(super) is_about_to_stop: bool,
 }
 
 impl Shared {
@@ -191,6 +196,11 @@ impl Shared {
     pub(super) fn is_stopping(&self) -> bool {
         let departure = self.reception.borrow().departure;
         matches!(departure, Some(Departure::Stopping | Departure::Leaving))
+    }
+
+    /// Whether this node is stopping, or only waits for `drain-delay` before it does.
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.is_stopping() || self.reception.borrow().is_about_to_stop
     }
 
     pub(super) fn is_member(&self) -> bool {

@@ -92,7 +92,7 @@ impl HandOvers {
     }
 
     /// Whether neither this node nor the leader hears the member. Such a member has no lease.
-    async fn is_absent(&self, node: NodeId) -> bool {
+    pub(super) async fn is_absent(&self, node: NodeId) -> bool {
         match self.proposer.leader().filter(|_| self.is_silent(node)) {
             Some(leader) if leader == self.proposer.me() => true,
             Some(leader) if leader != node => self

@@ -392,7 +392,9 @@ impl HandOvers {
                 }
                 Question::Arrived { from, index } => done(self.await_arrival(&[from], index).await),
                 Question::Reissue { node, index } => done(self.reissue_wills(node, index).await),
-                Question::Take { .. } if self.proposer.is_stopping() => Err(HandOverError::NoRoom),
+                Question::Take { .. } if self.proposer.is_shutting_down() => {
+                    Err(HandOverError::NoRoom)
+                }
                 Question::Take { client_id } => {
                     let _permit = self.background_permits.acquire().await;
                     done(self.take(&client_id).await)

@@ -19,70 +19,83 @@ use crate::machine::{Machine, Move};
 /// A task that waited for another hand-over of the session pauses this long, so that the other hand-over's client can
 /// connect first. Otherwise a session could move back and forth for ever.
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
-/// How often a claim looks whether its session has been adopted. All clients of a node may be waiting.
-const ADOPTION_POLL: Duration = Duration::from_millis(200);
-/// A claim is repeated for an adoption only if that begins within this time.
-const ADOPTION_DUE: Duration = Duration::from_secs(60);
+/// How often a claim looks whether the holder of its session is still away. All clients of a node may be waiting.
+const HOLDER_POLL: Duration = Duration::from_millis(200);
+/// The pause before a claim is repeated after a failed hand-over. Each attempt adds three entries to the log.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
-    /// hand-over ends. If the holder is away and can be adopted, this waits for its adoption or its return. Returns whether
-    /// the claim should be made again. A hand-over that exceeds `limit` continues, for the client's next attempt.
+    /// hand-over ends. If the holder is away, this waits for its return, its adoption or `holder-timeout`. A hand-over that
+    /// exceeds `limit` continues. Returns whether the claim should be made again; if not, the client may fare better at
+    /// another node, or is there already.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         self.pages.note_waiting(client_id);
-        let mut has_waited = false;
+        let connection = || self.proposer.client(client_id).0?.connected;
+        let (term, earlier) = (self.proposer.term(), connection());
+        let holder = self.proposer.look(|tables| tables.holder_of(client_id));
         let bringing = async {
             self.void_long_move(client_id).await;
             let taken = self.take(client_id).await;
-            if taken != Err(HandOverError::Unreachable) || !self.awaits_adoption(client_id) {
+            if taken != Err(HandOverError::Unreachable) || !self.awaits_holder(client_id) {
                 return taken;
             }
-            has_waited = true;
-            while self.awaits_adoption(client_id) {
-                sleep(ADOPTION_POLL).await;
+            while self.awaits_holder(client_id) {
+                sleep(HOLDER_POLL).await;
             }
             // the client may have given up and connected elsewhere, so only a repeated claim moves the session
             Ok(())
         };
-        let term = self.proposer.term();
-        let has_ended = matches!(
-            timeout(limit, bringing).await,
-            Ok(Ok(()) | Err(HandOverError::Ended))
-        );
-        // `limit` may have passed between the adoption and the next poll
-        let has_ended = has_ended || has_waited && !self.awaits_adoption(client_id);
-        if has_ended {
+        let outcome = timeout(limit, bringing).await;
+        // a hand-over that leaves the session where it was may have been cancelled by a CONNECT at the holder
+        let has_stayed = |tables: &Machine| {
+            tables.holder_of(client_id) == holder && tables.move_of(client_id).is_none()
+        };
+        if outcome == Ok(Ok(()))
+            || outcome == Ok(Err(HandOverError::Ended)) && !self.proposer.look(has_stayed)
+        {
             self.pages.forget_waiting(client_id);
+            return true;
         }
         // an election may be the reason for any failure
-        let has_met_election = !self.holder.lease.is_current() || self.proposer.term() != term;
-        has_ended || has_met_election || self.is_adoption_due(client_id, limit)
+        if !self.holder.lease.is_current() || self.proposer.term() != term {
+            return true;
+        }
+        let will_pass = match outcome {
+            Ok(Err(HandOverError::NoRoom | HandOverError::Unreadable)) => false,
+            // a holder that has just started has its links before it has a lease
+            Ok(_) => {
+                sleep(RETRY_PAUSE).await;
+                true
+            }
+            Err(_) => !self.is_behind_broken_link(client_id).await,
+        };
+        // a repeated claim would end the client's later connection
+        will_pass && connection().is_none_or(|latest| Some(latest) == earlier)
     }
 
-    /// Whether the adoption of the session is under way, or begins within `ADOPTION_DUE` unless its holder returns. A holder
-    /// counts as away if it was silent for half of the time `waited`, since its link outlasts it.
-    fn is_adoption_due(&self, client_id: &str, waited: Duration) -> bool {
-        let found = self.proposer.look(|tables| {
-            let holder = tables.holder_of(client_id)?;
-            let is_adoptable = self.is_adoptable(tables, holder) && !tables.is_down(holder);
-            Some((holder, tables.timeouts()?)).filter(|_| is_adoptable)
-        });
-        found.is_some_and(|(holder, timeouts)| {
-            let silence = self.silence(holder);
-            (silence >= waited / 2 || self.awaits_adoption(client_id))
-                && timeouts.dead_node <= silence + ADOPTION_DUE
-        })
-    }
-
-    /// Whether the session's holder is out of reach, has a store that others can open, and has not passed `holder-timeout`.
-    fn awaits_adoption(&self, client_id: &str) -> bool {
+    /// Whether the session's holder is out of reach, and has not passed `holder-timeout`.
+    fn awaits_holder(&self, client_id: &str) -> bool {
         let awaits = |tables: &Machine| {
             let holder = tables.node(tables.holder_of(client_id)?)?;
             let node = holder.node;
             let is_away = node != self.proposer.me() && (!holder.is_live || !self.is_linked(node));
-            Some(is_away && self.is_adoptable(tables, node) && !tables.is_down(node))
+            Some(is_away && !tables.is_down(node))
         };
         self.holder.lease.is_current() && self.proposer.look(awaits) == Some(true)
+    }
+
+    /// Whether only the link to the session's holder has failed, and no other node can open the holder's store. No timeout
+    /// ends that.
+    async fn is_behind_broken_link(&self, client_id: &str) -> bool {
+        let holder = self.proposer.look(|tables| {
+            let holder = tables.node(tables.holder_of(client_id)?)?;
+            (holder.is_live && !self.is_adoptable(tables, holder.node)).then_some(holder.node)
+        });
+        match holder {
+            Some(node) => self.is_silent(node) && !self.is_absent(node).await,
+            None => false,
+        }
     }
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {

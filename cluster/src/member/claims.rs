@@ -105,8 +105,9 @@ impl Member {
                 self.send_earlier_wills(&asked, number);
                 self.answer(&asked, granted);
             }
-            ConnectDecision::Nowhere if self.lease.is_current() => {
-                self.answer(&asked, claims::Verdict::Unknown);
+            // too many claims are open
+            ConnectDecision::Nowhere if self.lease.is_current() && self.has_incarnation() => {
+                self.answer(&asked, claims::Verdict::Behind);
             }
             ConnectDecision::Claim(claim) if self.lease.is_current() => {
                 let member = self.clone();
@@ -120,6 +121,11 @@ impl Member {
                 proposer.spawn(async move { member.await_election(&asked).await });
             }
         }
+    }
+
+    /// False between the end of an incarnation that the cluster took for dead, and the next one.
+    fn has_incarnation(&self) -> bool {
+        lock(&self.clients).incarnation().is_some()
     }
 
     /// Proposes a claim and answers the shard.
@@ -156,8 +162,12 @@ impl Member {
             self.send_earlier_wills(asked, claim.connection);
         }
         if proposer.applied_here(agreed.index).await {
-            let verdict = self.claim_agreed(&claim, &agreed.answer);
-            self.answer(asked, self.after_hand_over(asked, verdict).await);
+            let is_held = matches!(agreed.answer, Answer::Claim(Verdict::HeldBy(_)));
+            match self.claim_agreed(&claim, &agreed.answer) {
+                Some(claims::Verdict::HeldElsewhere) if is_held => self.bring(asked).await,
+                Some(verdict) => self.answer(asked, verdict),
+                None => self.await_election(asked).await,
+            }
         }
     }
 
@@ -188,22 +198,18 @@ impl Member {
         self.claim_max * 4 / 5
     }
 
-    /// If another node holds the session, tries to move the session here. The shard repeats its claim on success, or if an election or an adoption
-    /// is to be waited for.
-    async fn after_hand_over(
-        &self,
-        asked: &claims::Claim,
-        verdict: claims::Verdict,
-    ) -> claims::Verdict {
+    /// Tries to move the session here from the node that holds it, and answers the shard. The shard repeats its claim on
+    /// success, and after a failure that will pass.
+    async fn bring(&self, asked: &claims::Claim) {
         // three quarters of `connect-timeout`
         let limit = self.claim_max * 3 / 2;
-        if verdict == claims::Verdict::HeldElsewhere
-            && let Some(hand_overs) = self.hand_overs.get()
-            && hand_overs.bring(&asked.client_id, limit).await
-        {
-            return claims::Verdict::Again;
-        }
-        verdict
+        let verdict = match self.hand_overs.get() {
+            Some(hand_overs) if hand_overs.bring(&asked.client_id, limit).await => {
+                claims::Verdict::Again
+            }
+            _ => claims::Verdict::HeldElsewhere,
+        };
+        self.answer(asked, verdict);
     }
 
     /// Withdraws a claim that was sent and got no verdict, so that it is not granted later when its client is elsewhere.
@@ -233,8 +239,9 @@ impl Member {
         None
     }
 
-    /// Closes a claim that this node has applied, and translates the answer into a verdict for the shard.
-    fn claim_agreed(&self, claim: &Claim, answer: &Answer) -> claims::Verdict {
+    /// Closes a claim that this node has applied, and translates the answer into a verdict for the shard. `None`: the claim
+    /// does not count, because its incarnation has ended or has not announced all its rows yet.
+    fn claim_agreed(&self, claim: &Claim, answer: &Answer) -> Option<claims::Verdict> {
         let proposer = self.proposer();
         let (row, _) = proposer.client(&claim.client_id);
         let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
@@ -245,7 +252,8 @@ impl Member {
                 connection: claim.connection,
             }]);
         }
-        match answer {
+        let is_current = lock(&self.clients).incarnation() == Some(claim.boot);
+        Some(match answer {
             Answer::Claim(Verdict::Granted { .. }) if lives => claims::Verdict::Granted {
                 number: claim.connection,
                 clean_start: claim.clean_start,
@@ -253,9 +261,10 @@ impl Member {
             Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
             Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
             Answer::Claim(Verdict::Void) => claims::Verdict::Again,
-            // the claim was refused, the client has connected elsewhere, or this incarnation has ended
-            _ => claims::Verdict::Unknown,
-        }
+            // the client has connected elsewhere since
+            Answer::Claim(Verdict::Granted { .. }) if is_current => claims::Verdict::HeldElsewhere,
+            _ => return None,
+        })
     }
 
     fn answer(&self, asked: &claims::Claim, verdict: claims::Verdict) {

@@ -187,7 +187,7 @@ pub enum Verdict {
         /// Whether an existing session ends, as after Clean Start.
         clean_start: bool,
     },
-    /// Another node holds the client's session, and cannot hand it over now.
+    /// Another node holds the client's session and cannot hand it over now, or has the client's later connection.
     HeldElsewhere,
     /// The claim has to be repeated, because the client's session has just moved here, or because the claim had to wait, for
     /// example for a lease. The shard repeats the claim if the client still waits and its deadline leaves enough time.

@@ -69,9 +69,19 @@ fn who_comes_while_too_much_waits_for_the_cluster_is_sent_away() {
     let (claims, sent) = mailbox::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let mut client = claimed(&broker, &sent, "c", Verdict::Behind);
+    client.expect_end();
+    assert_eq!(broker.limited("cluster-behind"), 1);
+    broker.drain(());
+}
+
+#[test]
+fn only_a_node_without_its_cluster_refuses_a_claim_with_connack() {
+    let (claims, sent) = mailbox::blocking();
+    let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
+    claimed(&broker, &sent, "held", Verdict::HeldElsewhere).expect_end();
+    let mut client = claimed(&broker, &sent, "cut off", Verdict::Unknown);
     // [MQTT-3.2.2-5] server unavailable
     assert_eq!(client.packet(), (0x20, vec![0, 3]));
     client.expect_end();
-    assert_eq!(broker.limited("cluster-behind"), 1);
     broker.drain(());
 }

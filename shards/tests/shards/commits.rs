@@ -808,7 +808,7 @@ fn a_session_expires_by_the_calendar_whatever_the_wall_clock_says() {
 }
 
 #[test]
-fn a_client_whose_session_is_not_kept_in_time_is_told_so() {
+fn a_client_whose_session_is_not_kept_in_time_gets_no_connack() {
     let store = Recording::default();
     let broker = store.broker(1, |config| {
         config.limits.connect_timeout = Duration::from_millis(300);
@@ -816,8 +816,6 @@ fn a_client_whose_session_is_not_kept_in_time_is_told_so() {
     store.hold(true);
     let mut client = Client::open(broker.address);
     client.send(&persistent_connect("c", true, 600, 9));
-    let (kind, body) = client.packet();
-    assert_eq!((kind, &body[..2]), (0x20, &[0, 0x88][..]));
     client.expect_end();
     assert_eq!(
         broker.limited("connect-timeout"),

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Receives the process's signals on a thread of their own, and passes them to the main thread.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,8 @@ use crate::logging;
 
 /// A SIGINT at least this long after the signal that began the drain (a second Ctrl-C) ends the process as a crash would.
 const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
+/// Signals that follow each other more closely are one request, such as to a process and to its group.
+const REPEATED_AFTER: Duration = Duration::from_millis(100);
 
 /// Receives the process's signals. The start may take long with a large store, so SIGTERM and SIGINT end the process at once
 /// until `wait_for_broker` is called. That is safe: the store is unchanged, or in the same state as after a crash.
@@ -18,6 +21,7 @@ const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
 pub struct Signals {
     received: mpsc::Receiver<Signal>,
     has_started: Arc<Mutex<bool>>,
+    is_repeated: Arc<AtomicBool>,
 }
 
 impl Signals {
@@ -40,12 +44,21 @@ impl Signals {
         }
     }
 
+    /// Whether another SIGTERM or SIGINT has followed the one that began the drain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_repeated(&self) -> bool {
+        self.is_repeated.load(Ordering::Relaxed)
+    }
+
     /// Starts the thread that receives the signals in `all`. Every thread must have blocked them.
     #[doc(hidden)]
     pub fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
         let (to, received) = mpsc::channel();
         let has_started = Arc::new(Mutex::new(false));
         let (is_started, log) = (has_started.clone(), log.clone());
+        let is_repeated = Arc::new(AtomicBool::new(false));
+        let repeated = is_repeated.clone();
         let take = move || {
             let mut draining: Option<Instant> = None;
             loop {
@@ -58,11 +71,14 @@ impl Signals {
                     }
                 };
                 if let Some(since) = draining {
-                    // a drain ignores other signals: two may arrive together, and a service manager may repeat SIGTERM
+                    // other signals do not abort a drain: two may arrive together, and a service manager may repeat SIGTERM
                     if signal == Signal::SIGINT && since.elapsed() >= FORCE_EXIT_AFTER {
                         log::warn!(signal = signal.as_str(); "server stopped before it had drained");
                         log.shutdown();
                         std::process::exit(1);
+                    }
+                    if signal != Signal::SIGHUP && since.elapsed() >= REPEATED_AFTER {
+                        repeated.store(true, Ordering::Relaxed);
                     }
                     continue;
                 }
@@ -86,6 +102,7 @@ impl Signals {
         Ok(Self {
             received,
             has_started,
+            is_repeated,
         })
     }
 }

@@ -128,6 +128,7 @@ impl Builder<'_> {
                 sinks,
                 has_mosquitto_sys_topics: values.bool("mqtt.options.mosquitto-sys-topics"),
                 options: values.options(),
+                drain_delay: values.get("cluster.drain-delay"),
                 zone: values.text("cluster.zone"),
                 access_warnings,
                 stored_queues,

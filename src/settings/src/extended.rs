@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use corqtt_shards::Options;
 
@@ -34,6 +35,8 @@ pub struct ExtendedSettings {
     pub replicas: Option<u8>,
     /// `cluster.zone`: what this node may fail together with.
     pub zone: Option<String>,
+    #[doc(hidden)]
+    pub drain_delay: Duration,
     #[doc(hidden)]
     pub mqtt_bridges: Vec<MqttBridgeSettings>,
     #[doc(hidden)]
@@ -154,6 +157,7 @@ impl From<Settings> for ExtendedSettings {
             roster_file: None,
             replicas: None,
             zone: None,
+            drain_delay: layers::Values::default().get("cluster.drain-delay"),
             mqtt_bridges: Vec::new(),
             sinks: Vec::new(),
             has_mosquitto_sys_topics: false,

@@ -524,6 +524,10 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.server-reference", Kind::HostPort, Preset::None,
         "address at which clients reach this node; other nodes send it to the MQTT 5.0 clients that they redirect")
         .flag("server-reference"),
+    key("cluster.drain-delay", seconds(0, 3600), Is("3s"),
+        "time for which a node that drains or stops fails /readyz and still admits clients, so that a load balancer can notice; \
+         at a stop it takes at most half of drain-timeout; set it equally on every node")
+        .flag("drain-delay"),
     key("cluster.dead-node-timeout", seconds(1, YEAR), Is("10s"),
         "time after which a silent node is declared dead; at least three leases; the founder's value applies to the whole cluster"),
     key("cluster.node-forget-timeout", Kind::DurationOrNever { unit: Unit::Seconds }, Is("never"),

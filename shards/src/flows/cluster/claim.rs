@@ -19,11 +19,11 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
 
-/// A CONNECT waits for an election or an adoption for this many times `connect-timeout`. By default that outlasts
-/// MQTT.js's own timeout of 30 s, after which it tries again. It takes a refusal as final.
+/// A CONNECT waits for an election, or for its session to arrive, for this many times `connect-timeout`. By default that
+/// outlasts a dead node's adoption, and `holder-timeout`.
 const CLAIM_TIMEOUTS: u64 = 4;
 pub(crate) const WAITED_TOO_LONG: &str =
-    "an election, or the adoption of its session, did not end in time";
+    "an election, or the wait for its session on another node, did not end in time";
 
 impl Shard {
     /// Asks the cluster for the client id of a CONNECT.
@@ -215,16 +215,21 @@ impl Shard {
             }
             Verdict::OtherUser => return self.meet_other_user(slot, &connect, &packet, admitted),
             Verdict::Again => WAITED_TOO_LONG,
-            Verdict::HeldElsewhere => "another node holds its session, and cannot hand it over now",
-            Verdict::Unknown => "the cluster did not agree on its client id in time",
+            Verdict::HeldElsewhere => {
+                "another node holds its client id or its session, and cannot hand it over now"
+            }
+            Verdict::Unknown => {
+                let reason = ReasonCode::SERVER_UNAVAILABLE;
+                let why = "the cluster did not agree on its client id in time";
+                return self.refuse_admitted(slot, &connect, &admitted, &Refused { reason, why });
+            }
             Verdict::Granted { .. } => unreachable!("a grant was handled above"),
             Verdict::Behind => {
                 self.limited_client(Limited::ClusterBehind, slot);
                 "too much waits to be said to the cluster"
             }
         };
-        let reason = ReasonCode::SERVER_UNAVAILABLE;
-        self.refuse_admitted(slot, &connect, &admitted, &Refused { reason, why });
+        self.close_admitted(slot, &connect, &admitted, why);
     }
 
     /// Until when a CONNECT may wait for the cluster (monotonic ms). Full memory leaves it only `connect-timeout`.

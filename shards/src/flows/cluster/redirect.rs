@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use corqtt_codec::ReasonCode;
+use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::departure::{Departure, Directions};
 
 use crate::access::privileges::Privileges;
 use crate::event_loop::wheel::{TICK_MS, Timer};
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::{Close, Refused, Why};
 use crate::observe::probe::Rebalancing;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
@@ -162,16 +162,30 @@ impl Shard {
         Close::by_broker(reason, why)
     }
 
-    /// The reason code and text with which a departing node refuses a CONNECT; `None` if the node is not departing.
-    pub(crate) fn departure_refusal(&self) -> Option<(ReasonCode, &'static str)> {
-        match self.cluster.redirects().departure() {
-            Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
-            Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),
-            None if !self.lifecycle.is_draining() => None,
-            Some(Departure::Stopping) | None => {
-                Some((ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN))
-            }
+    /// Why a departing node admits no client; `None` if the node is not departing.
+    pub(crate) fn departure_refusal(&self) -> Option<Refused> {
+        let (reason, why) = match self.cluster.redirects().departure() {
+            Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
+            Some(Departure::Leaving) => (ReasonCode::SERVER_MOVED, LEAVING),
+            None if !self.lifecycle.is_draining() => return None,
+            Some(Departure::Stopping) | None => (ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN),
+        };
+        Some(Refused { reason, why })
+    }
+
+    /// Ends a CONNECT at a departing node. The client gets a CONNACK only if that can name another server.
+    pub(crate) fn turn_away(
+        &mut self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        refused: &Refused,
+    ) {
+        let can_follow = connect.version.is_v5() && self.cluster.redirects().has_references();
+        if can_follow && points_elsewhere(refused.reason) {
+            return self.refuse(slot, connect, refused.reason, refused.why);
         }
+        self.note_refused(slot, connect.client_id, connect);
+        self.close_unanswered(slot, refused.reason, refused.why);
     }
 
     /// The Server Reference for the next client that is told `reason`.

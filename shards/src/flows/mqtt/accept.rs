@@ -23,7 +23,7 @@ use crate::limits::announced::aliases_max;
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
-use crate::net::reason::{Close, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED, Why};
+use crate::net::reason::{Close, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::waiter::Waiter;
@@ -49,6 +49,12 @@ pub(crate) enum UnreadInput {
 fn has_property(connect: &Connect<'_>, wanted: &str) -> bool {
     let properties = &connect.user_properties;
     !properties.is_empty() && properties.iter().any(|(name, _)| name == wanted)
+}
+
+/// The id under which operators look for a client that was not admitted: qualified in a tenant, and never an assigned one.
+fn operators_id<'a>(connect: &Connect<'a>, admitted: &'a Admitted) -> &'a str {
+    let reservation = admitted.tenant.as_ref();
+    reservation.map_or(connect.client_id, |reservation| &reservation.client_id)
 }
 
 impl Shard {
@@ -176,8 +182,7 @@ impl Shard {
         // a claim for a client that has given up would end that client's next connection
         if admitted.has_awaited_quota() && self.is_abandoned(slot) {
             let why = "its client gave up while the cluster looked for room in its tenant's quotas";
-            let reason = ReasonCode::SERVER_UNAVAILABLE;
-            return self.refuse_admitted(slot, connect, &admitted, &Refused { reason, why });
+            return self.close_admitted(slot, connect, &admitted, why);
         }
         match admitted
             .tenant
@@ -205,13 +210,23 @@ impl Shard {
         admitted: &Admitted,
         refused: &Refused,
     ) {
-        self.refuse(slot, connect, refused.reason, refused.why);
-        if let Some(reservation) = &admitted.tenant
-            && let Some(Pending::Refused(client_id, _)) =
-                self.connections[slot].pending.as_deref_mut()
-        {
-            *client_id = reservation.client_id.clone();
+        if refused.why == SHUTTING_DOWN {
+            return self.close_admitted(slot, connect, admitted, refused.why);
         }
+        self.refuse(slot, connect, refused.reason, refused.why);
+        self.note_refused(slot, operators_id(connect, admitted), connect);
+    }
+
+    /// As [`Shard::refuse_admitted`], for a cause that will pass; see [`Shard::close_unanswered`].
+    pub(crate) fn close_admitted(
+        &mut self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        admitted: &Admitted,
+        why: &'static str,
+    ) {
+        self.note_refused(slot, operators_id(connect, admitted), connect);
+        self.close_unanswered(slot, ReasonCode::SERVER_UNAVAILABLE, why);
     }
 
     /// Why the client may not connect now, if there is a reason.
@@ -537,8 +552,7 @@ impl Shard {
         let connection = &mut self.connections[slot];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Open(_)) if self.lifecycle.is_draining() && !connection.closing => {
-                let why = Why::Broker(SHUTTING_DOWN);
-                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
+                self.close_unanswered(slot, ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
             }
             Some(Pending::Open(terms)) if !connection.closing => {
                 let client_id = self.sessions[connection.session].client_id();

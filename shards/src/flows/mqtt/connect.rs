@@ -109,6 +109,9 @@ impl Shard {
             return self.refuse(slot, &connect, ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, why);
         };
         self.connections[slot].privileges = privileges;
+        if let Some(refused) = self.departure_refusal() {
+            return self.turn_away(slot, &connect, &refused);
+        }
         let assigned = match self.check_connect(&connect) {
             Ok(assigned) => assigned,
             Err(refused) => {
@@ -211,9 +214,6 @@ impl Shard {
     fn check_connect(&mut self, connect: &Connect<'_>) -> Result<Option<Box<str>>, Refused> {
         let capabilities = &self.config.capabilities;
         let refused = |reason, why| Err(Refused { reason, why });
-        if let Some((reason, why)) = self.departure_refusal() {
-            return refused(reason, why);
-        }
         if connect.version < capabilities.minimum_version {
             return refused(
                 ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
@@ -322,8 +322,7 @@ impl Shard {
         reason: ReasonCode,
         why: &'static str,
     ) {
-        let refused = Pending::Refused(connect.client_id.into(), connect.username.map(Into::into));
-        self.connections[slot].pending = Some(Box::new(refused));
+        self.note_refused(slot, connect.client_id, connect);
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
 
@@ -336,9 +335,31 @@ impl Shard {
         reason: ReasonCode,
     ) {
         self.limited_client(limit, slot);
-        let refused = Pending::Refused(connect.client_id.into(), connect.username.map(Into::into));
-        self.connections[slot].pending = Some(Box::new(refused));
+        self.note_refused(slot, connect.client_id, connect);
         self.refuse_why(slot, Some(connect), reason, Why::Limit(limit));
+    }
+
+    /// Keeps the client's names for the log and for operators.
+    pub(crate) fn note_refused(
+        &mut self,
+        slot: ConnectionSlot,
+        client_id: &str,
+        connect: &Connect<'_>,
+    ) {
+        let refused = Pending::Refused(client_id.into(), connect.username.map(Into::into));
+        self.connections[slot].pending = Some(Box::new(refused));
+    }
+
+    /// Ends a CONNECT that failed for a cause that will pass, without CONNACK. MQTT.js and mosquitto_sub give up for good
+    /// after any refusing CONNACK, but try again after a close. `reason` is only counted and logged.
+    pub(crate) fn close_unanswered(
+        &mut self,
+        slot: ConnectionSlot,
+        reason: ReasonCode,
+        why: &'static str,
+    ) {
+        self.connections
+            .close_soon(slot, Close::by_broker(reason, why));
     }
 
     /// The reason code to send. With `obscure-not-authorized`, Not authorized becomes Unspecified error.

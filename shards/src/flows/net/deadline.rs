@@ -77,7 +77,7 @@ impl Shard {
             if is_claim && at_ms > now {
                 return self.connection_deadline(slot, at_ms);
             }
-            return self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, Why::Broker(why));
+            return self.close_unanswered(slot, ReasonCode::SERVER_UNAVAILABLE, why);
         }
         match connection.stage {
             Stage::Free => {}

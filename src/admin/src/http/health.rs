@@ -16,6 +16,7 @@ use super::sources::{Shared, Sources};
 use crate::shard_queries::Phase;
 
 pub(super) const HEALTH: &str = "/healthz";
+const SHUTTING_DOWN: &str = "the broker is shutting down; send new clients elsewhere";
 const AWAITS_STORE: &str =
     "it waits for the copies of its store, which /api/v1/cluster/stores lists";
 
@@ -40,6 +41,8 @@ async fn health(State(sources): Shared) -> Answer<Value> {
 #[utoipa::path(get, path = "/readyz", tag = "health", params(("copies" = Option<String>, Query), ("rollout" = Option<String>, Query)), responses((status = OK, body = Object)))]
 async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Value> {
     let why = match sources.queries.phase() {
+        Phase::Draining | Phase::Over => Some(SHUTTING_DOWN.to_owned()),
+        _ if sources.is_shutting_down() => Some(SHUTTING_DOWN.to_owned()),
         Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
             Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
         }
@@ -52,9 +55,6 @@ async fn ready(State(sources): Shared, RawQuery(query): RawQuery) -> Answer<Valu
             Some(joining(
                 cluster.and_then(Proposer::not_ready_reason).or(store),
             ))
-        }
-        Phase::Draining | Phase::Over => {
-            Some("the broker is shutting down; send new clients elsewhere".to_owned())
         }
     };
     if let Some(why) = why {

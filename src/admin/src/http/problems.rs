@@ -22,7 +22,7 @@ use self::report::{Part, Report};
 use self::setup::Setup;
 use super::history::Recent;
 use super::sources::Sources;
-use crate::shard_queries::{Phase, ShardQueries};
+use crate::shard_queries::Phase;
 
 /// Damage counts as a problem for a day, even if it is repaired.
 const DAMAGE_SHOWN_MS: u64 = 24 * 3600 * 1000;
@@ -69,8 +69,12 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
     let process = Process {
         log_lines_dropped: log_lines_dropped(),
     };
+    let lifecycle = Lifecycle {
+        is_joining: queries.phase() == Phase::Joining,
+        is_shutting_down: sources.is_shutting_down(),
+    };
     let parts: [&dyn Part; 9] = [
-        queries,
+        &lifecycle,
         cluster,
         store,
         auth,
@@ -117,16 +121,15 @@ impl Part for Process {
     }
 }
 
-impl Part for ShardQueries {
+struct Lifecycle {
+    is_joining: bool,
+    is_shutting_down: bool,
+}
+
+impl Part for Lifecycle {
     fn report(&self, to: &mut Report<'_>) {
-        to.error(
-            matches!(self.phase(), Phase::Draining | Phase::Over),
-            "it is shutting down",
-        );
-        to.error(
-            self.phase() == Phase::Joining,
-            "it has not joined its cluster yet",
-        );
+        to.error(self.is_shutting_down, "it is shutting down");
+        to.error(self.is_joining, "it has not joined its cluster yet");
     }
 }
 

@@ -24,7 +24,7 @@ use super::losses::Losses;
 use super::metrics::Maxima;
 use super::scope::Scope;
 use crate::shard_probes::ShardProbes;
-use crate::shard_queries::ShardQueries;
+use crate::shard_queries::{Phase, ShardQueries};
 
 /// The extractor for a handler that takes no tenant.
 pub(crate) type Shared = State<Arc<Sources>>;
@@ -88,6 +88,15 @@ impl Sources {
             node: self.node.clone(),
             scope,
         })
+    }
+
+    /// Also true while a cluster node still serves for `drain-delay`.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        matches!(self.queries.phase(), Phase::Draining | Phase::Over)
+            || self
+                .cluster
+                .as_ref()
+                .is_some_and(Proposer::is_shutting_down)
     }
 
     pub(crate) async fn bridge_reports(&self) -> Vec<BridgeReport> {

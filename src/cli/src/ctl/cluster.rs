@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `nodes`, `drain`, `remove`, `adopt` and `rebalance`: the members of a cluster.
 
+use std::time::Instant;
+
 use anyhow::Result;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -118,9 +120,12 @@ pub(super) fn drain(ctl: &Context, node: &str, undoes: bool) -> Result<()> {
     } else if !ctl.flags.wait {
         return ctl.changed(&answer, &format!("{node} sends its clients away"));
     }
+    let (began, delay_secs) = (Instant::now(), answer["delay_seconds"].as_f64());
     ctl.until(|| {
+        let still_admits = delay_secs.is_some_and(|secs| began.elapsed().as_secs_f64() < secs);
         let loads = status::nodes(ctl)?.into();
         Ok(match find(&loads, "node", node)["clients"].as_u64() {
+            Some(0) if still_admits => Progress::Waiting(format!("{node} still admits clients")),
             Some(0) => Progress::Done(()),
             Some(clients) => Progress::Waiting(format!("{node} has {clients} clients")),
             None => Progress::Waiting(format!("{node} does not answer")),

@@ -22,6 +22,19 @@ impl Broker {
         }
     }
 
+    /// Fails the health check, and goes on serving for `drain-delay`, but no longer than `limit`. A node that serves no
+    /// clients has nobody to wait for.
+    pub(super) fn announce_stop(&self, limit: Duration, is_hurried: &dyn Fn() -> bool) {
+        if let Some(cluster) = &self.cluster
+            && self.is_serving()
+            && cluster.exclusion().is_none()
+        {
+            let until = Instant::now() + limit;
+            let proposer = cluster.proposer();
+            proposer.announce_stop(|| is_hurried() || Instant::now() >= until);
+        }
+    }
+
     pub(super) fn depart(&self, within: Duration) {
         if let Some(cluster) = &self.cluster {
             let departure = match self.leave {

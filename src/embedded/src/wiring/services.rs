@@ -174,7 +174,7 @@ impl Node<'_> {
             .store_thread
             .as_ref()
             .and_then(|store| store.replication(settings));
-        Cluster::start(
+        let cluster = Cluster::start(
             cluster,
             starting,
             settings.roster_file.as_deref(),
@@ -182,8 +182,9 @@ impl Node<'_> {
             node,
             mailboxes,
             joined,
-        )
-        .map(Some)
+        )?;
+        cluster.proposer().set_drain_delay(settings.drain_delay);
+        Ok(Some(cluster))
     }
 
     /// Starts the admin thread, which serves HTTP from now on.

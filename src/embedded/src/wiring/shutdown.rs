@@ -44,18 +44,36 @@ impl Reporters {
 impl Broker {
     /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the clients.
     /// With `--leave=now` in a cluster it does neither, and other nodes publish the replicated wills. An operator's HTTP
-    /// request to leave the cluster overrides `--leave`.
+    /// request to leave the cluster overrides `--leave`. Any other cluster node first serves on for `cluster.drain-delay`.
     ///
     /// # Errors
     /// A phrase that completes "server stopped ...", for example when `timeout` passed with connections still open.
-    pub fn drain(mut self, timeout: Duration) -> Result<(), &'static str> {
+    pub fn drain(self, timeout: Duration) -> Result<(), &'static str> {
+        self.drain_with(timeout, &|| false)
+    }
+
+    /// As [`Self::drain`]. `is_hurried` can end the wait for `cluster.drain-delay`.
+    #[doc(hidden)]
+    #[cfg_attr(
+        not(feature = "full"),
+        expect(unused_variables, reason = "only a cluster node waits")
+    )]
+    pub fn drain_with(
+        mut self,
+        timeout: Duration,
+        is_hurried: &dyn Fn() -> bool,
+    ) -> Result<(), &'static str> {
         let deadline = Instant::now() + timeout;
         #[cfg(feature = "full")]
         self.follow_order_to_leave();
         let is_abrupt = self.is_abrupt();
+        #[cfg(feature = "full")]
+        if !is_abrupt {
+            self.announce_stop(timeout / 2, is_hurried);
+        }
         // the events and the bridge stop last, because they report every disconnect
         let reporters = self.take_reporters();
-        let drained = self.drain_clients(&reporters.events, timeout, deadline);
+        let drained = self.drain_clients(&reporters.events, deadline);
         reporters.stop(if is_abrupt { Instant::now() } else { deadline });
         drained
     }
@@ -83,12 +101,7 @@ impl Broker {
         false
     }
 
-    fn drain_clients(
-        self,
-        events: &Events,
-        timeout: Duration,
-        deadline: Instant,
-    ) -> Result<(), &'static str> {
+    fn drain_clients(self, events: &Events, deadline: Instant) -> Result<(), &'static str> {
         #[cfg(feature = "full")]
         if let Some(admin) = &self.admin {
             admin.drain();
@@ -98,7 +111,7 @@ impl Broker {
         }
         self.mqtt_bridges.stop();
         #[cfg(feature = "full")]
-        self.depart(timeout / 2);
+        self.depart(deadline.saturating_duration_since(Instant::now()) / 2);
         if !self.begin(DrainStep::Wills).wait(Some(deadline)) {
             return self.time_out();
         }

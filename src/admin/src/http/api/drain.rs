@@ -11,7 +11,7 @@ use crate::http::extract::PathParts;
 use crate::http::health::cluster_readiness;
 use crate::http::sources::{Shared, Sources};
 
-/// Makes a node refuse new clients and send its clients away over time.
+/// Fails a node's health check. After `delay_seconds`, the node admits no new clients and sends its clients away over time.
 #[utoipa::path(post, path = "/api/v1/node/{name}/drain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
 pub(super) async fn drain(
     State(sources): Shared,
@@ -38,7 +38,14 @@ async fn order(sources: &Sources, name: &str, is_drained: bool) -> Answer<Value>
         return Err(no_member(&status, name));
     };
     match proposer.set_drained(member.row.node, is_drained).await {
-        Ok(true) => Ok(Json(json!({"node": name, "drained": is_drained}))),
+        Ok(true) => {
+            let mut answer = json!({"node": name, "drained": is_drained});
+            let delay = proposer.drain_delay();
+            if is_drained && !delay.is_zero() {
+                answer["delay_seconds"] = delay.as_secs_f64().into();
+            }
+            Ok(Json(answer))
+        }
         Ok(false) => Err(Failure::conflict(format!(
             "{name} is shutting down; it takes clients after its next start"
         ))),

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 use crate::http::api::request::NodeRequest;
 use crate::http::error::Failure;
 use crate::http::sources::Sources;
-use crate::shard_queries::Phase;
 
 pub(crate) const LINKS: NodeRequest<(), Vec<Link>> = NodeRequest::quick("Links", |sources, ()| {
     Box::pin(async move { links(sources) })
@@ -45,7 +44,7 @@ pub(super) fn is_draining(sources: &Sources) -> bool {
     let is_drained = sources
         .proposer()
         .is_ok_and(|cluster| cluster.is_drained() || cluster.is_to_leave());
-    is_drained || matches!(sources.queries.phase(), Phase::Draining | Phase::Over)
+    is_drained || sources.is_shutting_down()
 }
 
 /// Stops this node as SIGTERM does with `leave: leave`. Returns before it has left.
@@ -57,7 +56,7 @@ fn leave(sources: &Sources) -> Result<bool, Failure> {
         ));
     }
     if !proposer.is_to_leave() {
-        if matches!(sources.queries.phase(), Phase::Draining | Phase::Over) {
+        if sources.is_shutting_down() {
             return Err(Failure::conflict(
                 "the node is shutting down already, and stays a member",
             ));
