@@ -371,7 +371,7 @@ def docs(full: bool) -> Iterator[Job]:
 @stage
 def deploy(full: bool) -> Iterator[Job]:
     """the Dockerfile, the compose file and the Helm chart, with their containers as processes; HAProxy and rebalancing"""
-    needs = [tools.HELM_AND_COMPOSE, tools.HAPROXY, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    needs = [tools.HELM_AND_COMPOSE, tools.HAPROXY, tools.MOSQUITTO_CLIENTS, *NAMESPACES, *([tools.NODE] if full else [])]
     job = pytest("deploy", Variant(), needs=needs, without=full_only(full), workers=4)
     yield dataclasses.replace(job, env={**job.env, "PATH": f"{DEPLOY_TOOLS}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"})
 
