@@ -12,6 +12,8 @@ use std::task::{Context, Poll, Waker};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use crate::tunnel::Writable;
+
 /// How many datagrams may wait to be read. Further ones are dropped, as by a full kernel buffer.
 const WAITING_MAX: usize = 256;
 
@@ -112,15 +114,5 @@ impl AsyncUdpSocket for Socket {
     /// True turns off quinn's MTU discovery, whose padded probes would slow the simulation.
     fn may_fragment(&self) -> bool {
         true
-    }
-}
-
-/// A poller that is always ready, because a simulated send never blocks.
-#[derive(Debug)]
-struct Writable;
-
-impl UdpPoller for Writable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }

@@ -2,7 +2,7 @@
 //! The socket of a node's links: dials peers and accepts their links.
 
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots}
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
 use crate::runtime::LinkRuntime;
+use crate::tunnel::{FixedWindow, Tunnel};
 
 /// A link ends when nothing is received for this long, or for three of QUIC's probe timeouts if that is longer. An idle link
 /// carries a keep-alive every second.
@@ -60,8 +61,8 @@ const LEAVING: VarInt = VarInt::from_u32(0);
 #[derive(Debug)]
 pub struct Endpoint {
     quinn: quinn::Endpoint,
-    /// The configuration for the next dial, and the TLS server name that peers are dialled as.
-    client: Mutex<(ClientConfig, String)>,
+    /// The identity for new links.
+    identity: Mutex<Identity>,
     slots: HandshakeSlots,
 }
 
@@ -96,7 +97,7 @@ impl Endpoint {
     fn over(quinn: quinn::Endpoint, identity: &Identity) -> Self {
         Self {
             quinn,
-            client: Mutex::new((client_config(identity), identity.name())),
+            identity: Mutex::new(identity.clone()),
             slots: HandshakeSlots::default(),
         }
     }
@@ -104,8 +105,11 @@ impl Endpoint {
     /// Sets the identity for new links. Existing links stay open.
     pub fn set_identity(&self, identity: &Identity) {
         self.quinn.set_server_config(Some(server_config(identity)));
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) =
-            (client_config(identity), identity.name());
+        *self.identity() = identity.clone();
+    }
+
+    fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The socket's local address.
@@ -122,20 +126,45 @@ impl Endpoint {
     /// When no link comes about, for example because the peer is silent or slow, one end does not accept the other's
     /// identity, or the peer refuses.
     pub async fn dial(&self, address: SocketAddr, hello: &[u8]) -> Result<Link, LinkError> {
-        tokio::time::timeout(GREETING_MAX, self.greet(address, hello))
+        self.dial_through(None, address, hello).await
+    }
+
+    /// As [`Self::dial`], and in a tunnel if there is one. The peer passes its end to [`Self::accept_through`].
+    ///
+    /// # Errors
+    /// When no link comes about.
+    #[doc(hidden)]
+    pub async fn dial_through(
+        &self,
+        tunnel: Option<Tunnel>,
+        address: SocketAddr,
+        hello: &[u8],
+    ) -> Result<Link, LinkError> {
+        tokio::time::timeout(GREETING_MAX, self.greet(tunnel, address, hello))
             .await
             .unwrap_or(Err(LinkError::Ended))
     }
 
-    async fn greet(&self, address: SocketAddr, hello: &[u8]) -> Result<Link, LinkError> {
-        let (config, name) = self
-            .client
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        let connecting = self
-            .quinn
-            .connect_with(config, address, &name)
+    async fn greet(
+        &self,
+        tunnel: Option<Tunnel>,
+        address: SocketAddr,
+        hello: &[u8],
+    ) -> Result<Link, LinkError> {
+        let (identity, is_relayed) = (self.identity().clone(), tunnel.is_some());
+        let (quinn, transport) = match tunnel {
+            None => (self.quinn.clone(), transport()),
+            Some(tunnel) => (
+                tunnel_endpoint(tunnel, address, &identity, None)?,
+                tunnel_transport(),
+            ),
+        };
+        let connecting = quinn
+            .connect_with(
+                client_config(&identity, transport),
+                address,
+                &identity.name(),
+            )
             .map_err(LinkError::Address)?;
         let connection = connecting.await?;
         let (mut send, mut recv) = connection.open_bi().await?;
@@ -152,7 +181,11 @@ impl Endpoint {
         if sent_at.elapsed() >= SILENCE_MAX {
             return Err(LinkError::Ended);
         }
-        Ok(Link { connection, answer })
+        Ok(Link {
+            connection,
+            answer,
+            is_relayed,
+        })
     }
 
     /// The next caller that dials this node; `None` once the endpoint is closed. Run [`Caller::handshake`] concurrently with
@@ -171,6 +204,18 @@ impl Endpoint {
             let slot = self.slots.take(incoming.remote_address().ip());
             return Some(Caller { incoming, slot });
         }
+    }
+
+    /// The caller in a tunnel that the node at `relay` has opened; `None` if the tunnel ends first.
+    #[doc(hidden)]
+    pub async fn accept_through(&self, tunnel: Tunnel, relay: SocketAddr) -> Option<Caller> {
+        let identity = self.identity().clone();
+        let mut server = server_config(&identity);
+        server.transport_config(Arc::new(tunnel_transport()));
+        let quinn = tunnel_endpoint(tunnel, relay, &identity, Some(server)).ok()?;
+        let incoming = quinn.accept().await?;
+        let slot = self.slots.take(relay.ip());
+        Some(Caller { incoming, slot })
     }
 
     /// Ends all links, and waits until the peers have had time to learn of that.
@@ -266,7 +311,29 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     config
 }
 
-fn transport() -> Arc<TransportConfig> {
+/// An endpoint for the one link of a tunnel. It lasts until that link has ended.
+fn tunnel_endpoint(
+    tunnel: Tunnel,
+    remote: SocketAddr,
+    identity: &Identity,
+    server: Option<ServerConfig>,
+) -> std::io::Result<quinn::Endpoint> {
+    let (config, socket) = (endpoint_config(identity), tunnel.into_socket(remote));
+    quinn::Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(LinkRuntime))
+}
+
+/// A tunnel carries datagrams of any size, and loses none.
+fn tunnel_transport() -> TransportConfig {
+    let mut transport = transport();
+    transport
+        .congestion_controller_factory(Arc::new(FixedWindow))
+        .mtu_discovery_config(None)
+        .initial_mtu(PACKET_BYTES_MAX)
+        .min_mtu(PACKET_BYTES_MAX);
+    transport
+}
+
+fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     let idle = IdleTimeout::try_from(SILENCE_MAX).expect("seconds are milliseconds of 62 bits");
     let mut discovery = MtuDiscoveryConfig::default();
@@ -288,7 +355,7 @@ fn transport() -> Arc<TransportConfig> {
         .receive_window(LINK_WINDOW_BYTES.into())
         .send_window(u64::from(LINK_WINDOW_BYTES))
         .datagram_receive_buffer_size(None);
-    Arc::new(transport)
+    transport
 }
 
 fn server_config(identity: &Identity) -> ServerConfig {
@@ -296,17 +363,17 @@ fn server_config(identity: &Identity) -> ServerConfig {
         QuicServerConfig::try_from(identity.server.clone()).expect("an identity speaks TLS 1.3");
     let mut config = ServerConfig::with_crypto(Arc::new(tls));
     config
-        .transport_config(transport())
+        .transport_config(Arc::new(transport()))
         .max_incoming(HANDSHAKE_SLOTS_MAX)
         .incoming_buffer_size(EARLY_BYTES_MAX)
         .incoming_buffer_size_total(EARLY_BYTES_MAX * HANDSHAKE_SLOTS_MAX as u64);
     config
 }
 
-fn client_config(identity: &Identity) -> ClientConfig {
+fn client_config(identity: &Identity, transport: TransportConfig) -> ClientConfig {
     let tls =
         QuicClientConfig::try_from(identity.client.clone()).expect("an identity speaks TLS 1.3");
     let mut config = ClientConfig::new(Arc::new(tls));
-    config.transport_config(transport());
+    config.transport_config(Arc::new(transport));
     config
 }

@@ -31,6 +31,7 @@ mod incoming;
 mod link;
 mod outgoing;
 mod runtime;
+mod tunnel;
 
 pub use compat::{InvalidMark, Knock, LinkNumbers, Mark, MarkSender, MarkWriter, Place, Places};
 pub use connection_ids::ConnectionIds;
@@ -45,3 +46,5 @@ pub use link::{
     LinkMetrics, Opening, Request, Stream,
 };
 pub use outgoing::{InvalidAck, Outgoing, PushError};
+#[doc(hidden)]
+pub use tunnel::Tunnel;

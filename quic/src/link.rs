@@ -25,10 +25,13 @@ use crate::frame::{
 };
 use crate::incoming::Incoming;
 use crate::outgoing::{Outgoing, PushError};
+use crate::tunnel::{self, Tunnel};
 
 const KIND_STREAM: u8 = 1;
 const KIND_REQUEST: u8 = 2;
 const KIND_BULK: u8 = 3;
+/// The answer to a request for a tunnel.
+const TUNNEL_ACCEPTED: u8 = 1;
 
 /// The size limit of a stream's header.
 const HEADER_BYTES_MAX: usize = 1 << 10;
@@ -47,7 +50,7 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Bodies up to this size are copied behind their header; larger ones are passed to QUIC without a copy.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 /// The most bytes that one read returns.
-const READ_BYTES: usize = 64 << 10;
+pub(crate) const READ_BYTES: usize = 64 << 10;
 /// An ack that nobody waits for leaves no sooner than this after the previous ack. Each ack wakes two threads of the peer.
 const UNAWAITED_ACK_INTERVAL: Duration = Duration::from_millis(10);
 /// An ack for this many entries does not wait, because they take room in the sender's stream.
@@ -134,6 +137,7 @@ impl Drop for CloseOnDrop<'_> {
 pub struct Link {
     pub(crate) connection: Connection,
     pub(crate) answer: Bytes,
+    pub(crate) is_relayed: bool,
 }
 
 /// A link's round-trip time, and its counters since it was established.
@@ -156,6 +160,13 @@ impl Link {
     #[must_use]
     pub fn answer(&self) -> &[u8] {
         &self.answer
+    }
+
+    /// Whether the link runs in a tunnel.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_relayed(&self) -> bool {
+        self.is_relayed
     }
 
     /// The link's current round-trip time and counters.
@@ -250,9 +261,28 @@ impl Link {
         read_long(&mut recv, "an answer", REQUEST_BYTES_MAX).await
     }
 
+    /// Sends a request that the peer answers with [`Request::accept_tunnel`]. The tunnel takes turns with the ordered streams.
+    ///
+    /// # Errors
+    /// When the link ends first, or the peer drops the request.
+    #[doc(hidden)]
+    pub async fn request_tunnel(&self, body: &[u8]) -> Result<Tunnel, LinkError> {
+        let (mut send, mut recv) = self.connection.open_bi().await?;
+        send.write_all(&[KIND_REQUEST]).await?;
+        write_long(&mut send, body).await?;
+        match read_array(&mut recv).await? {
+            [TUNNEL_ACCEPTED] => Ok(Tunnel { send, recv }),
+            [other] => Err(LinkError::Unknown(other)),
+        }
+    }
+
     /// Waits until the link has ended, and returns the cause.
     pub async fn closed(&self) -> LinkError {
-        self.connection.closed().await.into()
+        match self.connection.closed().await {
+            // quinn reports the failure of its socket as an internal error
+            quinn::ConnectionError::TransportError(_) if self.is_relayed => tunnel::ended().into(),
+            cause => cause.into(),
+        }
     }
 
     /// Ends the link; the peer is told the reason.
@@ -356,8 +386,8 @@ impl Begun {
             [kind] => return Err(LinkError::Unknown(kind)),
         };
         let body = read_long(&mut self.recv, "a request", limit).await?;
-        let send = self.send;
-        Ok(Arrival::Request(Request { body, send }))
+        let Self { send, recv } = self;
+        Ok(Arrival::Request(Request { body, send, recv }))
     }
 }
 
@@ -568,6 +598,7 @@ impl AckWriter {
 pub struct Request {
     body: Bytes,
     send: SendStream,
+    recv: RecvStream,
 }
 
 impl Request {
@@ -587,6 +618,17 @@ impl Request {
         }
         write_long(&mut self.send, body).await?;
         Ok(self.send.finish()?)
+    }
+
+    /// Answers [`Link::request_tunnel`].
+    ///
+    /// # Errors
+    /// When the link is over, or the peer has given up the request.
+    #[doc(hidden)]
+    pub async fn accept_tunnel(self) -> Result<Tunnel, LinkError> {
+        let Self { mut send, recv, .. } = self;
+        send.write_all(&[TUNNEL_ACCEPTED]).await?;
+        Ok(Tunnel { send, recv })
     }
 }
 

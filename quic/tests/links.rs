@@ -93,6 +93,65 @@ fn both_ends_need_the_secret() {
     });
 }
 
+/// Links `dialer` to `acceptor` through a third endpoint, which relays for as long as the returned set lives.
+async fn link_through_relay(
+    dialer: &Endpoint,
+    acceptor: &Endpoint,
+) -> (Result<Link, LinkError>, Option<Arrivals>, JoinSet<()>) {
+    let relay = endpoint(&secrets(&[SECRET, OTHER]));
+    // nothing listens there
+    let nowhere = "127.0.0.1:1".parse().expect("an address");
+    let tunnel = async |from: &Endpoint, to: &Endpoint| {
+        let (link, arrivals) = link(from, to).await;
+        let accepting = async { request(&arrivals).await.accept_tunnel().await };
+        let (near, far) = tokio::join!(link.request_tunnel(b"tunnel"), accepting);
+        (near.expect("a tunnel"), far.expect("a tunnel"))
+    };
+    let (first, back) = tunnel(dialer, &relay).await;
+    let (onward, last) = tunnel(&relay, acceptor).await;
+    let mut relaying = JoinSet::new();
+    relaying.spawn(back.splice(onward));
+    let admitted = async {
+        let caller = acceptor.accept_through(last, nowhere).await?;
+        caller.handshake().await.ok()?.admit(b"acceptor").await.ok()
+    };
+    let dialled = dialer.dial_through(Some(first), nowhere, b"dialer");
+    let (link, arrivals) = tokio::join!(dialled, admitted);
+    (link, arrivals, relaying)
+}
+
+#[test]
+fn a_relayed_link_carries_more_than_its_window_and_ends_with_its_relay() {
+    run(async {
+        let [dialer, acceptor] = [(); 2].map(|()| endpoint(&secrets(&[SECRET])));
+        let (link, arrivals, relaying) = link_through_relay(&dialer, &acceptor).await;
+        let (link, arrivals) = (link.expect("a link"), arrivals.expect("a link"));
+        assert!(link.is_relayed());
+        let body = Vec::from_iter((0..1_000_000u32).flat_map(u32::to_le_bytes));
+        let echo = async {
+            let request = request(&arrivals).await;
+            let body = request.body().clone();
+            request.answer(&body).await.expect("the link is up");
+        };
+        let (answer, ()) = tokio::join!(link.request(&body), echo);
+        assert!(answer.expect("an answer") == body);
+        drop(relaying);
+        let cause = link.closed().await.to_string();
+        assert_eq!(cause, "the path through the relay has ended");
+    });
+}
+
+#[test]
+fn the_ends_of_a_relayed_link_prove_their_secret_to_each_other() {
+    run(async {
+        // each end accepts the relay, and the acceptor presents a key that the dialer does not know
+        let (dialer, acceptor) = (secrets(&[SECRET]), secrets(&[OTHER, SECRET]));
+        let (dialer, acceptor) = (endpoint(&dialer), endpoint(&acceptor));
+        let (link, ..) = link_through_relay(&dialer, &acceptor).await;
+        assert!(matches!(link, Err(LinkError::Connection(_))), "{link:?}");
+    });
+}
+
 #[test]
 fn a_secret_is_changed_node_by_node() {
     run(async {
