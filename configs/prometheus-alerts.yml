@@ -184,6 +184,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
+      - alert: CorqttLinkRelayed
+        expr: corqtt_link_relayed == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through a third node"
       - alert: CorqttOutboxOld
         expr: corqtt_outbox_age_seconds > 300
         for: 1m

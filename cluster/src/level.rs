@@ -54,8 +54,10 @@ impl ProtocolLevel {
     pub(crate) const START_NOTICES: Self = Self(8);
     /// Wills have a date, and the timestamps of retained messages say when their connections began.
     pub(crate) const DATED_WILLS: Self = Self(9);
+    /// A node relays the link between two others that do not reach each other.
+    pub(crate) const RELAYS: Self = Self(9);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::DATED_WILLS;
+    pub const SUPPORTED: Self = Self::RELAYS;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

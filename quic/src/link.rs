@@ -25,13 +25,10 @@ use crate::frame::{
 };
 use crate::incoming::Incoming;
 use crate::outgoing::{Outgoing, PushError};
-use crate::tunnel::{self, Tunnel};
 
 const KIND_STREAM: u8 = 1;
-const KIND_REQUEST: u8 = 2;
+pub(crate) const KIND_REQUEST: u8 = 2;
 const KIND_BULK: u8 = 3;
-/// The answer to a request for a tunnel.
-const TUNNEL_ACCEPTED: u8 = 1;
 
 /// The size limit of a stream's header.
 const HEADER_BYTES_MAX: usize = 1 << 10;
@@ -261,26 +258,13 @@ impl Link {
         read_long(&mut recv, "an answer", REQUEST_BYTES_MAX).await
     }
 
-    /// Sends a request that the peer answers with [`Request::accept_tunnel`]. The tunnel takes turns with the ordered streams.
-    ///
-    /// # Errors
-    /// When the link ends first, or the peer drops the request.
-    #[doc(hidden)]
-    pub async fn request_tunnel(&self, body: &[u8]) -> Result<Tunnel, LinkError> {
-        let (mut send, mut recv) = self.connection.open_bi().await?;
-        send.write_all(&[KIND_REQUEST]).await?;
-        write_long(&mut send, body).await?;
-        match read_array(&mut recv).await? {
-            [TUNNEL_ACCEPTED] => Ok(Tunnel { send, recv }),
-            [other] => Err(LinkError::Unknown(other)),
-        }
-    }
-
     /// Waits until the link has ended, and returns the cause.
     pub async fn closed(&self) -> LinkError {
         match self.connection.closed().await {
             // quinn reports the failure of its socket as an internal error
-            quinn::ConnectionError::TransportError(_) if self.is_relayed => tunnel::ended().into(),
+            quinn::ConnectionError::TransportError(_) if self.is_relayed => {
+                std::io::Error::other("the path through the relay has ended").into()
+            }
             cause => cause.into(),
         }
     }
@@ -597,8 +581,8 @@ impl AckWriter {
 #[derive(Debug)]
 pub struct Request {
     body: Bytes,
-    send: SendStream,
-    recv: RecvStream,
+    pub(crate) send: SendStream,
+    pub(crate) recv: RecvStream,
 }
 
 impl Request {
@@ -618,17 +602,6 @@ impl Request {
         }
         write_long(&mut self.send, body).await?;
         Ok(self.send.finish()?)
-    }
-
-    /// Answers [`Link::request_tunnel`].
-    ///
-    /// # Errors
-    /// When the link is over, or the peer has given up the request.
-    #[doc(hidden)]
-    pub async fn accept_tunnel(self) -> Result<Tunnel, LinkError> {
-        let Self { mut send, recv, .. } = self;
-        send.write_all(&[TUNNEL_ACCEPTED]).await?;
-        Ok(Tunnel { send, recv })
     }
 }
 
@@ -662,14 +635,16 @@ pub(crate) async fn read_short(
     Ok(bytes.into())
 }
 
-async fn read_array<const BYTES: usize>(recv: &mut RecvStream) -> Result<[u8; BYTES], LinkError> {
+pub(crate) async fn read_array<const BYTES: usize>(
+    recv: &mut RecvStream,
+) -> Result<[u8; BYTES], LinkError> {
     let mut bytes = [0; BYTES];
     recv.read_exact(&mut bytes).await?;
     Ok(bytes)
 }
 
 /// Writes `bytes` after their length. Without the length, a write that is cancelled halfway would look like a complete one.
-async fn write_long(send: &mut SendStream, bytes: &[u8]) -> Result<(), LinkError> {
+pub(crate) async fn write_long(send: &mut SendStream, bytes: &[u8]) -> Result<(), LinkError> {
     send.write_all(&checked_length(bytes.len(), REQUEST_BYTES_MAX)?)
         .await?;
     Ok(send.write_all(bytes).await?)

@@ -25,8 +25,12 @@ use quinn::{AsyncUdpSocket, RecvStream, SendStream, UdpPoller};
 use tokio::sync::mpsc;
 
 use crate::error::LinkError;
-use crate::link::{READ_BYTES, read_short, write_short};
+use crate::link::{
+    KIND_REQUEST, Link, READ_BYTES, Request, read_array, read_short, write_long, write_short,
+};
 
+/// The answer to a request for a tunnel.
+const TUNNEL_ACCEPTED: u8 = 1;
 /// How many datagrams may wait at each end, in each direction. The link counts a further outgoing one as lost, and resends it.
 const WAITING_MAX: usize = 1024;
 /// The most bytes in flight on a link in a tunnel. Raft's requests wait behind them.
@@ -36,8 +40,38 @@ const WINDOW_BYTES: u64 = 512 << 10;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Tunnel {
-    pub(crate) send: SendStream,
-    pub(crate) recv: RecvStream,
+    send: SendStream,
+    recv: RecvStream,
+}
+
+impl Link {
+    /// Sends a request that the peer answers with [`Request::accept_tunnel`]. The tunnel takes turns with the ordered streams.
+    ///
+    /// # Errors
+    /// When the link ends first, or the peer drops the request.
+    #[doc(hidden)]
+    pub async fn request_tunnel(&self, body: &[u8]) -> Result<Tunnel, LinkError> {
+        let (mut send, mut recv) = self.connection.open_bi().await?;
+        send.write_all(&[KIND_REQUEST]).await?;
+        write_long(&mut send, body).await?;
+        match read_array(&mut recv).await? {
+            [TUNNEL_ACCEPTED] => Ok(Tunnel { send, recv }),
+            [other] => Err(LinkError::Unknown(other)),
+        }
+    }
+}
+
+impl Request {
+    /// Answers [`Link::request_tunnel`].
+    ///
+    /// # Errors
+    /// When the link is over, or the peer has given up the request.
+    #[doc(hidden)]
+    pub async fn accept_tunnel(self) -> Result<Tunnel, LinkError> {
+        let Self { mut send, recv, .. } = self;
+        send.write_all(&[TUNNEL_ACCEPTED]).await?;
+        Ok(Tunnel { send, recv })
+    }
 }
 
 impl Tunnel {
@@ -97,11 +131,6 @@ async fn read_datagrams(
     Ok(())
 }
 
-/// The error of a link whose tunnel has ended.
-pub(crate) fn ended() -> io::Error {
-    io::Error::other("the path through the relay has ended")
-}
-
 #[derive(Debug)]
 struct Socket {
     remote: SocketAddr,
@@ -129,7 +158,7 @@ impl AsyncUdpSocket for Socket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
-        let datagram = ready!(incoming.poll_recv(context)).ok_or_else(ended)?;
+        let datagram = ready!(incoming.poll_recv(context)).ok_or(io::ErrorKind::BrokenPipe)?;
         // what does not fit is cut off, as the kernel does
         let len = datagram.len().min(buffers[0].len());
         buffers[0][..len].copy_from_slice(&datagram[..len]);

@@ -136,8 +136,12 @@ fn a_relayed_link_carries_more_than_its_window_and_ends_with_its_relay() {
         let (answer, ()) = tokio::join!(link.request(&body), echo);
         assert!(answer.expect("an answer") == body);
         drop(relaying);
-        let cause = link.closed().await.to_string();
-        assert_eq!(cause, "the path through the relay has ended");
+        let cause = link.closed().await;
+        let has_timed_out = matches!(
+            cause,
+            LinkError::Connection(quinn::ConnectionError::TimedOut)
+        );
+        assert!(!has_timed_out, "the end of the tunnel was not noticed");
     });
 }
 

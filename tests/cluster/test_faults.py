@@ -9,13 +9,13 @@ import time
 import pytest
 
 from cluster.faults import follower
+from cluster.links import drop_port
 from cluster.sessions import HASTY, is_logged, namespaces, throughout
 from cluster.tally import LEASE_SECONDS
 from cluster.testbed import running
 from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, get
 from harness.ports import free_ports
-from harness.namespaces import run
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, connect, persistent, publish
 from harness.wire import opened as opened_as
 
@@ -143,10 +143,7 @@ def test_a_node_that_is_heard_in_one_way_is_not_dead(tmp_path, port, loss):
         cluster.await_ready()
         place = follower(cluster)
         marks = {other: cluster.nodes[other].log_mark() for other in range(3) if other != place}
-        for other in marks:
-            for sender, receiver in ((place, other), (other, place)):
-                packets = f"ip saddr {network.host(sender)} th dport {cluster.ports[receiver][port]}"
-                run(*network.prefix(receiver), "nft", f"add rule inet cut in {packets} drop")
+        drop_port(cluster, place, port)
         for other, mark in marks.items():
             cluster.nodes[other].await_line(loss, since=mark)
         for _ in throughout(4):

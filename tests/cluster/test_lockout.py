@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Persistent clients get their sessions while a node stops, has just been killed, or has lost a link."""
+"""Persistent clients get their sessions while a node stops, has just been killed, or has lost its links."""
 
 import time
 
 import pytest
 
-from cluster.faults import cut_off, leader
+from cluster.faults import leader
+from cluster.links import drop_port
 from cluster.sessions import (
     ADOPTION_SECONDS,
     HASTY,
@@ -122,7 +123,7 @@ def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_clus
 
 
 @pytest.mark.parametrize("is_at_leader", (False, pytest.param(True, marks=FULL)))
-def test_the_sessions_of_a_node_that_lost_only_its_link_to_the_leader_are_adopted(tmp_path, is_at_leader):
+def test_the_sessions_of_a_node_that_only_gossip_hears_are_adopted(tmp_path, is_at_leader):
     with namespaces(3) as network, running(tmp_path, network=network, cluster=dict(HASTY)) as cluster:
         leads, topic = leader(cluster), unique("t/")
         lost, third = (leads + 1) % 3, (leads + 2) % 3
@@ -132,12 +133,13 @@ def test_the_sessions_of_a_node_that_lost_only_its_link_to_the_leader_are_adopte
         with cluster.inside(place):
             publisher, _ = opened(cluster.nodes[place])
             assert publisher.publish(topic, b"before", qos=1).reason == 0
-            with cut_off(cluster, lost, 0, [leads]):
-                assert publisher.publish(topic, b"during", qos=1).reason == 0
-                await_adoption(cluster, lost)
-                client = resumed(cluster.nodes[place], V5, name)
-                assert payloads_so_far(client, publisher, topic, 1) == [b"before", b"during"]
-                leave(client)
+            drop_port(cluster, lost, "peer-port")
+            assert publisher.publish(topic, b"during", qos=1).reason == 0
+            await_adoption(cluster, lost)
+            client = resumed(cluster.nodes[place], V5, name)
+            assert payloads_so_far(client, publisher, topic, 1) == [b"before", b"during"]
+            leave(client)
+        network.heal()
         # the copies are complete before the node has restarted, and it listens on another port afterwards
         returned = cluster.nodes[lost]
         returned.await_lines(lambda _: returned.starts == 2, "the node begins anew", ADOPTION_SECONDS)
@@ -147,14 +149,15 @@ def test_the_sessions_of_a_node_that_lost_only_its_link_to_the_leader_are_adopte
 
 
 @FULL
-def test_without_copies_the_clients_of_a_node_that_lost_only_its_link_to_the_leader_get_new_sessions(tmp_path):
+def test_without_copies_the_clients_of_a_node_that_only_gossip_hears_get_new_sessions(tmp_path):
     keys = HASTY | {"replicas": 1, "holder-timeout": "3s"}
     with namespaces(3) as network, running(tmp_path, network=network, cluster=keys) as cluster:
         leads = leader(cluster)
         lost, third = (leads + 1) % 3, (leads + 2) % 3
         with cluster.inside(lost):
             name = sleeper(cluster.nodes[lost], unique("t/"))
-        with cut_off(cluster, lost, 0, [leads]), cluster.inside(third):
+        drop_port(cluster, lost, "peer-port")
+        with cluster.inside(third):
             deadline = Deadline("the holder counts as down", ADOPTION_SECONDS)
             while not is_logged(cluster, "has been silent for holder-timeout"):
                 deadline.pause()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use compact_str::CompactString;
-use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, PendingLink};
+use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, PendingLink, Tunnel};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::admin::Response;
 use super::comparison;
 use super::hello::{Hello, TOO_OLD};
+use super::relay;
 use super::requests::{
     ADMIN, APPLIED, COMPARE, COMPARE_HASH, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER,
     REFERENCE, RELEASE, REPLACE, REPLICA, STATISTICS,
@@ -29,8 +30,13 @@ use crate::raft::network;
 /// hand-overs and the shards' streams may wait for Raft, and so must leave room for Raft's requests.
 const QUESTIONS_MAX: usize = 768;
 
+/// How many tunnels to this node may wait for the accepting task. Further ones wait for room.
+const TUNNELS_MAX: usize = 16;
+
 /// A peer that has dialled this node, and the address at which that peer accepts links.
 pub(crate) type Called = (NodeId, SocketAddr);
+/// Takes each tunnel that ends at this node, with the address of its relay.
+type TunnelEnds = mpsc::Sender<(Tunnel, SocketAddr)>;
 
 /// Accepts and serves incoming links until the endpoint is closed. Dropping the future ends those links.
 pub(crate) async fn accept(
@@ -39,13 +45,29 @@ pub(crate) async fn accept(
     called: mpsc::Sender<Called>,
 ) {
     let mut links = JoinSet::new();
-    while let Some(caller) = endpoint.accept().await {
+    let (ends, mut tunnels) = mpsc::channel(TUNNELS_MAX);
+    loop {
+        let (answers, called, ends) = (answers.clone(), called.clone(), ends.clone());
+        tokio::select! {
+            biased;
+            Some((tunnel, relay)) = tunnels.recv() => {
+                let endpoint = endpoint.clone();
+                links.spawn(async move {
+                    if let Some(caller) = endpoint.accept_through(tunnel, relay).await {
+                        serve(caller, answers, called, ends).await;
+                    }
+                });
+            }
+            caller = endpoint.accept() => {
+                let Some(caller) = caller else { return };
+                links.spawn(serve(caller, answers, called, ends));
+            }
+        }
         while links.try_join_next().is_some() {}
-        links.spawn(serve(caller, answers.clone(), called.clone()));
     }
 }
 
-async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>) {
+async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>, ends: TunnelEnds) {
     let from = caller.remote();
     let pending = match caller.handshake().await {
         Ok(pending) => pending,
@@ -61,7 +83,7 @@ async fn serve(caller: Caller, answers: Answering, called: mpsc::Sender<Called>)
     };
     // the receiver is gone when this node shuts down
     let _ = called.send((hello.node, hello.links)).await;
-    answer(&hello, &arrivals, answers).await;
+    answer(&hello, &arrivals, answers, ends).await;
 }
 
 async fn admit(pending: PendingLink, answers: &Answering) -> Option<(Hello, Arrivals)> {
@@ -89,8 +111,8 @@ async fn admit(pending: PendingLink, answers: &Answering) -> Option<(Hello, Arri
     Some((hello, arrivals))
 }
 
-async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
-    let peer = hello.node;
+async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering, ends: TunnelEnds) {
+    let (peer, address) = (hello.node, hello.links);
     let mut answering = JoinSet::new();
     while let Ok(begun) = arrivals.next().await {
         // the peer linked before the protocol level was raised, and must not become a member now
@@ -101,15 +123,24 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
         if answering.len() >= QUESTIONS_MAX {
             answering.join_next().await;
         }
-        let answers = answers.clone();
+        let (answers, ends) = (answers.clone(), ends.clone());
         answering.spawn(async move {
             match begun.read().await {
-                Ok(Arrival::Request(request)) => {
-                    if let Some(answer) = answers.answer(peer, request.body()).await {
-                        // sending the answer fails if the link has ended meanwhile
-                        let _ = request.answer(&answer).await;
+                Ok(Arrival::Request(request)) => match relay::target_of(&request) {
+                    None => {
+                        if let Some(answer) = answers.answer(peer, request.body()).await {
+                            // sending the answer fails if the link has ended meanwhile
+                            let _ = request.answer(&answer).await;
+                        }
                     }
-                }
+                    Some(target) if target == answers.shared.me => {
+                        if let Ok(tunnel) = request.accept_tunnel().await {
+                            // the receiver is gone when this node shuts down
+                            let _ = ends.send((tunnel, address)).await;
+                        }
+                    }
+                    Some(target) => answers.shared.relay(request, target).await,
+                },
                 Ok(Arrival::Stream(opening)) => {
                     answers.shared.await_stream_gate(peer, true).await;
                     answers.carrier.receive(peer, opening).await;

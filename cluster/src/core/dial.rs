@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::locks::lock;
-use corqtt_quic::{CumulativeAck, Endpoint, Link, LinkError, SILENCE_MAX};
+use corqtt_quic::{CumulativeAck, Link, LinkError, SILENCE_MAX};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison;
+use super::dialler::Dialler;
 use super::hello::Hello;
+use super::relay::{self, Hold};
 use super::shared::Shared;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
-use crate::level::ProtocolLevel;
-use crate::machine::Machine;
 use crate::tick::{TICK, next_tick};
 
 /// The first pause before an unreachable peer is dialled again. The pause doubles up to `REDIAL_MAX`.
@@ -33,14 +33,6 @@ const COMPARE_SOON: Duration = Duration::from_millis(250);
 const COMPARED_SOON: u32 = 20;
 const COMPARE_PERIOD: Duration = Duration::from_secs(30);
 const WATCH_PERIOD: Duration = TICK.saturating_mul(2);
-
-/// The state that the tasks of all outgoing links share.
-#[derive(Clone)]
-pub(crate) struct Dialler {
-    pub(crate) endpoint: Arc<Endpoint>,
-    pub(super) shared: Arc<Shared>,
-    pub(crate) carrier: Arc<dyn Carrier>,
-}
 
 /// The links that this node dials.
 pub(crate) struct Dialling {
@@ -115,52 +107,82 @@ impl Dialling {
 
 async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<Notify>) {
     let shared = &dialler.shared;
-    let mut pause = REDIAL;
+    let mut hold = Hold::default();
     let mut is_logged = false;
     let mut name = None;
+    // the direct link that has just replaced a relayed one
+    let mut replacement = None;
     loop {
-        let hello = shared.hello();
-        let level = shared.raft.look(Machine::protocol_level);
+        let redialling = redial(&dialler, peer, address, &called, |cause| {
+            if !std::mem::replace(&mut is_logged, true) {
+                log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "cannot reach peer, retrying");
+            }
+        });
+        let (link, relay) = tokio::select! {
+            biased;
+            Some(link) = std::future::ready(replacement.take()) => (link, None),
+            link = redialling => (link, None),
+            found = relay::find(&dialler, peer, address) => found,
+        };
+        name = Hello::decode(link.answer()).map(|answer| answer.name);
+        match relay.map(|relay| shared.name_of(relay)) {
+            None => log::info!(node = name.as_deref(), address:% = address; "link to a peer is up"),
+            Some(relay) => log::warn!(
+                node = name.as_deref(), address:% = address, relay = relay.as_str();
+                "link to a peer is relayed by another node; check the network to that peer, and its UDP peer-port"
+            ),
+        }
+        let linked = Linked::new(&dialler, peer, &link, relay);
+        let held = hold.next(Instant::now());
+        let cause = tokio::select! {
+            biased;
+            cause = link.closed() => cause,
+            never = exchange(&dialler, peer, &link) => match never {},
+            () = await_silence(shared, peer, &link) => {
+                link.close("the link has been silent for too long");
+                link.closed().await
+            }
+            direct = relay::await_direct(&dialler, peer, address, held), if relay.is_some() => {
+                link.close("a direct link replaces the relayed one");
+                hold.handle_direct(held, Instant::now());
+                replacement = Some(direct);
+                continue;
+            }
+        };
+        shared.peers.remove(peer);
+        drop(linked);
+        // after a peer has stopped on purpose, failed dials are not logged
+        is_logged = cause.is_peer_stopping();
+        if is_logged {
+            shared.note_heard(peer);
+            log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
+        } else {
+            log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
+        }
+        let _ = timeout(REDIAL, called.notified()).await;
+    }
+}
+
+/// Dials `peer` directly until there is a link.
+async fn redial(
+    dialler: &Dialler,
+    peer: NodeId,
+    address: SocketAddr,
+    called: &Notify,
+    mut on_failure: impl FnMut(LinkError),
+) -> Link {
+    let mut pause = REDIAL;
+    loop {
         let restart = async {
             tokio::time::sleep(DIAL_RESTART_AFTER).await;
             called.notified().await;
         };
-        let dialled = tokio::select! {
-            dialled = dial(&dialler.endpoint, &hello, level, peer, address) => dialled,
+        tokio::select! {
+            dialled = dialler.dial(peer, address, None) => match dialled {
+                Ok(link) => return link,
+                Err(cause) => on_failure(cause),
+            },
             () = restart => continue,
-        };
-        match dialled {
-            Ok(link) => {
-                name = Hello::decode(link.answer()).map(|answer| answer.name);
-                log::info!(node = name.as_deref(), address:% = address; "link to a peer is up");
-                pause = REDIAL;
-                shared.peers.set(peer, link.clone());
-                shared.totals.begun(peer, link.clone());
-                let _linked = Linked(&dialler, peer);
-                let cause = tokio::select! {
-                    biased;
-                    cause = link.closed() => cause,
-                    never = exchange(&dialler, peer, &link) => match never {},
-                    () = await_silence(shared, peer, &link) => {
-                        link.close("the link has been silent for too long");
-                        link.closed().await
-                    }
-                };
-                shared.peers.remove(peer);
-                // after a peer has stopped on purpose, failed dials are not logged
-                is_logged = cause.is_peer_stopping();
-                if is_logged {
-                    shared.note_heard(peer);
-                    log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
-                } else {
-                    log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
-                }
-            }
-            Err(cause) if !is_logged => {
-                is_logged = true;
-                log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "cannot reach peer, retrying");
-            }
-            Err(_) => {}
         }
         let _ = timeout(pause, called.notified()).await;
         pause = (pause * 2).min(REDIAL_MAX);
@@ -210,8 +232,19 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
 /// Reports the end of a link on drop, and so also when the link's task is aborted.
 struct Linked<'a>(&'a Dialler, NodeId);
 
+impl<'a> Linked<'a> {
+    /// Makes `link` the one that this node uses for `peer`.
+    fn new(dialler: &'a Dialler, peer: NodeId, link: &Link, relay: Option<NodeId>) -> Self {
+        dialler.shared.peers.set(peer, link.clone());
+        dialler.shared.totals.begun(peer, link.clone());
+        dialler.shared.broken_links.set_relay(peer, relay);
+        Self(dialler, peer)
+    }
+}
+
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
+        self.0.shared.broken_links.set_relay(self.1, None);
         self.0.shared.totals.ended(self.1);
         self.0.carrier.lost(self.1);
     }
@@ -265,29 +298,6 @@ async fn compare(dialler: &Dialler, peer: NodeId) -> std::convert::Infallible {
                 pause = COMPARE_SOON;
                 break;
             }
-        }
-    }
-}
-
-/// Dials `address`, and checks that the node there is `peer` and may link with this node.
-async fn dial(
-    endpoint: &Endpoint,
-    hello: &Hello,
-    level: ProtocolLevel,
-    peer: NodeId,
-    address: SocketAddr,
-) -> Result<Link, LinkError> {
-    let link = endpoint.dial(address, &hello.encode()).await?;
-    let refusal = match Hello::decode(link.answer()) {
-        None => Some("the peer's hello has an unknown version"),
-        Some(answer) if answer.node != peer => Some("another node answers at this address"),
-        Some(answer) => hello.refusal(&answer, level),
-    };
-    match refusal {
-        None => Ok(link),
-        Some(cause) => {
-            link.close(cause);
-            Err(LinkError::Refused(cause.to_owned()))
         }
     }
 }

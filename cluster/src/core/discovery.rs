@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 
 use super::accept::Called;
-use super::dial::{Dialler, Dialling};
+use super::dial::Dialling;
+use super::dialler::Dialler;
 use super::event::CoreEvent;
 use super::local_node::LocalNode;
 use super::peer_cache::PeerCache;

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Logs problems of the network path to a peer. A problem is logged once, and again if it returns.
+//! Reports problems of the network path to a peer. A problem is logged once, and again if it returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::broken_links::BrokenLink;
+use super::handle::Proposer;
 use super::shared::Shared;
 use crate::entry::NodeId;
 use crate::tick::next_tick;
@@ -50,6 +52,10 @@ impl Streak {
         self.looks = self.looks.saturating_add(1);
         symptom.filter(|symptom| self.looks == symptom.looks_min())
     }
+
+    fn is_unlinked(&self) -> bool {
+        self.symptom == Some(Symptom::Unlinked) && self.looks >= Symptom::Unlinked.looks_min()
+    }
 }
 
 impl Shared {
@@ -62,6 +68,9 @@ impl Shared {
             for peer in alive {
                 self.look_at_link(peer, streaks.entry(peer).or_default());
             }
+            let unlinked = streaks.iter().filter(|(_, streak)| streak.is_unlinked());
+            self.broken_links
+                .set_unlinked(unlinked.map(|(peer, _)| *peer).collect());
         }
     }
 
@@ -94,6 +103,21 @@ impl Shared {
                 "link drops full-size datagrams and now sends smaller ones; check the MTU of the path, which must be 1280 or more"
             ),
         }
+    }
+}
+
+impl Proposer {
+    /// The peers that run, and that this node does not reach directly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn broken_links(&self) -> Vec<BrokenLink> {
+        let name = |node| self.shared.name_of(node).into_string();
+        let all = self.shared.broken_links.all().into_iter();
+        all.map(|(peer, relay)| BrokenLink {
+            peer: name(peer),
+            relay: relay.map(name),
+        })
+        .collect()
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::accept::{self, Answering};
 use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
+use super::broken_links::BrokenLinks;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
 use super::handle::Proposer;
 use super::hello::Hello;
@@ -163,6 +164,7 @@ pub async fn begin_with(
         heard: Mutex::default(),
         starts: Mutex::default(),
         totals: LinkTotals::default(),
+        broken_links: BrokenLinks::default(),
         statistics: Statistics::default(),
         admin: Admin::default(),
         strangers,

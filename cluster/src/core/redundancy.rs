@@ -42,14 +42,24 @@ impl Proposer {
         let (up, stores) = join(join_all(is_up), stores).await;
         let up: BTreeSet<NodeId> = up.into_iter().flatten().collect();
         let (voters, _) = self.shared.raft.members();
-        let voters_up = voters.iter().filter(|node| up.contains(node)).count();
+        // a relayed voter is lost together with its relay
+        let is_relayed = |node| {
+            self.shared
+                .peers
+                .link(node)
+                .is_some_and(|link| link.is_relayed())
+        };
+        let counts = |node: &&NodeId| up.contains(node) && !is_relayed(**node);
+        let voters_up = voters.iter().filter(counts).count();
         // during a change of voters, the old ones need a majority of their own
         let lacks_voter = self.shared.raft.half_changed().is_some()
             || !can_spare_voter(members.len(), voters.len(), voters_up);
         let lacking = stores.iter().filter(|store| !store.is_complete);
         let lacking_copies: Vec<_> = lacking.map(|store| store.node.clone()).collect();
         let mut copies = stores.iter().flat_map(|store| &store.replicas);
-        let has_outage = up.len() < members.len() || copies.any(|copy| copy.state == "full");
+        let has_outage = up.len() < members.len()
+            || up.iter().copied().any(is_relayed)
+            || copies.any(|copy| copy.state == "full");
         Redundancy {
             is_recovering: match has_outage {
                 true => stores.iter().any(|store| store.is_recovering),

@@ -40,6 +40,8 @@ pub(super) const IS_RUNNING: u8 = 38;
 pub(super) const RELEASE: u8 = 39;
 /// Carries a request to the replica of a store. It needs [`crate::ProtocolLevel::REPLICAS`].
 pub(super) const REPLICA: u8 = 40;
+/// Asks for a tunnel to a node, which may be the asked one. It needs [`crate::ProtocolLevel::RELAYS`].
+pub(super) const TUNNEL: u8 = 44;
 /// Carries a request of the admin API. It needs [`crate::ProtocolLevel::ADMIN_API`].
 pub(super) const ADMIN: u8 = 48;
 

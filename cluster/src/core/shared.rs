@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::admin::Admin;
+use super::broken_links::BrokenLinks;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Hello;
 use super::metrics::{LinkTotals, Statistics};
@@ -70,6 +71,7 @@ pub(super) struct Shared {
     pub(super) heard: Mutex<BTreeMap<NodeId, Instant>>,
     pub(super) starts: Mutex<Starts>,
     pub(super) totals: LinkTotals,
+    pub(super) broken_links: BrokenLinks,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,
     pub(super) strangers: Strangers,

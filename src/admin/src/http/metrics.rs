@@ -363,6 +363,21 @@ pub(super) fn protocol_level(level: ProtocolLevel) -> String {
     page.0
 }
 
+/// Renders which of this node's links go through a third node.
+pub(super) fn relayed_links(cluster: &corqtt_cluster::Proposer) -> String {
+    let mut page = Page(String::new());
+    let name = "corqtt_link_relayed";
+    let help = "1 while a third node relays the link to the node";
+    page.family(name, Gauge, help);
+    let (status, broken) = (cluster.status(), cluster.broken_links());
+    for member in (status.members.iter()).filter(|member| member.row.node != status.node) {
+        let peer = member.row.name.as_str();
+        let is_relayed = (broken.iter()).any(|link| link.peer == peer && link.relay.is_some());
+        page.sample(name, &[("peer", peer)], u8::from(is_relayed));
+    }
+    page.0
+}
+
 /// Renders the copies of the stores that this node writes to.
 pub(super) fn of_stores(stores: &[StoreStatus]) -> String {
     type Row = (&'static str, &'static str, fn(&StoreStatus) -> usize);

@@ -165,6 +165,7 @@ impl Part for Proposer {
                 "lacks a current copy, and may not survive the loss of another node",
             );
         }
+        let broken_links = self.broken_links();
         for member in status
             .members
             .iter()
@@ -182,6 +183,10 @@ impl Part for Proposer {
                 is_live && !member.is_linked,
                 &format!("is down, so messages for that node wait; {step}"),
             );
+            let broken = broken_links.iter().find(|link| link.peer == name.as_str());
+            if let Some(relay) = broken.and_then(|link| link.relay.as_ref()) {
+                to.warning(true, &format!("has failed, so {relay} relays its traffic until it holds again; check the network, and that the UDP peer-port is open"));
+            }
             let is_unseen = is_live && member.is_linked && member.gossip.is_none();
             let has_lasted = to.unchanged_for(is_unseen.into(), "gossip") >= GOSSIP_PATIENCE;
             to.warning(

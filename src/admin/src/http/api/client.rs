@@ -68,7 +68,13 @@ pub(super) async fn diagnose(
         evidence.problems.extend(part.problems);
         evidence.bridge_problems.extend(part.bridge_problems);
         evidence.disconnects.extend(part.disconnects);
+        evidence.broken_links.extend(part.broken_links);
     }
+    let holder = holder(&sources, &id);
+    evidence.broken_links.retain(|link| {
+        let mut holder = holder.iter();
+        holder.any(|holder| [&link.node, &link.peer].contains(&holder))
+    });
     let disconnects = &mut evidence.disconnects;
     if sources.scope.tenant().is_some() {
         disconnects.extend(refused_logins(&sources, &id).await);
@@ -97,7 +103,7 @@ pub(super) async fn diagnose(
         strategy,
         evidence: &evidence,
         bans: &bans,
-        holder: holder(&sources, &id),
+        holder,
         missing_nodes: &gathered.missing,
         near_misses: near_misses(&sources, filters).await,
         now_ms: wall_ms(),

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::local::bans::BanRecord;
 use super::local::clients::{Client, rfc3339};
-use super::local::evidence::{Evidence, Problem};
+use super::local::evidence::{BrokenLink, Evidence, Problem};
 use crate::http::problems::counted;
 use Severity::{Error, Info, Warning};
 
@@ -78,6 +78,7 @@ impl Case<'_> {
         let mut findings = Findings::default();
         self.check_connections(&mut findings);
         self.check_session(&mut findings);
+        self.check_links(&mut findings);
         for problem in &self.evidence.problems {
             let (cause, text) = describe(problem);
             findings.add(self.severity_of(problem), cause, text);
@@ -208,6 +209,16 @@ impl Case<'_> {
         }
     }
 
+    fn check_links(&self, findings: &mut Findings) {
+        for BrokenLink { node, peer, relay } in &self.evidence.broken_links {
+            let link = format!("The link from {node} to {peer}");
+            match relay {
+                Some(relay) => findings.add(Info, "link-relayed", format!("{link} has failed, so {relay} relays its messages. Check the network between the two, and the UDP peer-port.")),
+                None => findings.add(Error, "link-down", format!("{link} is down although both nodes run, so messages between them wait, and no session moves between them. Check the network between the two, and the UDP peer-port.")),
+            }
+        }
+    }
+
     /// A subscriber that has returned to an empty session has missed what was published meanwhile.
     fn check_continuity(&self, client: &Client, findings: &mut Findings) {
         let mut ends = self.evidence.disconnects.iter();
@@ -293,6 +304,12 @@ impl Case<'_> {
                 let text = "It has no subscriptions, so it receives nothing.";
                 findings.add(severity, "no-subscriptions", text);
             }
+            // a link that is down explains why nothing has arrived
+            _ if self
+                .evidence
+                .broken_links
+                .iter()
+                .any(|link| link.relay.is_none()) => {}
             filters if client.online && !has_matched && self.near_misses.is_empty() => {
                 if let Some(text) = self.starvation(filters) {
                     return findings.add(Warning, "group-strategy", text);

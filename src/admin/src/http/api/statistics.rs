@@ -77,6 +77,7 @@ pub(super) async fn prometheus(State(sources): Shared) -> Result<Response, Failu
     text.extend(sources.bridge.as_deref().map(metrics::of_bridge));
     let level = sources.cluster.as_ref().map(Proposer::protocol_level);
     text.extend(level.map(metrics::protocol_level));
+    text.extend(sources.cluster.as_ref().map(metrics::relayed_links));
     let replication = sources.cluster.as_ref().and_then(Proposer::replication);
     text.extend(replication.map(|copies| metrics::of_stores(&copies.local_status())));
     text.extend(sources.api.tenants().map(metrics::tenants::text));

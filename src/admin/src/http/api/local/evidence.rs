@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What this node knows about one client id.
 
+use corqtt_cluster::Proposer;
 use corqtt_shards::Probe;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -22,6 +23,9 @@ pub(crate) struct Evidence {
     /// What is wrong with the bridge or sink that has this session or name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) bridge_problems: Vec<String>,
+    /// The broken links from and to the client's node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) broken_links: Vec<BrokenLink>,
 }
 
 impl Evidence {
@@ -29,6 +33,15 @@ impl Evidence {
     pub(crate) fn was_admitted(&self) -> bool {
         self.client.is_some() || self.disconnects.iter().any(|end| !end.is_denial())
     }
+}
+
+/// Two nodes that run, of which the first does not reach the second directly.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BrokenLink {
+    pub(crate) node: String,
+    pub(crate) peer: String,
+    /// The node that relays the link's traffic, if one does.
+    pub(crate) relay: Option<String>,
 }
 
 /// A client's drops or refusals for one reason, and the last of them.
@@ -63,6 +76,12 @@ async fn collect(sources: &Sources, id: &str) -> Result<Evidence, Failure> {
         }
     }
     let node = own_name(sources);
+    let links = sources.cluster.iter().flat_map(Proposer::broken_links);
+    evidence.broken_links.extend(links.map(|link| BrokenLink {
+        node: node.clone(),
+        peer: link.peer,
+        relay: link.relay,
+    }));
     let probe = |to| Probe::History(sources.scope.id(id), to);
     for (problems, disconnects) in sources.shards.ask_each(probe).await? {
         let disconnects = disconnects
