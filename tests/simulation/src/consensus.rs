@@ -106,7 +106,7 @@ struct SharedLog {
 #[derive(Clone, Debug)]
 pub(super) struct Log(Arc<Mutex<SharedLog>>);
 
-/// Whether two nodes run, and reach each other.
+/// Whether two nodes run, and the first gets answers from the second.
 pub(super) type Reach<'a> = &'a dyn Fn(NodeId, NodeId) -> bool;
 
 impl SharedLog {
@@ -346,7 +346,7 @@ impl Replica {
         if view.leader == Some(self.me) {
             self.lead(&mut shared, &mut view, reaches);
         }
-        let leader = shared.leader.filter(|leader| reaches(self.me, *leader));
+        let leader = shared.leader.filter(|leader| reaches(*leader, self.me));
         let is_member = |members: &Members| {
             members.voters.contains(&self.me) || members.learners.contains(&self.me)
         };
@@ -427,7 +427,7 @@ impl Replica {
             for confirming in due {
                 let _ = confirming.answer.send(Ok(confirming.index));
             }
-        } else if !leads && shared.leader.is_some_and(|leader| reaches(self.me, leader)) {
+        } else if !leads && shared.leader.is_some_and(|leader| reaches(leader, self.me)) {
             for writing in view.writing.drain(..) {
                 let _ = writing
                     .answer

@@ -6,7 +6,7 @@ use corqtt_port::doubles::Dice;
 use super::disk::{Crash, Room};
 use super::overload::Crowd;
 use super::tenants::Neighbours;
-use super::world::World;
+use super::world::{NODES, World};
 use super::{copies, damage, paths};
 
 const OVERLOAD_ONE_IN: u64 = 4;
@@ -191,6 +191,10 @@ impl Faults {
             Fault::Lose(node) => {
                 Self::crash(world, node, Crash::Kill);
                 world.nodes[node].is_lost = true;
+                // the two nodes that are left would have no relay, and so no majority
+                if world.nodes.len() == NODES {
+                    world.broken_links.mend(&mut world.network);
+                }
             }
             Fault::Start(node) => {
                 world.start(node)?;
@@ -256,6 +260,7 @@ impl Faults {
         self.planned.retain(|(at_ms, _)| *at_ms <= world.now_ms);
         self.neighbours = None;
         world.network.mend();
+        world.broken_links.finish(&mut world.network);
         world.log.end_stalls();
         for number in 0..world.nodes.len() {
             world.nodes[number].stopped_until_ms = 0;

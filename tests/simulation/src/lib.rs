@@ -18,6 +18,7 @@
 #![cfg(feature = "doubles")]
 
 mod absence;
+mod broken_links;
 mod client;
 mod clock;
 mod consensus;
@@ -115,6 +116,9 @@ struct Options {
     /// the clients are in a tenant, and clients of another use the same ids and topics; alone, or with --keeping or --copies
     #[argh(switch)]
     tenants: bool,
+    /// two nodes lose each other, and the healing does not end that; alone, or with --keeping or --copies
+    #[argh(switch)]
+    broken_link: bool,
     /// true or false: clients go from node to node
     #[argh(option)]
     hops: Option<bool>,
@@ -170,6 +174,7 @@ impl Options {
                 nodes,
                 shards,
                 has_tenants: self.tenants,
+                has_broken_link: self.broken_link,
             })
         }
     }
@@ -190,6 +195,7 @@ impl Options {
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
         words.extend(self.tenants.then(|| "--tenants".to_owned()));
+        words.extend(self.broken_link.then(|| "--broken-link".to_owned()));
         if let Some(nodes) = self.nodes {
             words.extend(["--nodes".to_owned(), nodes.to_string()]);
         }

@@ -46,6 +46,8 @@ pub(super) struct Network {
     pub(super) loss_percent: u64,
     /// The pairs of nodes that cannot reach each other, the smaller number first.
     cut: BTreeSet<(usize, usize)>,
+    /// The senders and receivers whose datagrams are dropped even after [`Self::mend`].
+    broken: BTreeSet<(usize, usize)>,
 }
 
 impl Network {
@@ -58,6 +60,7 @@ impl Network {
             in_flight: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
+            broken: BTreeSet::new(),
         }
     }
 
@@ -76,8 +79,26 @@ impl Network {
         self.loss_percent = 0;
     }
 
+    /// Breaks or restores the network from one node to another.
+    pub(super) fn set_broken(&mut self, from: usize, to: usize, is_broken: bool) {
+        if is_broken {
+            self.broken.insert((from, to));
+        } else {
+            self.broken.remove(&(from, to));
+        }
+    }
+
+    pub(super) fn mend_broken(&mut self) {
+        self.broken.clear();
+    }
+
+    /// Whether datagrams pass in both directions.
     pub(super) fn reaches(&self, one: usize, other: usize) -> bool {
-        !self.cut.contains(&(one.min(other), one.max(other)))
+        self.passes(one, other) && self.passes(other, one)
+    }
+
+    fn passes(&self, from: usize, to: usize) -> bool {
+        !self.cut.contains(&(from.min(to), from.max(to))) && !self.broken.contains(&(from, to))
     }
 
     /// Schedules the newly sent datagrams, and returns those that arrive by `now_ms`.
@@ -86,7 +107,7 @@ impl Network {
             let is_lost = self.dice.roll() % 100 < self.loss_percent;
             let copies = 1 + u64::from(self.dice.roll() % 100 < self.loss_percent);
             let (from, to) = (node_at(datagram.from), node_at(datagram.to));
-            if is_lost || !self.reaches(from, to) {
+            if is_lost || !self.passes(from, to) {
                 continue;
             }
             for _ in 0..copies {
@@ -102,13 +123,9 @@ impl Network {
         let later = self.in_flight.split_off(&(now_ms + 1, 0));
         let due = std::mem::replace(&mut self.in_flight, later).into_values();
         // a cut also drops the datagrams that were in flight
-        due.filter(|each| !self.cut.contains(&pair(each))).collect()
+        due.filter(|each| self.passes(node_at(each.from), node_at(each.to)))
+            .collect()
     }
-}
-
-fn pair(datagram: &Datagram) -> (usize, usize) {
-    let (from, to) = (node_at(datagram.from), node_at(datagram.to));
-    (from.min(to), from.max(to))
 }
 
 /// The number of the node with this address.

@@ -83,8 +83,9 @@ impl Trouble {
             self.world.turn();
             if let Some(why) = self.world.why_unsettled() {
                 self.world.history.healed_ms = self.world.now_ms;
-                if self.world.now_ms - healed_ms > SETTLE_MS {
-                    broken.push(format!("tables: {SETTLE_MS} ms after all was healed {why}"));
+                let settle_ms = SETTLE_MS + self.world.relaying_ms();
+                if self.world.now_ms - healed_ms > settle_ms {
+                    broken.push(format!("tables: {settle_ms} ms after all was healed {why}"));
                     break;
                 }
             }

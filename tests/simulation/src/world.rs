@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corqtt_cluster::{Identity, NodeId};
+use corqtt_cluster::{Identity, NodeId, Proposer};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 use corqtt_settings::Settings;
 use corqtt_shards::tenants::{Record, TenantRecord};
 
+use super::broken_links::{BrokenLinks, RELAYED_WITHIN_MS};
 use super::client::{self, Connect, Packet, Wire};
 use super::consensus::Log;
 use super::disk::Crash;
@@ -78,7 +79,8 @@ impl Open {
 /// Which nodes can reach each other in one step.
 struct Reachability {
     ids: Vec<NodeId>,
-    direct: Vec<Vec<bool>>,
+    /// Directly, or over the relayed link that the first node has dialled.
+    linked: Vec<Vec<bool>>,
     over_others: Vec<Vec<bool>>,
 }
 
@@ -86,7 +88,7 @@ impl Reachability {
     fn reach(&self, one: NodeId, other: NodeId) -> bool {
         let position = |id| self.ids.iter().position(|known| *known == id);
         match (position(one), position(other)) {
-            (Some(one), Some(other)) => self.direct[one][other],
+            (Some(one), Some(other)) => self.linked[one][other],
             _ => false,
         }
     }
@@ -99,6 +101,7 @@ pub(super) struct Size {
     /// `None`: the seed draws one or two.
     pub(super) shards: Option<u8>,
     pub(super) has_tenants: bool,
+    pub(super) has_broken_link: bool,
 }
 
 pub(super) struct World {
@@ -107,6 +110,8 @@ pub(super) struct World {
     pub(super) step_ms: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
+    has_broken_link: bool,
+    pub(super) broken_links: BrokenLinks,
     pub(super) log: Log,
     gossip: Gossip,
     pub(super) open: BTreeMap<usize, Open>,
@@ -191,6 +196,8 @@ impl World {
             now_ms: 0,
             nodes,
             network,
+            has_broken_link: size.has_broken_link,
+            broken_links: BrokenLinks::default(),
             log,
             gossip,
             open: BTreeMap::new(),
@@ -215,6 +222,10 @@ impl World {
         );
         if self.has_tenants {
             self.create_tenants()?;
+        }
+        if self.has_broken_link {
+            let dice = Dice::new(self.dice.roll());
+            self.broken_links = BrokenLinks::draw(dice, self.nodes.len(), self.now_ms);
         }
         Ok(())
     }
@@ -291,6 +302,28 @@ impl World {
         Ok(())
     }
 
+    /// Whether two nodes reach each other, directly or over links that both have relayed.
+    pub(super) fn reaches(&self, one: usize, other: usize) -> bool {
+        self.network.reaches(one, other)
+            || self.is_relayed(one, other) && self.is_relayed(other, one)
+    }
+
+    /// Whether a node's link to `peer` has a relay that can carry it now.
+    fn is_relayed(&self, node: usize, peer: usize) -> bool {
+        let number = |name: &str| name.strip_prefix('n')?.parse::<usize>().ok();
+        let links = self.nodes[node].proposer().map(Proposer::broken_links);
+        let link = links
+            .iter()
+            .flatten()
+            .find(|link| number(&link.peer) == Some(peer));
+        link.and_then(|link| number(link.relay.as_ref()?))
+            .is_some_and(|relay| {
+                self.nodes[relay].runs(self.now_ms)
+                    && self.network.reaches(node, relay)
+                    && self.network.reaches(relay, peer)
+            })
+    }
+
     fn reachability(&self) -> Reachability {
         let runs = |node: usize| self.nodes[node].runs(self.now_ms);
         let nodes = self.nodes.len();
@@ -300,15 +333,17 @@ impl World {
                 *is_there = runs(one) && runs(other) && self.network.reaches(one, other);
             }
         }
-        let mut over_others = direct.clone();
+        let (mut linked, mut over_others) = (direct.clone(), direct.clone());
         for (one, other) in self.pairs() {
             let is_path = |middle: usize| direct[one][middle] && direct[middle][other];
             over_others[one][other] = (0..nodes).any(is_path);
+            linked[one][other] =
+                direct[one][other] || runs(one) && runs(other) && self.is_relayed(one, other);
         }
         let ids = self.nodes.iter().map(|node| node.id).collect();
         Reachability {
             ids,
-            direct,
+            linked,
             over_others,
         }
     }
@@ -317,6 +352,7 @@ impl World {
     pub(super) fn turn(&mut self) {
         self.now_ms += self.step_ms;
         super::log_as(super::WORLD, self.now_ms);
+        self.broken_links.turn(&mut self.network, self.now_ms);
         for datagram in self.network.carry(self.now_ms) {
             let to = super::network::node_at(datagram.to);
             self.nodes[to].bring(datagram.from, datagram.bytes);
@@ -363,10 +399,27 @@ impl World {
         true
     }
 
+    /// How much longer the cluster may take to settle, because a link may have broken just before the healing.
+    pub(super) const fn relaying_ms(&self) -> u64 {
+        if self.has_broken_link {
+            RELAYED_WITHIN_MS
+        } else {
+            0
+        }
+    }
+
     /// Why the cluster has not settled: a node is not ready, the nodes' tables differ, or a client awaits an answer.
     pub(super) fn why_unsettled(&self) -> Option<String> {
         let live = (0..self.history.connections.len()).filter(|each| self.history.is_live(*each));
         let live = live.count();
+        if let Some((one, other)) = self
+            .pairs()
+            .find(|(one, other)| !self.reaches(*one, *other))
+        {
+            return Some(format!(
+                "the link between n{one} and n{other} is not relayed"
+            ));
+        }
         let mut first = None;
         for node in &self.nodes {
             let number = node.number;

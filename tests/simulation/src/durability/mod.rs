@@ -291,7 +291,7 @@ impl Durability {
         if self.kind.copies {
             COPIES_SETTLE_MS
         } else {
-            SETTLE_MS
+            SETTLE_MS + self.world.relaying_ms()
         }
     }
 
@@ -451,7 +451,7 @@ impl Durability {
             }
         }
         for (one, other) in self.world.pairs() {
-            if one < other && !self.world.network.reaches(one, other) {
+            if one < other && !self.world.reaches(one, other) {
                 self.record
                     .note_outage(Component::Link(one, other), since_ms..now_ms);
             }
