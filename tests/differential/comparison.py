@@ -11,7 +11,7 @@ import itertools
 from dataclasses import dataclass
 
 from differential.player import Player, Trouble
-from differential.scenario import BRIEF, SHORT, Connect, Messages, Publish, Subscribe
+from differential.scenario import BRIEF, SHORT, Connect, Messages, Publish, Request, Subscribe
 from differential.sessions import Session, Sessions
 from harness import V5
 
@@ -59,6 +59,8 @@ class Difference:
 class Comparison:
     """`excuses` are predicates of a claim and this comparison."""
 
+    player = Player
+
     def __init__(self, steps, excuses=()):
         self.steps, self.excuses = steps, excuses
         self.origins, self.sessions_after, self.ever_members = {}, [], collections.defaultdict(dict)
@@ -90,6 +92,8 @@ class Comparison:
     def _note(self, action):
         if isinstance(action, Publish):
             self.origins.setdefault(self._origin_key(action.messages), Origin(action.messages, action.client))
+            if isinstance(action, Request):
+                self._note(action.reply)
         elif isinstance(action, Connect) and action.will:
             self.origins[self._origin_key(action.will)] = Origin(action.will, action.client, action)
         elif isinstance(action, Subscribe):
@@ -98,10 +102,10 @@ class Comparison:
 
     def record(self, mosquitto):
         """Plays against mosquitto. Once that refuses or closes a client, the later steps compare nothing."""
-        with contextlib.closing(Player([mosquitto], MOSQUITTO_PATIENCE, drops_answers=True)) as self.theirs:
+        with contextlib.closing(self.player([mosquitto], MOSQUITTO_PATIENCE, drops_answers=True)) as self.theirs:
             try:
                 for step in self.steps:
-                    self.theirs.play(step)
+                    self._play_at_mosquitto(step)
             except Trouble as trouble:
                 self.cut = f"at mosquitto, in step {self.theirs.step}, {trouble}"
         self.length = self.theirs.step if self.cut else len(self.steps)
@@ -112,6 +116,9 @@ class Comparison:
                 if origin and origin.messages.expiry != SHORT:
                     for step, copies in itertools.groupby(deliveries, lambda each: each.step):
                         self._claim(client, key, origin, step, list(copies))
+
+    def _play_at_mosquitto(self, step):
+        self.theirs.play(step)
 
     def _claim(self, client, key, origin, step, copies):
         published = step if origin.step is None else min(origin.step, step)

@@ -228,8 +228,11 @@ class Connection:
         identifiers, expiry = properties.pop("subscription_id", ()), properties.pop("message_expiry", None)
         content = (len(payload), zlib.crc32(payload), properties)
         delivery = Delivery(self.step, self.version, size, packet.qos, packet.retain, identifiers, expiry, content)
-        self.inbox.setdefault(key_of(topic, payload), []).append(delivery)
+        self._deliver(key_of(topic, payload), delivery, packet.pid)
         if packet.qos:
             self._outgoing += wire.ack(wire.PUBACK if packet.qos == 1 else wire.PUBREC, packet.pid)
         if self.messages_until_break:
             self.messages_until_break -= 1
+
+    def _deliver(self, key, delivery, _pid):
+        self.inbox.setdefault(key, []).append(delivery)

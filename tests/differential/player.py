@@ -104,10 +104,13 @@ class Player:
         if old := self._current.get(connect.client):
             old.is_ending = True
         inbox = self.inboxes[connect.client] if inbox is None else inbox
-        connection = Connection(self.nodes[connect.node % len(self.nodes)], connect, inbox, complain)
+        connection = self._new_connection(connect, inbox, complain)
         connection.step = self.step
         self._current[connect.client] = connection
         self._open.append(connection)
+
+    def _new_connection(self, connect, inbox, complain):
+        return Connection(self.nodes[connect.node % len(self.nodes)], connect, inbox, complain)
 
     def _run_until(self, fact, patience=None):
         """Returns False if the fact does not hold and nothing moves any more."""

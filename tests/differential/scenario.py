@@ -9,6 +9,8 @@ from harness import V5
 
 # Seconds. A short interval is over after a step with `lapse`; a far one outlasts any run.
 SHORT, FAR = 1, 3600
+# In place of a node's number: whichever node HAProxy chooses.
+BALANCER = -1
 FILLER = bytes(range(33, 127))
 BRIEF = reprlib.Repr()
 BRIEF.maxstring = BRIEF.maxother = 110
@@ -129,12 +131,26 @@ class Publish(Described):
 
 
 @record
+class Request(Publish):
+    """The client of `reply` publishes that as soon as it gets this message."""
+
+    reply: Publish = None
+
+
+@record
 class Leave(Described):
     """`reason` is that of DISCONNECT. With None, the connection ends without that packet."""
 
     client: str
     reason: int | None
     session_expiry: int = None
+
+
+@record
+class Drop(Leave):
+    """The operator's event of this step ends the connection. At mosquitto, the client ends it without DISCONNECT."""
+
+    reason: None = None
 
 
 @record
@@ -155,16 +171,53 @@ class Break(Described):
     connect: Connect
 
 
+@record
+class Restart(Described):
+    """SIGTERM, and a start as soon as the node has ended."""
+
+    node: int
+
+
+@record
+class Crash(Described):
+    """SIGKILL, and a start so many seconds later."""
+
+    node: int
+    seconds: float
+
+
+@record
+class Drain(Described):
+    """Lasts until the next `Checkpoint`."""
+
+    node: int
+
+
+@record
+class Recovery(Described):
+    """Waits until the node is back, or has no clients if it is drained."""
+
+
+@record
+class Checkpoint(Described):
+    """Waits until the cluster has only the `wills` that are not due, and then compares all retained messages."""
+
+    wills: int
+
+
 class Step:
     """With `lapse`, the step lasts until each SHORT interval is over.
 
     Nothing acknowledges a will or a message of QoS 0. If they are retained, the step lasts until a new subscriber of the
     filter `retained` gets them at every node.
+
+    At corqtt, the step begins after `pause` seconds, with what the `operator` does.
     """
 
-    def __init__(self, *actions, lapse=False, retained=None):
-        self.actions, self.lapse, self.retained = actions, lapse, retained
+    def __init__(self, *actions, lapse=False, retained=None, pause=0, operator=None):
+        self.actions, self.lapse, self.retained, self.pause, self.operator = actions, lapse, retained, pause, operator
 
     def __repr__(self):
-        notes = [f"{name}={BRIEF.repr(value)}" for name in ("lapse", "retained") if (value := getattr(self, name))]
+        names = ("lapse", "retained", "pause", "operator")
+        notes = [f"{name}={BRIEF.repr(value)}" for name in names if (value := getattr(self, name))]
         return f"Step({', '.join([*map(repr, self.actions), *notes])})"

@@ -3,7 +3,7 @@
 
 from dataclasses import dataclass, field
 
-from differential.scenario import SHORT, Break, Connect, Leave, Messages, Publish, Subscribe, Unsubscribe
+from differential.scenario import SHORT, Break, Connect, Leave, Messages, Publish, Request, Subscribe, Unsubscribe
 
 
 @dataclass
@@ -45,6 +45,8 @@ class Sessions(dict):
             case Unsubscribe():
                 for text in action.filters:
                     self[action.client].filters.pop(text, None)
+            case Request():
+                return [action.messages, action.reply.messages]
             case Publish():
                 return [action.messages]
         return []

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whatever a seed's clients get from mosquitto, they get from corqtt. DIFFERENTIAL_SEEDS=7,300-399 chooses the seeds."""
 
-import os
-import sys
 import warnings
 
 import pytest
@@ -11,14 +9,9 @@ from differential.brokers import mosquitto
 from differential.comparison import Comparison
 from differential.exceptions import EXCUSES
 from differential.generator import draw
-from harness.broker import binary
+from differential.seeds import replay_line, seeds
 
-
-def seeds(full, in_ci):
-    if chosen := os.environ.get("DIFFERENTIAL_SEEDS"):
-        spans = (span.split("-") for span in chosen.split(","))
-        return [seed for span in spans for seed in range(int(span[0]), int(span[-1]) + 1)]
-    return [pytest.param(seed, marks=() if seed in in_ci else pytest.mark.full) for seed in full]
+VARIABLE = "DIFFERENTIAL_SEEDS"
 
 
 def compare(seed, corqtt, request):
@@ -31,8 +24,7 @@ def compare(seed, corqtt, request):
     try:
         if difference := comparison.first_difference(corqtt.nodes):
             print(*(node.log_tail(15) for node in corqtt.nodes), sep="\n")
-            replay = f"DIFFERENTIAL_SEEDS={seed} CORQTT_BIN={binary()} {sys.executable} -m pytest -c tests/pytest.ini"
-            replay += f" tests/differential -k {request.node.originalname}"
+            replay = replay_line(VARIABLE, seed, request)
             pytest.fail(f"seed {seed}, {comparison.describe(difference)}\nreplay: {replay}", pytrace=False)
         for node in corqtt.nodes:
             assert node.is_running, f"a broker has ended:\n{node.log_tail()}"
@@ -43,11 +35,11 @@ def compare(seed, corqtt, request):
             corqtt.stop()
 
 
-@pytest.mark.parametrize("seed", seeds(range(1, 201), in_ci=(2, 13, 29)))
+@pytest.mark.parametrize("seed", seeds(VARIABLE, range(1, 201), in_ci=(2, 13, 29)))
 def test_one_broker(seed, single, request):
     compare(seed, single, request)
 
 
-@pytest.mark.parametrize("seed", seeds(range(201, 251), in_ci=(201,)))
+@pytest.mark.parametrize("seed", seeds(VARIABLE, range(201, 251), in_ci=(201,)))
 def test_three_nodes(seed, three, request):
     compare(seed, three, request)

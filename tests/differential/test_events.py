@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Three nodes behave as mosquitto does, also through an operator's event. DIFFERENTIAL_EVENT_SEEDS=7,61-99 chooses the seeds."""
+
+import pytest
+
+from differential.allowances import QUOTATIONS
+from differential.brokers import mosquitto
+from differential.event_comparison import EventComparison
+from differential.event_generator import EventGenerator
+from differential.exceptions import EXCUSES
+from differential.operator import Operator
+from differential.seeds import replay_line, seeds
+from harness.broker import ROOT
+
+VARIABLE = "DIFFERENTIAL_EVENT_SEEDS"
+SHOWN_PER_CAUSE = 4
+
+
+@pytest.mark.full
+def test_each_allowance_is_in_the_guarantees():
+    page = " ".join((ROOT / "docs/delivery-guarantees.md").read_text().split())
+    assert [quotation for quotation in QUOTATIONS.values() if quotation not in page] == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", seeds(VARIABLE, range(1, 61)))
+def test_an_event(seed, tmp_path, request):
+    generator = EventGenerator(seed)
+    steps = generator.scenario()
+    # pytest shows the steps and the logs if the test has failed
+    print(*(f"{number:4}  {step}" for number, step in enumerate(steps)), sep="\n")
+    comparison = EventComparison(steps, EXCUSES, generator.everything, generator.applications)
+    with mosquitto() as control:
+        comparison.record(control)
+    assert not comparison.cut
+    with Operator(tmp_path) as operator:
+        try:
+            operator.start()
+            found = comparison.differences(operator)
+        finally:
+            print(*(process.log_tail(40) for process in operator.processes), sep="\n")
+        assert all(node.is_running for node in operator.nodes) or found, "a node has ended"
+    assert not any(process.panicked for process in operator.processes)
+    if found:
+        lines = [f"seed {seed}, {steps[comparison.event.first].operator} in step {comparison.event.first}: {'; '.join(found)}"]
+        for cause, differences in found.items():
+            lines += [f"{cause} ({len(differences)}):", *(f"  {each}" for each in differences[:SHOWN_PER_CAUSE])]
+        pytest.fail("\n".join([*lines, f"replay: {replay_line(VARIABLE, seed, request)}"]), pytrace=False)
