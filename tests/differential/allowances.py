@@ -2,7 +2,7 @@
 """What an operator's event may cost. Each allowance quotes the words of docs/delivery-guarantees.md that it rests on."""
 
 from differential.event_generator import WILL_ROW_MAX
-from differential.scenario import Connect, Crash, Drop
+from differential.scenario import Connect, Crash, Drop, Restart
 
 # by allowance, its quotation
 QUOTATIONS = {}
@@ -59,9 +59,11 @@ def is_superseded_by_its_client(will, event):
 
 @rests_on("yields to a message that a later connection has retained on its topic")
 def yields_to_a_later_connection(will, event):
-    # During an event, only a client that has just connected retains something on a will's topic.
-    later = event.comparison.retained_on(will.messages.topics[0], event.last)
-    return will.messages.retain and any(not each.connect and each.step > will.step for each in later)
+    # Only sensors retain messages on the topic of a retained will, and only in the step of their CONNECT.
+    connected = next(number for number, step in enumerate(event.comparison.steps) if will.connect in step.actions)
+    messages = (each for each in event.comparison.retained_on(will.messages.topics[0], event.last) if not each.connect)
+    is_later = (each.step > connected or (each.step == connected and each.client != will.client) for each in messages)
+    return will.messages.retain and any(is_later)
 
 
 @rests_on("A larger will stays on the client's node and behaves as on a single broker")
@@ -109,6 +111,14 @@ def stays_with_an_offline_member(claim, event):
     return is_one_away and any(not any(session.online for session, _ in members) for members in groups_during(claim, event))
 
 
+@rests_on("A larger will stays on the client's node and behaves as on a single broker")
+def is_its_own_large_will_at_sigterm(claim, event):
+    """docs/reference/process.md: a client does not get its own will at a graceful shutdown."""
+    will = claim.origin
+    is_stopped = event.has_caused(will) and isinstance(event.comparison.steps[will.step].operator, Restart)
+    return is_stopped and will.messages.size > WILL_ROW_MAX and will.client in claim.members
+
+
 # Other differences.
 
 
@@ -125,8 +135,8 @@ def is_forwarded_late(will, subscriber, event):
 
 @rests_on("By another node after `dead-node-timeout`")
 def can_follow_another_will(will, other, event):
-    """A will that is held up is published later than at mosquitto, and so after wills that followed it there."""
-    return event.holds_up(will) and event.has_caused(other)
+    """A will that is held up is published later than at mosquitto. It does not yield to the wills that followed it there."""
+    return event.holds_up(will) and event.has_caused(other) and other.step >= will.step
 
 
 UNPUBLISHED_WILLS = (
@@ -135,7 +145,7 @@ UNPUBLISHED_WILLS = (
     yields_to_a_later_connection,
     is_large_and_dies_with_its_node,
 )
-LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member)
+LOST_MESSAGES = (is_qos_0_or_for_a_clean_session, stays_with_an_offline_member, is_its_own_large_will_at_sigterm)
 
 
 def may_stay_unpublished(origin, event):

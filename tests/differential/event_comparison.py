@@ -7,6 +7,7 @@ It goes on after a difference, so that one cause does not hide another. Only a c
 import collections
 import contextlib
 import time
+from datetime import UTC, datetime
 
 from differential import allowances
 from differential.comparison import Comparison, name_of
@@ -83,6 +84,8 @@ class EventComparison(Comparison):
 
     def _compare_step(self, number):
         step = self.steps[number]
+        # pytest shows it if the test has failed. The broker's log has UTC too.
+        print(f"{datetime.now(UTC):%H:%M:%S.%f} {number:3}  {step}")
         retained = {key for key in self.theirs.retained.get(number, ()) if self._is_retained_by(number, key)}
         self.ours.play(step, retained=retained)
         self.ours.await_messages(lambda: not self._unmet(number), self._patience)
@@ -155,9 +158,11 @@ class EventComparison(Comparison):
         def can_follow(origin, other):
             is_repeated = not origin.connect and self._is_repeated(origin) and other.step in self.event
             # The clients of one step do not wait for each other.
-            return other.step <= origin.step or is_repeated or allowances.can_follow_another_will(origin, other, self.event)
+            return other.step <= origin.step or is_repeated
 
-        return [each for each in history if all(can_follow(each, other) for other in certain)] + ([] if certain else [None])
+        last = [each for each in history if all(can_follow(each, other) for other in certain)]
+        late = [will for will in history if any(allowances.can_follow_another_will(will, each, self.event) for each in last)]
+        return last + [will for will in late if will not in last] + ([] if certain else [None])
 
     def _agrees(self, topic, theirs, ours, step):
         if theirs == ours:
@@ -236,8 +241,11 @@ class EventComparison(Comparison):
                 last_index[run] = index
                 if origin.messages.retain:
                     newest[topic] = key
-            elif origin.messages.retain and topic in newest:
-                is_late = self._origin_of(newest[topic]).step > origin.step
-                if is_late and not allowances.is_forwarded_late(origin, client, self.event):
-                    text = f"client {client} got {self._name(key)} after {self._name(newest[topic])}"
-                    self._report(LATE_WILL, delivery.step, text)
+            elif topic in newest and self._is_too_late(origin, self._origin_of(newest[topic]), client, delivery.step):
+                self._report(LATE_WILL, delivery.step, f"client {client} got {self._name(key)} after {self._name(newest[topic])}")
+
+    def _is_too_late(self, will, message, client, step):
+        if not will.messages.retain or message.step <= will.step or allowances.is_forwarded_late(will, client, self.event):
+            return False
+        since = (each for each in self.retained_on(will.messages.topics[0], step) if each.step > message.step)
+        return not any(allowances.can_follow_another_will(will, each, self.event) for each in since)

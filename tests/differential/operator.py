@@ -33,6 +33,8 @@ class Operator(contextlib.ExitStack):
     def start(self):
         listeners = [(transport, listener(transport)) for transport in ("tcp", "proxy2")]
         settings = {"shards": SHARDS, "level": "info", "listeners": listeners, "mqtt": {"limits": {"drain-timeout": DRAIN_TIMEOUT}}}
+        # An empty variable restores the default, which the harness turns off for tests without a load balancer.
+        settings["env"] = {"CORQTT_DRAIN_DELAY": ""}
         self._cluster = Cluster(3, directory=self.directory, store="fjall", at_once=True, **settings)
         self.callback(self._cluster.kill)
         self._thread = self.enter_context(ThreadPoolExecutor(1))

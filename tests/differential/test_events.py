@@ -27,8 +27,6 @@ def test_each_allowance_is_in_the_guarantees():
 def test_an_event(seed, tmp_path, request):
     generator = EventGenerator(seed)
     steps = generator.scenario()
-    # pytest shows the steps and the logs if the test has failed
-    print(*(f"{number:4}  {step}" for number, step in enumerate(steps)), sep="\n")
     comparison = EventComparison(steps, EXCUSES, generator.everything, generator.applications)
     with mosquitto() as control:
         comparison.record(control)
