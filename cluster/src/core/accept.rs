@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::admin::Response;
+use super::admin::Body;
 use super::comparison;
 use super::hello::{Hello, TOO_OLD};
 use super::relay;
@@ -223,9 +223,9 @@ impl Answering {
                 Some(network::written(&answer))
             }
             ADMIN => {
-                let request = network::read(rest).ok()?;
+                let Body(request) = network::read(rest).ok()?;
                 let response = shared.admin.requests.call(request).await?;
-                Some(network::written(&Response(response)))
+                Some(network::written(&Body(response)))
             }
             STATISTICS => Some(network::written(&shared.statistics.ask().await?)),
             _ => shared.raft.answer(question).await.ok().flatten(),

@@ -17,9 +17,9 @@ const WAITING_MAX: usize = 256;
 /// A peer's request, and where the response goes.
 pub type AdminRequest = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
-/// A response on the link. It can be as large as a page of a backup.
+/// A request or a response on the link. It can be as large as a page of a backup or of a backlog.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Response(#[serde(with = "crate::bytes_at_once")] pub(super) Vec<u8>);
+pub(super) struct Body(#[serde(with = "crate::bytes_at_once")] pub(super) Vec<u8>);
 
 /// How long this node waits for the response to a peer's admin request, or for the result of an order to join.
 pub const ADMIN_REQUEST_MAX: Duration = Duration::from_secs(20);

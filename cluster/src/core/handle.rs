@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::admin::{AdminRequest, Response};
+use super::admin::{AdminRequest, Body};
 use super::announce::{Pushed, held_bytes};
 use super::hello::level_of;
 use super::metrics::{CoreMetrics, StatisticsAsked};
@@ -253,9 +253,9 @@ impl Proposer {
             return Ok(None);
         }
         peers
-            .ask(peer, requests::ADMIN, &request, limit)
+            .ask(peer, requests::ADMIN, &Body(request.to_vec()), limit)
             .await
-            .map(|Response(bytes)| Some(bytes))
+            .map(|Body(bytes)| Some(bytes))
     }
 
     /// Joins the node at a gossip address, `HOST:PORT`. The result is the cause of a failure, or `None`.
