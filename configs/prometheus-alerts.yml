@@ -178,6 +178,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has dead letters; send them again or delete them"
+      - alert: CorqttBacklogLost
+        expr: corqtt_cluster_backlog_lost_messages > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a node that was removed with unsent events or dead letters; see corqtt ctl backlogs"
       - alert: CorqttLinkDown
         expr: corqtt_link_up == 0
         for: 2m

@@ -56,8 +56,11 @@ impl ProtocolLevel {
     pub(crate) const DATED_WILLS: Self = Self(9);
     /// A node relays the link between two others that do not reach each other.
     pub(crate) const RELAYS: Self = Self(9);
+    /// A node that leaves hands over its dead letters and what waits for its webhooks and Kafka, in a new buffer format.
+    #[doc(hidden)]
+    pub const BACKLOGS: Self = Self(9);
     /// The highest level that this release speaks.
-    pub const SUPPORTED: Self = Self::RELAYS;
+    pub const SUPPORTED: Self = Self::BACKLOGS;
 
     /// The largest number of members at this level. Older nodes have no streams for more, and their state machines would
     /// refuse a member that the others accept.

@@ -17,7 +17,6 @@ from cluster.sessions import admitted, leave, sleeper
 from harness import DEADLINE, V5, Deadline
 from harness.backup import Operator, url
 from harness.broker import ROOT, SpawnedBroker
-from harness.cluster import Cluster
 from harness.ctl import Ctl
 from harness.login import PASSWORD, dashboard_command
 from harness.ports import free_ports
@@ -183,29 +182,6 @@ def test_webhooks_bridges_and_dead_letters(spawn, tmp_path):
         broker.stop()
 
 
-def test_a_removal_names_the_events_and_dead_letters_that_would_stay_behind(tmp_path):
-    operator = Operator(tmp_path)
-    with contextlib.closing(Receiver().open()) as receiver, contextlib.ExitStack() as stack:
-        receiver.answer = lambda request: 400 if b"poison" in request.body else 503 if b"waits" in request.body else 200
-        settings = {"events": {"webhooks": [receiver.webhook(events=["client.connected"])]}} | operator.settings
-        cluster = Cluster(2, directory=tmp_path, at_once=True, more=settings)
-        stack.callback(cluster.kill)
-        cluster.await_ready()
-        ctl = Ctl(tmp_path, url(cluster.nodes[0]), "--token-file", operator.token_file)
-        assert "stay on its disk" not in ctl.run("remove", "node2", status=6).stderr
-
-        opened(cluster.nodes[1], client_id="poison")[0].close()
-        deadline = Deadline("the event is a dead letter")
-        while not ctl.json("dead-letters"):
-            opened(cluster.nodes[1])[0].close()
-            deadline.pause()
-        opened(cluster.nodes[1], client_id="waits")[0].close()
-        deadline = Deadline("the removal names the backlog")
-        while "events for the webhook backend" not in (said := ctl.run("remove", "node2", status=6).stderr):
-            deadline.pause()
-        assert "node2 has dead letters of webhook/backend" in said
-
-
 def test_a_saved_login_manages_users_and_goes_to_its_own_broker_only(spawn, tmp_path):
     (tmp_path / "users.yml").write_text("users: {}\n")
     for user, role in ("admin", "admin"), ("guest", "viewer"):
@@ -295,5 +271,5 @@ def test_bash_completes_each_command_of_the_manual(tmp_path):
     offered = subprocess.run(["bash"], input=script, capture_output=True, text=True, check=True).stdout.split()
     documented = set(re.findall(r"`([a-z-]+)[ `]", (ROOT / "docs/ctl.md").read_text()))
     commands = {word for word in offered if not word.startswith("-")} - {"help", "completion"}
-    assert len(commands) == 25
+    assert len(commands) == 26
     assert commands <= documented

@@ -3,13 +3,13 @@
 
 import collections
 
-from harness import V5
-from harness.backup import Operator, url
+import pytest
+
+from events.leaving import LOST, leavers
+from harness import V5, unique
 from harness.cluster import Cluster
-from harness.ctl import Ctl
-from harness.ports import free_ports
 from harness.wire import disconnect, persistent
-from kafka.bridge import Bridge, await_sent, numbers_of, publish_numbered
+from kafka.bridge import Bridge, await_sent, numbers_of, outcome, publish_numbered, until
 
 COUNT = 300
 
@@ -52,14 +52,35 @@ def test_each_publish_is_in_kafka_once_and_each_client_in_order(kafka, client, t
     assert sorted(action for action, _ in actions["s0"]) == ["connect", "connect", "disconnect", "disconnect", "subscribe"]
 
 
-def test_a_removal_names_the_records_that_would_stay_behind(client, tmp_path):
-    operator, bridge = Operator(tmp_path), Bridge(tmp_path, f"127.0.0.1:{free_ports(1)[0]}")
-    del bridge.settings["buffer"]
-    cluster = Cluster(2, directory=tmp_path, at_once=True, more=bridge.keys() | operator.settings)
-    try:
-        cluster.await_ready()
-        publish_numbered(client(cluster.nodes[1]), "load", range(3))
-        ctl = Ctl(tmp_path, url(cluster.nodes[0]), "--token-file", operator.token_file)
-        assert "node2 has records for the Kafka topic" in ctl.run("remove", "node2", status=6).stderr
-    finally:
-        cluster.kill()
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("way", "is_async", "buffer"), [("roster", False, {}), ("ctl", True, {}), ("flag", True, {"disk-bytes": 0})]
+)
+def test_a_node_leaves_while_kafka_is_down(kafka, gate, tmp_path, way, is_async, buffer):
+    routed = unique("routed")
+    routes = [{"filter": "routed", "topic": routed}]
+    bridge = Bridge(tmp_path, gate.address, is_async=is_async, buffer=buffer, extra_fields=True, routes=routes)
+    del bridge.settings["buffer"]["path"]
+    keys = bridge.keys()
+    with leavers(tmp_path, way, lambda _place: keys) as cluster:
+        cluster.publish(2, "pump", COUNT)
+        cluster.publish(2, "valve", COUNT, topic="routed")
+        cluster.leave(2)
+        gate.open()
+        # each client has a connect and a disconnect too
+        until(lambda: sum(outcome(node, "sent") for node in cluster.nodes[:2]) == 2 * (COUNT + 2), "all records are sent")
+        cluster.await_healthy()
+    for topic in (bridge.topic, routed):
+        records = kafka.read(topic)
+        assert numbers_of(records) == list(range(COUNT))
+        assert {record.json["node"] for record in records} == {"node3"}
+
+
+@pytest.mark.full
+def test_records_that_no_node_takes_are_counted(gate, tmp_path):
+    keys = Bridge(tmp_path, gate.address).keys()
+    with leavers(tmp_path, "flag", lambda place: keys if place == 2 else {}) as cluster:
+        cluster.publish(2, "pump", COUNT)
+        cluster.leave(2)
+        assert "node3 has taken along 302 records for Kafka" in cluster.ctl.run("status", status=1).stdout
+        assert cluster.nodes[0].metric(LOST) == COUNT + 2

@@ -18,12 +18,16 @@ from cluster.testbed import running
 from cluster.upgrade import level_of
 from compatibility.content import BANNED
 from docs import site as production
+from events.leaving import LOST, leavers
+from events.test_leaving import ALL_NUMBERS, COUNT, with_webhook
+from events.test_webhooks import numbers as numbers_by_client
 from harness import V5, Deadline
 from harness.backup import url
 from harness.broker import binary
 from harness.cluster import Cluster
 from harness.ctl import Ctl
 from harness.http import Api
+from harness.receiver import Receiver
 from harness.wire import persistent
 from sinks.servers import Table
 from sinks.site import Site, operator, until
@@ -35,6 +39,8 @@ from tenants.test_totals import await_totals, exchange
 TENANTS = 7
 # The level of 0.5.0, whose `init` is the first to write cluster.yml.
 CLUSTER_FILE = 8
+# The first level at which a node that leaves hands its backlogs over.
+BACKLOGS = 9
 
 
 @pytest.fixture
@@ -220,6 +226,32 @@ def test_sinks_wait_for_the_last_node_of_the_release(before_tenants, tmp_path):
             Site(node).await_connected()
             Site(node).publish("plant/a", str(number))
         until(lambda: sorted(row["value"] for row in table.rows()), [0, 1, 2].__eq__, "a row from each node")
+
+
+def test_backlogs_are_handed_over_once_the_last_node_of_the_release_is_upgraded(previous, tmp_path):
+    if level_of(previous) >= BACKLOGS:
+        pytest.skip("needs the binary of 0.5.0 or an earlier release")
+    with contextlib.ExitStack() as stack:
+        receiver = stack.enter_context(contextlib.closing(Receiver()))
+        cluster = stack.enter_context(leavers(tmp_path, "ctl", with_webhook(receiver), program=previous))
+
+        def upgrade(*places):
+            for place in places:
+                cluster.nodes[place].stop()
+                cluster.nodes[place] = cluster.spawn(place, program=None)
+                cluster.await_copies(place)
+
+        cluster.publish(1, "pump", COUNT)
+        cluster.publish(2, "valve", 7)
+        upgrade(0, 2)
+        assert "node3 has events for the webhook backend, which stay" in cluster.ctl.run("remove", "node3", status=6).stderr
+        cluster.leave(2)
+        assert "7 events for the webhook backend (not all nodes were upgraded)" in cluster.ctl.run("status", status=1).stdout
+        upgrade(1)
+        until(lambda: cluster.nodes[1].metric("corqtt_cluster_protocol_level"), lambda level: level >= BACKLOGS, "the level rises")
+        cluster.leave(1)
+        assert numbers_by_client(receiver.open().await_events(COUNT)) == {"pump": ALL_NUMBERS}
+        assert cluster.nodes[0].metric(LOST) == 7
 
 
 def test_sessions_move_between_the_releases_and_the_level_decides_who_joins(previous):

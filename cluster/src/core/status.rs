@@ -92,7 +92,9 @@ impl CoreStatus {
         (voters.clone().filter(is_reached).count(), voters.count())
     }
 
-    pub(crate) fn has_majority(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
         let (reached, voters) = self.voters_reached();
         reached > voters / 2
     }

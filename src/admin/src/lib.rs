@@ -23,6 +23,7 @@ use anyhow::{Context, anyhow};
 use axum::Extension;
 use corqtt_bridges::MqttBridges;
 use corqtt_cluster::Proposer;
+use corqtt_events::backlogs::Backlogs;
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::kafka;
 use corqtt_platform::logging::LogHandle;
@@ -39,7 +40,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::guard::Guard;
 use crate::http::api::local::totals;
-use crate::http::api::{REQUESTS, comparison, peers, quota_rounds, traces};
+use crate::http::api::{REQUESTS, backlogs, comparison, peers, quota_rounds, traces};
 use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
 use crate::http::{Agreement, ApiState, Files};
 use crate::metrics::Node;
@@ -62,6 +63,7 @@ pub struct Parts {
     pub has_mosquitto_sys_topics: bool,
     pub api: ApiState,
     pub dead_letters: Arc<DeadLetters>,
+    pub backlogs: Arc<Backlogs>,
     pub mqtt_bridges: Arc<MqttBridges>,
     pub has_dashboard: bool,
     pub http: Option<Http>,
@@ -423,6 +425,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         settings: parts.settings.subscribe(),
         maxima: parts.maxima,
         dead_letters: Some(parts.dead_letters.clone()),
+        backlogs: Some(parts.backlogs),
         losses: http::losses::Losses::default(),
     });
     tokio::spawn(parts.dead_letters.watch_tenants());
@@ -437,6 +440,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
             cluster.admin_requests(),
         ));
         tokio::spawn(comparison::keep_comparing(sources.clone()));
+        tokio::spawn(backlogs::run(sources.clone()));
         quota_rounds::start(&sources, cluster);
     }
     if let Some(Http {

@@ -3,6 +3,7 @@
 
 mod access;
 mod args;
+mod backlogs;
 mod clients;
 mod cluster;
 mod context;
@@ -105,6 +106,10 @@ fn run_at_broker(ctl: &mut Context, command: Command) -> anyhow::Result<()> {
             node,
             give_up_store,
         } => cluster::remove(ctl, &node, give_up_store),
+        Command::Backlogs { dismiss: None } => backlogs::list(ctl),
+        Command::Backlogs {
+            dismiss: Some(node),
+        } => backlogs::dismiss(ctl, &node),
         Command::Adopt { node } => cluster::adopt(ctl, &node),
         Command::Rebalance(order) => cluster::rebalance(ctl, &order),
         Command::Scrub { status } => status::scrub(ctl, !status),

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -21,8 +22,9 @@ use corqtt_shards::tenants::{TenantState, Tenants};
 use serde::{Deserialize, Serialize};
 
 use crate::buffer::Throttle;
-pub use crate::lists::Size;
 use crate::lists::{ALL, Lists};
+use crate::room::Refusal;
+pub use crate::size::Size;
 
 /// The reason for a message or event that waited while the `tenant` of its receiver was changed.
 pub const OTHER_TENANT: &str =
@@ -81,7 +83,7 @@ impl DeadLetter {
 /// The futures of its methods need a Tokio runtime.
 #[derive(Debug)]
 pub struct DeadLetters {
-    lists: Lists,
+    lists: Arc<Lists>,
     bytes_max: u64,
     /// The node has a disk for its store. Any other may have none, and must not wait for one.
     awaits_disk: bool,
@@ -104,11 +106,21 @@ impl DeadLetters {
     /// # Errors
     /// The file exists, and cannot be used.
     pub fn open(settings: &ExtendedSettings) -> anyhow::Result<Arc<Self>> {
-        let path = settings.events.directory.join("dead-letters.redb");
+        let awaits_disk = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
+        let events = &settings.events;
+        Self::open_in(&events.directory, events.dead_letter_bytes, awaits_disk)
+    }
+
+    pub(crate) fn open_in(
+        directory: &Path,
+        bytes_max: u64,
+        awaits_disk: bool,
+    ) -> anyhow::Result<Arc<Self>> {
+        let path = directory.join("dead-letters.redb");
         Ok(Arc::new(Self {
-            lists: Lists::open(path, ["the file of dead letters", "events.path"])?,
-            bytes_max: settings.events.dead_letter_bytes,
-            awaits_disk: matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
+            lists: Lists::open(path, ["the file of dead letters", "events.path"])?.into(),
+            bytes_max,
+            awaits_disk,
             dropped: 0.into(),
             trouble: Mutex::default(),
             node_state: OnceLock::new(),
@@ -166,6 +178,27 @@ impl DeadLetters {
             }
             tokio::time::sleep(DISK_RETRY).await;
         }
+    }
+
+    /// With the most bytes that they may have.
+    pub(crate) fn lists(&self) -> (Arc<Lists>, u64) {
+        (self.lists.clone(), self.bytes_max)
+    }
+
+    /// Stores values of another node's [`Self::lists`], and drops no letter for them.
+    pub(crate) async fn store_from_peer(
+        self: Arc<Self>,
+        values: Vec<(String, Vec<u8>)>,
+    ) -> Result<(), Refusal> {
+        blocking(move || {
+            let mut known = lock(&self.owners);
+            if let Some(known) = known.as_mut() {
+                let owners = values.iter().filter_map(|(_, value)| owner_of(value));
+                known.extend(owners.map(str::to_owned));
+            }
+            self.lists.append_from_peer(&values, self.bytes_max)
+        })
+        .await
     }
 
     /// A source's oldest letters within `ids`: at most `count`, and fewer if they are large.

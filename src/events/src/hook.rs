@@ -38,7 +38,7 @@ impl Exporter for HookExporter<'_> {
     }
 
     async fn deliver(&mut self, loan: &Loan) {
-        for event in self.reader.decode(loan, |_, event, _| event) {
+        for event in self.reader.decode(loan, |_, entry| entry.event) {
             self.hook.on_event(&event).await;
         }
     }

@@ -14,6 +14,8 @@
 // What only the parts that are left out use stays, and the linker drops it.
 #![cfg_attr(not(feature = "full"), allow(unused))]
 
+#[cfg(feature = "full")]
+pub mod backlogs;
 pub mod buffer;
 mod checkpoints;
 mod config;
@@ -28,7 +30,9 @@ pub mod kafka;
 mod ledger;
 mod lists;
 mod outlets;
+mod room;
 mod sequencer;
+mod size;
 mod status;
 mod topics;
 mod webhook;
@@ -48,12 +52,15 @@ use corqtt_shards::Probe;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::buffer::{Buffer, Writer};
+#[cfg(feature = "full")]
+use backlogs::{Backlogs, Return};
 pub use config::Config;
 use dead_letters::DeadLetters;
 pub use hook::EventHook;
 use intake::{Input, Intake, ShardEnd};
 use ledger::Ledger;
 use outlets::{Outlet, Outlets};
+pub use room::Refusal;
 pub use status::Status;
 pub use webhook::{Endpoint, Health, Webhook};
 
@@ -67,6 +74,8 @@ const LAST_REQUESTS_MAX: Duration = Duration::from_secs(4);
 pub struct Events {
     node: Arc<str>,
     dead_letters: Arc<DeadLetters>,
+    #[cfg(feature = "full")]
+    backlogs: Arc<Backlogs>,
     probes: Vec<Sender<Probe>>,
     intake: Arc<Intake>,
     /// Until the events thread runs.
@@ -91,8 +100,15 @@ impl Events {
         dead_letters: Arc<DeadLetters>,
     ) -> Self {
         let (intake, inputs) = Intake::new();
+        let node = Arc::<str>::from(settings.node_name.as_str());
         Self {
-            node: settings.node_name.as_str().into(),
+            #[cfg(feature = "full")]
+            backlogs: Arc::new(Backlogs::new(
+                node.clone(),
+                bridge.as_ref().map(|(writer, _)| writer),
+                dead_letters.clone(),
+            )),
+            node,
             dead_letters,
             probes,
             intake: Arc::new(intake),
@@ -132,6 +148,11 @@ impl Events {
 
     pub fn dead_letters(&self) -> Arc<DeadLetters> {
         self.dead_letters.clone()
+    }
+
+    #[cfg(feature = "full")]
+    pub fn backlogs(&self) -> Arc<Backlogs> {
+        self.backlogs.clone()
     }
 
     pub const fn is_running(&self) -> bool {
@@ -205,6 +226,17 @@ impl Events {
         self.ask(Input::Settle);
     }
 
+    /// After [`Self::settle`], while [`Backlogs::run`] runs: hands the backlogs to other nodes unless this one is expected to
+    /// return, and records what is left.
+    #[cfg(feature = "full")]
+    pub fn hand_over(&self, returns: Return, deadline: Instant) {
+        if returns != Return::Expected {
+            // the buffers get the events that are held back, and the ledger keeps the disconnects that are only handed over
+            self.ask(Input::Stop);
+        }
+        self.backlogs.stop(returns, deadline);
+    }
+
     /// Ends the events thread. The webhooks send on, at most until `deadline`.
     pub fn stop(&mut self, deadline: Instant) {
         self.ask(Input::Stop);
@@ -248,6 +280,8 @@ impl Events {
         for shard in &self.probes {
             shard.push(Probe::Dispatch(end.clone()));
         }
+        #[cfg(feature = "full")]
+        self.backlogs.set_webhooks(self.webhooks.values());
         let webhooks = self.webhooks.values().map(|(webhook, _)| webhook.clone());
         self.status()
             .webhooks

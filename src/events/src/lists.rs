@@ -18,23 +18,14 @@ use corqtt_port::locks::lock;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::buffer::{DatabaseFile, Schema, insert_encoded};
+use crate::room::{self, Refusal};
+use crate::size::Size;
 
 const VALUES: TableDefinition<'static, (&str, u64), &[u8]> = TableDefinition::new("values");
 pub(crate) const ALL: RangeInclusive<u64> = 0..=u64::MAX;
 
-/// Of one list, or of all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
-    pub count: u64,
-    pub bytes: u64,
-}
-
-impl Size {
-    const fn add(&mut self, value: &[u8]) {
-        self.count += 1;
-        self.bytes += value.len() as u64;
-    }
-}
+/// A list's name, and a value's id.
+pub(crate) type Key = (String, u64);
 
 /// The methods that return a `Result` block.
 #[derive(Debug)]
@@ -88,7 +79,12 @@ impl Lists {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        lock(&self.sizes).values().map(|size| size.bytes).sum()
+        self.size().bytes
+    }
+
+    /// Of all lists.
+    pub(crate) fn size(&self) -> Size {
+        lock(&self.sizes).values().copied().sum()
     }
 
     /// Appends each value to its list, in one commit.
@@ -112,6 +108,18 @@ impl Lists {
             }
             Ok(())
         })
+    }
+
+    /// As [`Self::append`], for values that another node hands over. They must fit into `capacity_bytes`.
+    pub(crate) fn append_from_peer(
+        &self,
+        values: &[(String, Vec<u8>)],
+        capacity_bytes: u64,
+    ) -> Result<(), Refusal> {
+        let bytes = values.iter().map(|(_, value)| value.len() as u64).sum();
+        room::check(self.bytes(), bytes, capacity_bytes)?;
+        self.append(values)
+            .map_err(|error| Refusal::Failed(format!("{error:#}")))
     }
 
     /// A list's first values within `ids`, until they reach the count or the bytes of `most`.
@@ -164,13 +172,48 @@ impl Lists {
             table.retain_in((list, *ids.start())..=(list, last), |_, _| false)?;
             drop(table);
             transaction.commit()?;
-            let mut sizes = lock(&self.sizes);
-            if let Some(mut size) = sizes.remove(list).filter(|size| size.count > removed.count) {
-                size.count -= removed.count;
-                size.bytes -= removed.bytes;
-                sizes.insert(list.to_owned(), size);
-            }
+            self.subtract(list, removed);
             Ok(removed.count)
+        })
+    }
+
+    /// The file's first values, list by list, until they reach `bytes`.
+    pub(crate) fn first(&self, bytes: u64) -> anyhow::Result<Vec<(Key, Vec<u8>)>> {
+        if self.len() == 0 {
+            return Ok(Vec::new());
+        }
+        self.with(|database, _| {
+            let (mut found, mut size) = (Vec::new(), Size::default());
+            for row in database.begin_read()?.open_table(VALUES)?.iter()? {
+                let (key, value) = row?;
+                let (list, id) = key.value();
+                size.add(value.value());
+                found.push(((list.to_owned(), id), value.value().to_vec()));
+                if size.bytes >= bytes {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    /// Removes those of these values that are still there, in one commit.
+    pub(crate) fn remove_each(&self, keys: &[Key]) -> anyhow::Result<()> {
+        self.with(|database, _| {
+            let transaction = database.begin_write()?;
+            let mut table = transaction.open_table(VALUES)?;
+            let mut removed = BTreeMap::<&str, Size>::new();
+            for (list, id) in keys {
+                if let Some(value) = table.remove((list.as_str(), *id))? {
+                    removed.entry(list).or_default().add(value.value());
+                }
+            }
+            drop(table);
+            transaction.commit()?;
+            for (list, size) in removed {
+                self.subtract(list, size);
+            }
+            Ok(())
         })
     }
 
@@ -192,6 +235,15 @@ impl Lists {
             }
             Ok(())
         })
+    }
+
+    fn subtract(&self, list: &str, removed: Size) {
+        let mut sizes = lock(&self.sizes);
+        if let Some(mut size) = sizes.remove(list).filter(|size| size.count > removed.count) {
+            size.count -= removed.count;
+            size.bytes -= removed.bytes;
+            sizes.insert(list.to_owned(), size);
+        }
     }
 
     /// After an error the file is opened again, which also repairs it.

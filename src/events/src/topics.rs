@@ -67,7 +67,7 @@ impl Exporter for Topics<'_> {
     async fn deliver(&mut self, loan: &Loan) {
         // one shard publishes all events of a client, which keeps their order
         let mut by_shard = vec![Vec::new(); self.shards.len()];
-        for event in self.reader.decode(loan, |_, event, _| event) {
+        for event in self.reader.decode(loan, |_, entry| entry.event) {
             by_shard[xxh3_64(event.client_id.as_bytes()) as usize % self.shards.len()].push(event);
         }
         join_all(

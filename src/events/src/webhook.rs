@@ -19,6 +19,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::buffer::{Buffer, Options, Reader, Writes};
 use crate::dead_letters::{DeadLetters, OTHER_TENANT};
+use crate::lists::Lists;
+use crate::room::Refusal;
 use courier::Courier;
 pub use endpoint::Endpoint;
 use exporter::HttpExporter;
@@ -115,6 +117,23 @@ impl Webhook {
     /// The size of those clients' events.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting.bytes()
+    }
+
+    /// Those clients' events, and the most bytes that they may have.
+    pub(super) fn waiting_lists(&self) -> (Arc<Lists>, u64) {
+        (self.waiting.lists(), self.endpoint().settings().disk_bytes)
+    }
+
+    /// Stores values of another node's [`Self::waiting_lists`].
+    pub(super) async fn store_waiting(
+        &self,
+        values: Vec<(String, Vec<u8>)>,
+    ) -> Result<(), Refusal> {
+        let capacity_bytes = self.endpoint().settings().disk_bytes;
+        if capacity_bytes == 0 {
+            return Err(Refusal::NoDisk);
+        }
+        self.waiting.store_from_peer(values, capacity_bytes).await
     }
 
     /// Sends the event `webhook.test` once, past the buffer. Returns the status, or why the request has failed.

@@ -17,7 +17,7 @@ use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, StoreStatus, Table
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
-pub(super) use self::events::{of_dead_letters, of_events};
+pub(super) use self::events::{of_dead_letters, of_events, of_lost_backlogs};
 use corqtt_events::kafka;
 use corqtt_store::{ScrubStatus, StoreMetrics};
 

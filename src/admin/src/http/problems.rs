@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use corqtt_bridges::BridgeReport;
 use corqtt_cluster::Proposer;
+use corqtt_events::backlogs::inventory::{self, Inventory};
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::{self as events, kafka};
 use corqtt_port::kernel::wall_ms;
@@ -53,6 +54,7 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
         api,
         dead_letters,
         losses,
+        backlogs: _,
         mqtt_bridges: _,
         log_lines_dropped,
         shards: _,
@@ -69,11 +71,12 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
     let process = Process {
         log_lines_dropped: log_lines_dropped(),
     };
+    let lost_backlogs = Vec::from_iter(cluster.iter().flat_map(inventory::losses));
     let lifecycle = Lifecycle {
         is_joining: queries.phase() == Phase::Joining,
         is_shutting_down: sources.is_shutting_down(),
     };
-    let parts: [&dyn Part; 9] = [
+    let parts: [&dyn Part; 10] = [
         &lifecycle,
         cluster,
         store,
@@ -82,6 +85,7 @@ async fn of_services(sources: &Sources) -> Vec<NodeProblem> {
         &api.events,
         &bridges,
         dead_letters,
+        &lost_backlogs,
         &process,
     ];
     Report::of(&parts, losses)
@@ -355,6 +359,15 @@ impl Part for DeadLetters {
                 "has dead letters; an admin can send them again or delete them",
             );
         }
+    }
+}
+
+/// Of a node that was removed.
+impl Part for Inventory {
+    fn report(&self, to: &mut Report<'_>) {
+        let node = &self.node;
+        to.about(format!("the removed node {node}"), "nodes");
+        to.warning(true, &format!("has taken along {self}; if its disk is left, let it join again with that disk, which gets them back; then, or to accept the loss, run corqtt ctl backlogs --dismiss {node}"));
     }
 }
 

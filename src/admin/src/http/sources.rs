@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use axum::extract::{FromRef, State};
 use corqtt_bridges::{BridgeReport, MqttBridges};
 use corqtt_cluster::Proposer;
+use corqtt_events::backlogs::Backlogs;
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_store::StoreMetrics;
 use serde_json::Value;
@@ -72,6 +73,7 @@ pub(crate) struct NodeSources {
     pub(crate) mqtt_bridges: Option<Arc<MqttBridges>>,
     pub(crate) login: Arc<Login>,
     pub(crate) dead_letters: Option<Arc<DeadLetters>>,
+    pub(crate) backlogs: Option<Arc<Backlogs>>,
     pub(crate) losses: Losses,
 }
 

@@ -37,6 +37,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         maxima: Maxima::default(),
         mqtt_bridges: None,
         dead_letters: None,
+        backlogs: None,
         losses: losses::Losses::default(),
         api: ApiState::new(
             false,

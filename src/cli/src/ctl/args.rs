@@ -151,6 +151,12 @@ pub(super) enum Command {
         #[arg(long)]
         give_up_store: bool,
     },
+    /// List what waits on each node for webhooks and Kafka, and what removed nodes have taken along
+    Backlogs {
+        /// Stop reporting the loss of this removed node's backlogs
+        #[arg(long, value_name = "NODE")]
+        dismiss: Option<String>,
+    },
     /// Adopt a dead node's sessions from the last copy of its store
     Adopt { node: String },
     /// Even out the connected clients of the nodes

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::args::RebalanceOrder;
 use super::context::{Context, Progress, part};
 use super::exit::{self, Exit};
-use super::output::{Column, find, items, plain, print, print_table};
-use super::{login, receivers, status};
+use super::output::{Column, find, items, plain, print, print_table, tell};
+use super::{backlogs, login, receivers, status};
 
 const MEMBERS_ROUTE: &str = "/api/v1/cluster/nodes";
 const STORES_ROUTE: &str = "/api/v1/cluster/stores";
@@ -194,8 +194,11 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> Result<
             Err(Exit::Failed.because(format!("{loss}; {step}, and --give-up-store gives them up")))
         }
     })?;
-    if let Some(loss) = loss {
-        ctl.confirm(&format!("{loss}; the removal gives that up"))?;
+    let backlog =
+        backlogs::of_member(ctl, node).map(|backlog| format!("{node} alone has {backlog}"));
+    let losses = Vec::from_iter(loss.into_iter().chain(backlog));
+    if !losses.is_empty() {
+        ctl.confirm(&format!("{}; the removal gives that up", losses.join("; ")))?;
     }
     let path = format!("{path}?force=true");
     ctl.change(Method::DELETE, &path, &format!("removed {node}"))
@@ -210,7 +213,9 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> Result<(
             "{node} cannot tell when it has left; for --wait, log in at another node"
         )));
     }
-    receivers::warn_of_undelivered(ctl, node);
+    if !backlogs::are_handed_over(ctl) {
+        receivers::warn_of_undelivered(ctl, node);
+    }
     ctl.confirm(&format!(
         "{node} is running; it hands its sessions over, leaves the cluster for good and stops"
     ))?;
@@ -225,6 +230,11 @@ fn leave(ctl: &Context, node: &str, path: &str, is_asked_node: bool) -> Result<(
         ))),
         _ => Ok(Progress::Waiting(format!("{node} hands its sessions over"))),
     })?;
+    if let Some(backlog) = backlogs::of_removed(ctl, node) {
+        tell(&format!(
+            "{node} has taken along {backlog}; keep its disk, and see corqtt ctl status"
+        ));
+    }
     let answer = json!({"removed": node, "sessions_lost": 0});
     ctl.changed(&answer, &format!("removed {node}"))
 }

@@ -118,7 +118,8 @@ pub(super) fn webhooks(ctl: &Context) -> Result<()> {
     ctl.list(WEBHOOKS, items(&ctl.get(WEBHOOKS_ROUTE)?), 0)
 }
 
-/// Names the backlogs of webhooks and Kafka, and the dead letters, of a node that is to leave. It hands none of them over.
+/// Names the backlogs of webhooks and Kafka, and the dead letters, of a node that is to leave a cluster with nodes of 0.5.0 or
+/// earlier. It hands none of them over.
 pub(super) fn warn_of_undelivered(ctl: &Context, node: &str) {
     for (route, amount, name, what, hint) in [
         (

@@ -4,6 +4,8 @@
 use std::time::{Duration, Instant};
 
 use corqtt_cluster::StopMode;
+use corqtt_events::Events;
+use corqtt_events::backlogs::Return;
 use corqtt_node::cluster::Cluster;
 use corqtt_port::departure::Departure;
 use corqtt_settings::Leave;
@@ -69,6 +71,23 @@ impl Broker {
         }
         cluster.vacate(deadline);
         false
+    }
+
+    /// Gives the dead letters, and what waits for webhooks and Kafka, to other nodes if this one may not return. `leaves` is
+    /// the result of [`Self::hand_over`].
+    pub(super) fn hand_backlogs_over(&self, events: &Events, leaves: bool, deadline: Instant) {
+        let is_member = |cluster: &&Cluster| cluster.exclusion().is_none();
+        let Some(cluster) = self.cluster.as_ref().filter(is_member) else {
+            return;
+        };
+        let returns = if leaves || cluster.proposer().is_scaled_away() {
+            Return::Never
+        } else if cluster.has_roster() {
+            Return::Uncertain
+        } else {
+            Return::Expected
+        };
+        events.hand_over(returns, deadline);
     }
 
     /// Whether the clients are gone, and the shards' last commits wait for copies of the store that are out of reach. That is

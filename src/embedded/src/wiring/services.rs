@@ -226,6 +226,7 @@ impl Node<'_> {
             sys_topic_interval: settings.sys_topic_interval,
             has_mosquitto_sys_topics: settings.has_mosquitto_sys_topics,
             dead_letters: events.dead_letters(),
+            backlogs: events.backlogs(),
             api: ApiState::new(
                 settings.comqtt_api,
                 settings.limits.drain_timeout,

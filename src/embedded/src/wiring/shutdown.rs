@@ -130,6 +130,7 @@ impl Broker {
         events.settle();
         #[cfg(feature = "full")]
         let was_out = {
+            self.hand_backlogs_over(events, leaves, deadline);
             if let Some(admin) = self.admin {
                 admin.stop();
             }

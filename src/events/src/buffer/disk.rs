@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A buffer's file, in format 1 or 2.
+//! A buffer's file, in format 1, 2 or 3.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -8,7 +8,8 @@
 //!
 //! An offset counts the bytes that entered its queue before the chunk. Only damage leaves gaps between a queue's chunks.
 //! Every commit is synced. An entry is an [`Entry`](corqtt_port::bridge::Entry) in format 1, and an
-//! [`Event`](corqtt_port::bridge::Event) in format 2. A file keeps format 1 for as long as that is enough.
+//! [`Event`](corqtt_port::bridge::Event) in format 2. Format 3 adds [entries of other nodes](super::entry). A file keeps its
+//! format for as long as that is enough.
 
 use std::ops::Range;
 
@@ -18,7 +19,8 @@ use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use super::file::{DatabaseFile, Schema, insert_encoded};
 use super::options::Options;
 
-const FORMAT_MAX: u64 = 2;
+pub(super) const FORMAT_HANDED_OVER: u64 = 3;
+const FORMAT_MAX: u64 = 3;
 const CHUNKS: TableDefinition<'static, (&str, u64), &[u8]> = TableDefinition::new("chunks");
 
 /// Consecutive entries of one queue.

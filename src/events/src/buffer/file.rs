@@ -151,6 +151,14 @@ impl DatabaseFile {
         Ok(())
     }
 
+    /// Raises the file's format to `least`, before rows of that format are written.
+    pub(crate) fn require_format(&mut self, least: u64) -> anyhow::Result<()> {
+        if self.format < least {
+            self.format = raise_format(self.database()?, least, self.schema)?;
+        }
+        Ok(())
+    }
+
     /// Whether any thread has found damage, which [`Self::reopen`] mends.
     pub(crate) fn is_damaged(&self) -> bool {
         self.verifier.damage().is_some()

@@ -22,6 +22,8 @@ pub struct Metrics {
     pub lost_bytes: AtomicU64,
     /// The time of the oldest entry in the buffer (ms since 1970); 0: it is empty.
     pub(crate) oldest_ms: AtomicU64,
+    /// The node stops, and another one has taken entries.
+    pub(crate) has_handed_over: AtomicBool,
 }
 
 impl Metrics {

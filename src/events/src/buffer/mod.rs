@@ -13,13 +13,16 @@
 //! and sending delay no acknowledgement and no other buffer.
 
 mod disk;
+mod entry;
 mod file;
 mod metrics;
 mod options;
 mod queue;
 mod reader;
+mod tally;
 mod thread;
 mod throttle;
+mod transfer;
 
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -29,6 +32,7 @@ use corqtt_port::bridge::Batch;
 use corqtt_port::mailbox::{self, Sender};
 use tokio::sync::{oneshot, watch};
 
+pub(crate) use entry::Origin;
 pub(crate) use file::{DatabaseFile, Schema, insert_encoded};
 pub use metrics::Metrics;
 pub(crate) use options::{Limits, Options, Queues, Writes};
@@ -37,6 +41,7 @@ pub(crate) use reader::{Exporter, Reader};
 pub(crate) use thread::Progress;
 use thread::{BufferThread, Input};
 pub(crate) use throttle::Throttle;
+pub(crate) use transfer::{Position, Transfers};
 
 /// Sending ends this long before the deadline of a stop, to leave time for the buffer's last commit.
 const LAST_COMMIT: Duration = Duration::from_secs(1);
@@ -153,6 +158,13 @@ pub struct Writer {
 impl Writer {
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    pub(crate) fn transfers(&self) -> Transfers {
+        Transfers {
+            inputs: self.inputs.clone(),
+            metrics: self.metrics.clone(),
+        }
     }
 
     pub(crate) fn push_batch(&self, shard: usize, batch: Batch) {

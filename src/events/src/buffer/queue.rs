@@ -16,11 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
-use corqtt_port::bridge::Event;
 
 use super::disk::{Change, Chunk, Disk};
+use super::entry::Entry;
+use super::metrics::Metrics;
 
-/// A copy of the oldest entries of a queue, for its exporter.
+/// A copy of the oldest entries of a queue, for its exporter or for another node.
 #[derive(Debug)]
 pub(crate) struct Loan {
     pub(super) offset: u64,
@@ -31,6 +32,31 @@ pub(crate) struct Loan {
 impl Loan {
     pub(crate) const fn bytes(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(super) const fn end(&self) -> u64 {
+        self.offset + self.entries.len() as u64
+    }
+
+    /// Makes an item of each entry and its offset. Reports a damaged rest.
+    pub(super) fn decode<'a, T>(
+        &'a self,
+        metrics: &Metrics,
+        mut item: impl FnMut(u64, Entry<'a>) -> T,
+    ) -> Vec<T> {
+        let mut end = self.offset;
+        let items = Entry::all(&self.entries).map(|entry| {
+            let offset = end;
+            end += entry.bytes.len() as u64;
+            item(offset, entry)
+        });
+        let items = items.collect();
+        let bytes = self.end() - end;
+        if bytes > 0 {
+            metrics.disk_errors.fetch_add(1, Ordering::Relaxed);
+            log::error!(bytes = bytes; "a part of a buffer of events is damaged and is skipped");
+        }
+        items
     }
 
     /// Entries below this offset were dropped since they were lent. The exporter counts those that it has not sent.
@@ -46,6 +72,8 @@ pub(super) struct Queue {
     head: Arc<AtomicU64>,
     end: u64,
     lent_end: u64,
+    /// A chunk below this offset is part of a [`Loan`], and must not grow.
+    copied_end: u64,
     memory: VecDeque<Chunk>,
     chunk_bytes_max: usize,
     /// The offsets of the chunks that the disk has, including those below `head` that are still to be deleted.
@@ -62,6 +90,7 @@ impl Queue {
             head: Arc::new(stored.start.into()),
             end: stored.end,
             lent_end: stored.start,
+            copied_end: stored.start,
             memory: VecDeque::new(),
             chunk_bytes_max,
             stored,
@@ -103,7 +132,7 @@ impl Queue {
         let bytes_max = self.chunk_bytes_max;
         match self.memory.back_mut() {
             Some(last)
-                if last.offset >= self.lent_end
+                if last.offset >= self.copied_end
                     && last.entries.len() + entry.len() <= bytes_max =>
             {
                 last.entries.extend_from_slice(entry);
@@ -138,13 +167,33 @@ impl Queue {
         disk: Option<&Disk>,
         bytes: usize,
     ) -> anyhow::Result<Loan> {
+        let loan = self.copy_from(offset, disk, bytes)?;
+        self.lent_end = loan.end();
+        Ok(loan)
+    }
+
+    /// As [`Self::lend`], but the exporter's loan stays as it is.
+    pub(super) fn copy(&mut self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Loan> {
+        self.copy_from(self.head(), disk, bytes)
+    }
+
+    fn copy_from(
+        &mut self,
+        offset: u64,
+        disk: Option<&Disk>,
+        bytes: usize,
+    ) -> anyhow::Result<Loan> {
         let entries = self.read(offset, disk, bytes)?;
-        self.lent_end = offset + entries.len() as u64;
+        self.copied_end = self.copied_end.max(offset + entries.len() as u64);
         Ok(Loan {
             offset,
             entries,
             head: self.head.clone(),
         })
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.head() < self.lent_end
     }
 
     /// Passes over chunks at the head that the disk has lost. Returns their bytes.
@@ -164,8 +213,7 @@ impl Queue {
     /// Removes the oldest chunk. Returns its bytes, and the number of its entries unless they are lent.
     pub(super) fn drop_oldest(&mut self, disk: Option<&Disk>) -> anyhow::Result<(u64, u64)> {
         let chunk = self.read(self.head(), disk, 1)?;
-        let is_lent = self.head() < self.lent_end;
-        let entries = if is_lent { 0 } else { count(&chunk) };
+        let entries = if self.is_lent() { 0 } else { count(&chunk) };
         let bytes = self.remove_below(self.head() + chunk.len() as u64);
         Ok((bytes, entries))
     }
@@ -174,7 +222,8 @@ impl Queue {
     pub(super) fn oldest_ms(&mut self, disk: Option<&Disk>) -> Option<u64> {
         if self.oldest_ms.is_none() && self.bytes() > 0 {
             let chunk = self.read(self.head(), disk, 1).ok()?;
-            self.oldest_ms = Some(Event::decode(&chunk).map_or(0, |(entry, _)| entry.at_ms));
+            let first = Entry::all(&chunk).next();
+            self.oldest_ms = Some(first.map_or(0, |entry| entry.event.at_ms));
         }
         self.oldest_ms
     }
@@ -211,7 +260,12 @@ impl Queue {
     }
 
     /// Whole chunks from `offset` on: at least one, and no more once they have `bytes`.
-    fn read(&self, offset: u64, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Vec<u8>> {
+    pub(super) fn read(
+        &self,
+        offset: u64,
+        disk: Option<&Disk>,
+        bytes: usize,
+    ) -> anyhow::Result<Vec<u8>> {
         if offset < self.memory_start() {
             let disk = disk.context("the buffer has no disk")?;
             return disk.read(&self.name, offset..self.memory_start(), bytes);
@@ -226,7 +280,8 @@ impl Queue {
         Ok(found)
     }
 
-    fn remove_below(&mut self, offset: u64) -> u64 {
+    /// Returns the bytes that this frees.
+    pub(super) fn remove_below(&mut self, offset: u64) -> u64 {
         debug_assert!(offset <= self.end);
         let bytes = offset.saturating_sub(self.head());
         if bytes > 0 {
@@ -240,5 +295,5 @@ impl Queue {
 }
 
 fn count(entries: &[u8]) -> u64 {
-    Event::all(entries).count() as u64
+    Entry::all(entries).count() as u64
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use corqtt_port::bridge::Event;
 use corqtt_port::mailbox::Sender;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
+use super::entry::Entry;
 use super::metrics::Metrics;
 use super::queue::Loan;
 use super::thread::Input;
@@ -71,25 +71,20 @@ impl Reader {
         more.await.ok()
     }
 
-    /// Makes an item of each entry of a loan, from its offset, its event and its bytes. Reports a damaged rest.
+    /// See [`Loan::decode`].
     pub(crate) fn decode<'a, T>(
         &self,
         loan: &'a Loan,
-        mut item: impl FnMut(u64, Event<'a>, &'a [u8]) -> T,
+        item: impl FnMut(u64, Entry<'a>) -> T,
     ) -> Vec<T> {
-        let mut end = loan.offset;
-        let items = Event::all(&loan.entries).map(|(event, bytes)| {
-            let offset = end;
-            end += bytes.len() as u64;
-            item(offset, event, bytes)
-        });
-        let items = items.collect();
-        let bytes = loan.offset + loan.entries.len() as u64 - end;
-        if bytes > 0 {
-            self.metrics.disk_errors.fetch_add(1, Relaxed);
-            log::error!(bytes = bytes; "a part of a buffer of events is damaged and is skipped");
+        loan.decode(&self.metrics, item)
+    }
+
+    /// Counts unsent entries below [`Loan::dropped_below`], unless another node has taken them.
+    pub(crate) fn count_dropped(&self, entries: u64) {
+        if !self.metrics.has_handed_over.load(Relaxed) {
+            self.metrics.backlog.count_dropped(entries);
         }
-        items
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

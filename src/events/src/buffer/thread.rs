@@ -3,7 +3,9 @@
 //!
 //! * Each Kafka topic has a queue of its own, so a topic that is missing holds up no other.
 //! * One pass takes everything that has arrived and makes at most one commit, which groups the commits of all shards.
-//! * Entries leave only when their exporter is done with them, or by `full: drop-oldest`.
+//! * Entries leave only when their exporter is done with them, when another node has them, or by `full: drop-oldest`.
+
+mod transfer;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,17 +13,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use corqtt_port::bridge::{Batch, Event, FromBridge};
+use corqtt_port::bridge::{Batch, FromBridge};
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_settings::BufferFull;
 use corqtt_shards::ToShard;
 use tokio::sync::oneshot;
 
 use super::disk::Disk;
+use super::entry::Entry;
 use super::metrics::Metrics;
 use super::options::{Limits, Options, Writes};
 use super::queue::{Loan, Queue};
+use super::tally::Tally;
 use super::throttle::Throttle;
+pub(super) use transfer::Transfer;
 
 /// It is not named after its Kafka topic, so that correcting `kafka-options.topic` keeps the order of a backlog.
 const DEFAULT_QUEUE: &str = "";
@@ -63,6 +68,8 @@ pub(super) enum Input {
     },
     /// From the main thread, at SIGHUP.
     Limits(Limits),
+    /// From a hand-over between nodes.
+    Transfer(Transfer),
 }
 
 /// How far entries have come.
@@ -92,6 +99,7 @@ struct Slot {
     /// The end of the queue at the last look for entries that have waited for [`WRITE_DELAY`].
     seen_end: u64,
     has_failed: bool,
+    tally: Tally,
 }
 
 #[derive(Debug)]
@@ -110,6 +118,8 @@ pub(super) struct BufferThread {
     /// Each shard's inbox, and its last batch that is awaited and not yet confirmed.
     shards: Vec<(Sender<ToShard>, Option<u64>)>,
     stop_at: Option<Instant>,
+    /// The exporters get no entries while those are handed over.
+    is_paused: bool,
     /// Dropped and refused records as of the last warning.
     warned_of: (u64, u64),
     warnings: Throttle,
@@ -151,6 +161,7 @@ impl BufferThread {
             awaited_end: 0,
             seen_end: 0,
             has_failed: false,
+            tally: Tally::default(),
         });
         let buffer = Self {
             slots: slots.collect(),
@@ -165,6 +176,7 @@ impl BufferThread {
                 .map(|inbox| (inbox.clone(), None))
                 .collect(),
             stop_at: None,
+            is_paused: false,
             warned_of: (0, 0),
             warnings: Throttle::default(),
             options,
@@ -240,12 +252,15 @@ impl BufferThread {
             }
             Input::More { queue, request } => {
                 let (bytes, reply) = request;
-                if let Some(loan) = self.slots[queue].queue.lend_more(self.disk.as_ref(), bytes) {
+                if !self.is_paused
+                    && let Some(loan) = self.slots[queue].queue.lend_more(self.disk.as_ref(), bytes)
+                {
                     drop(reply.send(loan));
                 }
             }
             Input::Failed { queue } => self.slots[queue].has_failed = true,
-            Input::Stop(deadline) => self.stop_at = Some(deadline),
+            Input::Stop(deadline) => (self.stop_at, self.is_paused) = (Some(deadline), false),
+            Input::Transfer(transfer) => self.handle_transfer(transfer),
             Input::Watch { progress, reply } => {
                 let end = self.slots[0].queue.end();
                 self.watch = Some(Watch {
@@ -266,7 +281,7 @@ impl BufferThread {
     }
 
     fn append(&mut self, entries: &[u8]) {
-        for (event, bytes) in Event::all(entries) {
+        for Entry { event, bytes, .. } in Entry::all(entries) {
             let queue = self
                 .options
                 .queues
@@ -448,6 +463,9 @@ impl BufferThread {
     }
 
     fn lend(&mut self) {
+        if self.is_paused {
+            return;
+        }
         for at in 0..self.slots.len() {
             let slot = &mut self.slots[at];
             let Some((bytes, reply)) = slot.request.take_if(|_| slot.queue.bytes() > 0) else {

@@ -132,8 +132,7 @@ impl<'a> Producer<'a> {
         loop {
             let head = loan.dropped_below();
             let dropped = pending.drain(..pending.partition_point(|item| item.offset < head));
-            let backlog = &self.parts.metrics.buffer.backlog;
-            backlog.count_dropped(dropped.count() as u64);
+            self.reader.count_dropped(dropped.count() as u64);
             let Some(topic) = pending.first().map(|item| item.topic) else {
                 return;
             };
@@ -154,9 +153,9 @@ impl<'a> Producer<'a> {
 
     fn items<'loan>(&self, loan: &'loan Loan) -> Vec<Item<'a, 'loan>> {
         let routes = &self.parts.config.routes;
-        self.reader.decode(loan, |offset, event, _| {
-            let presence = Presence::of(&event);
-            let entry = event.into_written().into();
+        self.reader.decode(loan, |offset, stored| {
+            let presence = Presence::of(&stored.event, stored.origin.map(|origin| origin.node));
+            let entry = stored.event.into_written().into();
             let route = routes.find(&entry);
             Item {
                 offset,

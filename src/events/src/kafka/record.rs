@@ -37,13 +37,15 @@ impl Record {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Presence<'a> {
     sequence: Option<u64>,
-    dead_node: Option<&'a str>,
+    /// The client's node, if that is dead or has handed the event over.
+    other_node: Option<&'a str>,
     /// Empty outside a tenant.
     tenant: &'a str,
 }
 
 impl<'a> Presence<'a> {
-    pub(super) fn of(event: &Event<'a>) -> Self {
+    /// `origin` is the node that has handed the event over.
+    pub(super) fn of(event: &Event<'a>, origin: Option<&'a str>) -> Self {
         let dead_node = match event.kind {
             Kind::Disconnected { node, .. } => node,
             _ => None,
@@ -51,7 +53,7 @@ impl<'a> Presence<'a> {
         Self {
             sequence: event.sequence(),
             tenant: event.namespace().map_or("", namespace::tenant),
-            dead_node,
+            other_node: dead_node.or(origin),
         }
     }
 }
@@ -190,7 +192,7 @@ fn json(entry: &Entry<'_>, presence: Presence<'_>, config: &Config) -> Vec<u8> {
         ..Json::default()
     };
     if config.has_extra_fields {
-        json.node = presence.dead_node.unwrap_or(&config.node);
+        json.node = presence.other_node.unwrap_or(&config.node);
     }
     match &entry.action {
         Action::Connect {

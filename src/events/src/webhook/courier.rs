@@ -84,7 +84,7 @@ impl<'a> Courier<'a> {
         while !group.items.is_empty() {
             self.await_turn().await;
             if group.items[0].position < dropped_below() {
-                self.reader.metrics().backlog.count_dropped(1);
+                self.reader.count_dropped(1);
                 group.items.pop_front();
                 continue;
             }

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::courier::Courier;
 use super::group::{Failing, Group, Item, by_client, groups};
 use super::waiting::Waiting;
-use crate::buffer::{Exporter, Loan, Reader};
+use crate::buffer::{Exporter, Loan, Origin, Reader};
 use crate::json::{self, Medium};
 
 /// The size of a loan with `batch: 1`, with batches, and at most while requests fail.
@@ -115,12 +115,14 @@ impl HttpExporter<'_> {
             Vec::with_capacity(2 * loan.bytes()),
         );
         let mut client_ids = HashMap::<_, Rc<str>>::default();
-        let events = self.reader.decode(loan, |position, event, bytes| {
-            let (id, start) = (
-                xxh3_128_with_seed(bytes, seed.wrapping_add(position)),
-                text.len(),
-            );
-            json::write(&event, self.node, Medium::Webhook { id }, &mut text);
+        let events = self.reader.decode(loan, |position, entry| {
+            let (node, seed, offset) = match entry.origin {
+                None => (self.node, seed, position),
+                Some(Origin { node, offset }) => (node, xxh3_64(node.as_bytes()), offset),
+            };
+            let id = xxh3_128_with_seed(entry.event_bytes, seed.wrapping_add(offset));
+            let (event, start) = (entry.event, text.len());
+            json::write(&event, node, Medium::Webhook { id }, &mut text);
             let client_id = client_ids
                 .entry(event.client_id)
                 .or_insert_with(|| event.client_id.into());

@@ -21,7 +21,7 @@ const BODY_BYTES: usize = 512 << 10;
 pub(super) struct Item {
     /// The offset in the buffer, or the id in the file of waiting events.
     pub(super) position: u64,
-    /// A hash of the node, the offset and the entry, so it is the same after a restart.
+    /// A hash of the event and of its first node and offset, so it is the same after a restart or a hand-over.
     pub(super) id: u128,
     pub(super) client_id: Rc<str>,
     pub(super) json: Bytes,

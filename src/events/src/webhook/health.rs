@@ -57,7 +57,7 @@ impl Health {
     }
 
     /// False if the last request has failed, or an earlier one has yet to succeed.
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.metrics.is_up.load(Relaxed)
             && !self.is_held_up.load(Relaxed)
             && *self.not_before() <= Instant::now()

@@ -24,7 +24,9 @@ use super::courier::Courier;
 use super::endpoint::Failure;
 use super::group::{Failing, Group, Item};
 use crate::buffer::Throttle;
-use crate::lists::{ALL, Lists, Size};
+use crate::lists::{ALL, Lists};
+use crate::room::Refusal;
+use crate::size::Size;
 
 const CLIENTS_MAX: usize = 10_000;
 /// How many clients are tried at a time, and how much of each one's events is read at a time.
@@ -130,6 +132,25 @@ impl Waiting {
             .extend(failures.filter_map(hanging).filter(|_| is_added));
         self.added.notify_one();
         is_added
+    }
+
+    pub(super) fn lists(&self) -> Arc<Lists> {
+        self.lists.clone()
+    }
+
+    /// Stores values of another node's [`Self::lists`].
+    pub(super) async fn store_from_peer(
+        &self,
+        values: Vec<(String, Vec<u8>)>,
+        capacity_bytes: u64,
+    ) -> Result<(), Refusal> {
+        if self.clients() > CLIENTS_MAX {
+            return Err(Refusal::Full);
+        }
+        let lists = self.lists();
+        blocking(move || lists.append_from_peer(&values, capacity_bytes)).await?;
+        self.added.notify_one();
+        Ok(())
     }
 
     /// Never returns.

@@ -318,6 +318,10 @@ impl Cluster {
             .is_some()
     }
 
+    pub const fn has_roster(&self) -> bool {
+        self.roster_file.is_some()
+    }
+
     /// Prepares for this node never coming back: hands its sessions and messages over, and arranges to give up its vote when
     /// it stops. Does nothing without `cluster.roster-file`, or if the node is out of the cluster. Leaves a quarter of the
     /// remaining time for the later steps.

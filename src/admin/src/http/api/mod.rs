@@ -8,6 +8,7 @@
 )]
 
 mod adoption;
+pub(crate) mod backlogs;
 mod backup;
 mod bans;
 mod blacklist;
@@ -127,6 +128,8 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
         (routes!(nodes::links),                                  Read,       Api),
         (routes!(nodes::remove),                                 Admin,      Released),
         (routes!(nodes::remove_peer),                            Admin,      Api),
+        (routes!(backlogs::list),                                Read,       Api),
+        (routes!(backlogs::dismiss),                             Admin,      Api),
         (routes!(stores::stores),                                Read,       Api),
         (routes!(scrub::scrubs),                                 Read,       Api),
         (routes!(scrub::scrub),                                  Admin,      Api),
@@ -157,6 +160,7 @@ pub(super) fn routes() -> (OpenApiRouter<Arc<Sources>>, Permissions) {
 /// What peers may ask this node.
 pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &adoption::COPY_AGE,
+    &backlogs::STORE_BACKLOG,
     &bridges::BRIDGES,
     &comparison::PROFILE,
     &history::HISTORY,

@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 use utoipa::{IntoParams, ToSchema};
 
+use super::backlogs;
 use super::local::membership::{DRAINING, LEAVE, LINKS, Link};
 use super::peers::NodeAnswer;
 use super::statistics::{ONLINE, OVERALL};
@@ -192,8 +193,9 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
     let status = proposer.status();
     let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
+    let backlog = backlogs::of_member(proposer, name);
     if !force {
-        let loss = if proposer.is_starting(row.node) {
+        let mut loss = if proposer.is_starting(row.node) {
             format!("{name} is starting, and has {sessions} sessions; wait for it, or stop it")
         } else if proposer.last_copy(row.node).is_some() {
             format!(
@@ -214,6 +216,11 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
              start it again to keep them, or give them up with ?force=true"
             )
         };
+        if let Some(backlog) = backlog {
+            // `corqtt ctl` cuts the text at its last semicolon
+            let backlog = backlog.replace(';', ",");
+            loss += &format!(". These are on {name} alone, and are lost with it: {backlog}");
+        }
         return Err(Failure::conflict(loss));
     }
     let removed = proposer.remove_node(row.node, row.boot).await;
@@ -228,7 +235,7 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
             "{name} has come back meanwhile; stop it first, and wait until /cluster/ms says so"
         )));
     }
-    log::warn!(node = name, sessions = sessions; "a dead node was removed from the cluster");
+    log::warn!(node = name, sessions = sessions, backlog = backlog.as_deref().unwrap_or("none"); "a dead node was removed from the cluster");
     Ok(json!({"removed": name, "sessions_lost": sessions}))
 }
 

@@ -3,6 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use corqtt_cluster::Proposer;
+use corqtt_events::backlogs::inventory;
 use corqtt_events::buffer::Metrics;
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::{Status, Webhook};
@@ -63,6 +65,15 @@ pub(in crate::http) fn of_events(status: &Status) -> Option<String> {
         }
     }
     Some(page.0)
+}
+
+pub(in crate::http) fn of_lost_backlogs(cluster: &Proposer) -> String {
+    let items = inventory::losses(cluster).flat_map(|inventory| inventory.items);
+    let count: u64 = items.map(|item| item.size.count).sum();
+    let mut page = Page(String::new());
+    let help = "events, Kafka records and dead letters that removed nodes have taken along, until an operator dismisses them";
+    page.single("corqtt_cluster_backlog_lost_messages", Gauge, help, count);
+    page.0
 }
 
 pub(in crate::http) fn of_dead_letters(store: &DeadLetters) -> String {

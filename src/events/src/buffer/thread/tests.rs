@@ -3,12 +3,13 @@
 
 use std::ops::Range;
 
-use corqtt_port::bridge::{Action, Entry, Publish};
+use corqtt_port::bridge::{Action, Entry, Event, Publish};
 use corqtt_port::mailbox;
 use tempfile::TempDir;
 
 use super::*;
 use crate::buffer::Queues;
+use crate::room::Refusal;
 
 /// Of each entry that [`Rig::publish`] makes.
 const ENTRY_BYTES: u64 = 20;
@@ -108,6 +109,12 @@ impl Rig {
     fn drain(&mut self, queue: usize) -> Vec<u32> {
         let loans = std::iter::from_fn(|| self.loan(queue));
         loans.flat_map(|loan| numbers(&loan)).collect()
+    }
+
+    fn ask<T>(&mut self, transfer: impl FnOnce(oneshot::Sender<T>) -> Transfer) -> T {
+        let (reply, mut answer) = oneshot::channel();
+        self.input(Input::Transfer(transfer(reply)));
+        answer.try_recv().expect("an answer within the pass")
     }
 
     fn confirmed(&self) -> Vec<u64> {
@@ -247,4 +254,59 @@ fn entries_that_wait_go_to_disk_soon_and_are_delivered_only_with_the_end_of_thei
         assert!(rig.loan(0).is_none());
         assert_eq!(done.try_recv().is_ok(), progress == Progress::Delivered);
     }
+}
+
+#[test]
+fn the_count_follows_entries_that_come_and_go() {
+    let directory = TempDir::new().expect("a directory");
+    let mut rig = Rig::open(&directory, Writes::Overflow, (400_000, 1 << 30));
+    let mut expected = 0;
+    for round in [90_000, 1, 7, 30_000, 50_000] {
+        for topic in ["t", "r"] {
+            rig.publish(topic, 0..round);
+            expected += u64::from(round);
+            assert_eq!(rig.ask(Transfer::Count).count, expected);
+        }
+        let oldest = rig.ask(Transfer::Read).expect("a disk").expect("entries");
+        let (queue, end) = (oldest.queue, oldest.copy.end());
+        rig.input(Input::Transfer(Transfer::Remove { queue, end }));
+        expected -= numbers(&oldest.copy).len() as u64;
+        let size = rig.ask(Transfer::Count);
+        assert_eq!((size.count, size.bytes), (expected, expected * ENTRY_BYTES));
+    }
+}
+
+#[test]
+fn an_entry_that_arrives_during_a_hand_over_stays() {
+    let directory = TempDir::new().expect("a directory");
+    let mut rig = Rig::open(&directory, Writes::Overflow, ROOMY);
+    rig.publish("t", 0..3);
+    assert!(!rig.ask(Transfer::Pause));
+    assert!(rig.loan(0).is_none());
+    let oldest = rig.ask(Transfer::Read).expect("a disk").expect("entries");
+    rig.publish("t", 3..5);
+    let (queue, end) = (oldest.queue, oldest.copy.end());
+    rig.input(Input::Transfer(Transfer::Remove { queue, end }));
+    rig.input(Input::Transfer(Transfer::Resume));
+    assert_eq!(rig.drain(0), [3, 4]);
+}
+
+#[test]
+fn stored_entries_of_a_peer_survive_a_crash_and_displace_none() {
+    let directories = [(); 2].map(|()| TempDir::new().expect("a directory"));
+    let mut giver = Rig::open(&directories[0], Writes::Overflow, ROOMY);
+    giver.publish("r", 0..30);
+    let oldest = giver.ask(Transfer::Read).expect("a disk").expect("entries");
+    let store = |reply| Transfer::Store {
+        entries: oldest.copy.entries.clone(),
+        needs_disk: true,
+        reply,
+    };
+    let open = |limits| Rig::open(&directories[1], Writes::Overflow, limits);
+    assert_eq!(open((1 << 20, 0)).ask(store), Err(Refusal::NoDisk));
+    let mut taker = open((1 << 20, 1000));
+    assert_eq!(taker.ask(store), Ok(()));
+    assert_eq!(taker.ask(store), Err(Refusal::Full));
+    drop(taker);
+    assert_eq!(open(ROOMY).drain(1), Vec::from_iter(0..30));
 }

@@ -77,7 +77,7 @@ function removeButton({ name, state, self }, store) {
   const effect =
     'The node disconnects its clients, hands its persistent sessions and outboxes to the other nodes, leaves the cluster ' +
     'and stops. Clean sessions lose their queued messages. Its dead letters, and the events that still wait for a webhook ' +
-    `or for Kafka, stay on its disk and are never sent.${self ? ' This page is served by that node and will go stale.' : ''}`;
+    `or for Kafka, go to other nodes. The Overview reports any that no node takes.${self ? ' This page is served by that node and will go stale.' : ''}`;
   return confirmed({ verb: 'Remove', name, effect, done: 'is leaving' }, 'DELETE', `${address}?leave=true`);
 }
 

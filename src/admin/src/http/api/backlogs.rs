@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What waits on each node for webhooks and Kafka, and its dead letters: their hand-over, and what removed nodes have lost.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_cluster::{NodeRow, Proposer, ProtocolLevel};
+use corqtt_events::Refusal;
+use corqtt_events::backlogs::inventory::{self, Recorded};
+use corqtt_events::backlogs::{Page, PageSender};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::local::clients::rfc3339;
+use super::request::NodeRequest;
+use crate::http::error::{Answer, Failure};
+use crate::http::extract::PathParts;
+use crate::http::sources::{Shared, Sources};
+use crate::shard_queries::Phase;
+
+/// From a node that stops. It needs [`ProtocolLevel::BACKLOGS`].
+pub(crate) const STORE_BACKLOG: NodeRequest<Page, Result<(), Refusal>> =
+    NodeRequest::slow("StoreBacklog", |sources, page| {
+        Box::pin(async move { Ok(store(sources, page).await) })
+    });
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Backlogs {
+    /// Whether a node that leaves hands its backlogs over. False until all nodes are upgraded.
+    hands_over: bool,
+    items: Vec<Backlog>,
+}
+
+/// One backlog, as its node last recorded it.
+#[derive(Debug, Serialize, ToSchema)]
+struct Backlog {
+    node: String,
+    /// `webhook/NAME`, `kafka` or `dead-letters`.
+    source: String,
+    count: u64,
+    bytes: u64,
+    /// When it was recorded (RFC 3339).
+    at: String,
+    /// The node was removed with this backlog.
+    lost: bool,
+    /// Why a hand-over has left it.
+    cause: Option<String>,
+}
+
+/// The backlogs of all nodes, also of dead and removed ones.
+#[utoipa::path(get, path = "/api/v1/cluster/backlogs", tag = "nodes", responses((status = OK, body = Backlogs)))]
+pub(super) async fn list(State(sources): Shared) -> Answer<Backlogs> {
+    let cluster = sources.proposer()?;
+    let mut items = Vec::new();
+    for recorded in inventory::all(cluster) {
+        let inventory = recorded.inventory;
+        items.extend(inventory.items.into_iter().map(|item| Backlog {
+            node: inventory.node.clone(),
+            source: item.source,
+            count: item.size.count,
+            bytes: item.size.bytes,
+            at: rfc3339(inventory.at_ms),
+            lost: recorded.is_lost,
+            cause: item.cause,
+        }));
+    }
+    items.sort_by(|one, other| one.node.cmp(&other.node));
+    Ok(Json(Backlogs {
+        hands_over: cluster.protocol_level() >= ProtocolLevel::BACKLOGS,
+        items,
+    }))
+}
+
+/// Stops reporting what a removed node has taken along. The answer is its name.
+#[utoipa::path(delete, path = "/api/v1/cluster/backlogs/{name}", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+pub(super) async fn dismiss(
+    State(sources): Shared,
+    PathParts(name): PathParts<String>,
+) -> Answer<String> {
+    let cluster = sources.proposer()?;
+    let mut losses = inventory::all(cluster);
+    losses.retain(|recorded| recorded.is_lost && recorded.inventory.node == name);
+    if losses.is_empty() {
+        return Err(Failure::not_found(format!(
+            "no removed node named {name} has a backlog; corqtt ctl backlogs lists them"
+        )));
+    }
+    for loss in losses {
+        let dismissed = loss.dismiss(cluster).await;
+        dismissed.map_err(|error| {
+            Failure::unavailable("the cluster did not agree", error.to_string())
+        })?;
+        log::warn!(node = name.as_str(), backlog:% = loss.inventory; "an operator has dismissed the loss of a removed node's backlog");
+    }
+    Ok(Json(name))
+}
+
+/// In words, what the member of this name has last recorded.
+pub(super) fn of_member(cluster: &Proposer, name: &str) -> Option<String> {
+    let is_its = |recorded: &Recorded| !recorded.is_lost && recorded.inventory.node == name;
+    let found = inventory::all(cluster).into_iter().find(is_its);
+    found.map(|recorded| recorded.inventory.to_string())
+}
+
+/// Records this node's backlogs, and hands them over when it stops.
+pub(crate) async fn run(sources: Arc<Sources>) {
+    if let (Some(backlogs), Some(cluster)) = (&sources.backlogs, &sources.cluster) {
+        backlogs.run(cluster, &Peers(&sources)).await;
+    }
+}
+
+struct Peers<'a>(&'a Arc<Sources>);
+
+impl PageSender for Peers<'_> {
+    fn send<'a>(&'a self, peer: &'a NodeRow, page: &'a Page) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let answer = STORE_BACKLOG.ask(self.0, peer, page).await;
+            answer.unwrap_or_else(|missing| Err(Refusal::Unanswered(missing.why)))
+        })
+    }
+}
+
+async fn store(sources: &Sources, page: &Page) -> Result<(), Refusal> {
+    if matches!(sources.queries.phase(), Phase::Draining | Phase::Over) {
+        return Err(Refusal::Stopping);
+    }
+    let backlogs = sources.backlogs.as_ref().ok_or(Refusal::NotConfigured)?;
+    backlogs.store(page).await
+}

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A cluster whose nodes keep their buffers and dead letters over restarts, and the ways in which a node leaves it."""
+
+import contextlib
+import signal
+
+from events.presence import until
+from harness.backup import url
+from harness.cluster import Cluster
+from harness.ctl import Ctl
+from harness.login import bearer
+from harness.wire import opened
+from kafka.bridge import publish_numbered
+from sinks.site import operator
+
+WAYS = ("roster", "flag", "ctl")
+LOST = "corqtt_cluster_backlog_lost_messages"
+NO_SUBSCRIBERS = 0x10
+
+
+class Leavers(Cluster):
+    """`blocks(place)` gives a node's settings. `way` is one of `WAYS`; with "flag", the nodes from the second on have it."""
+
+    def __init__(self, directory, way, blocks, count=3, cluster=None, **settings):
+        self.way, self.blocks, self.roster = way, blocks, directory / "roster"
+        self.write_roster(range(count))
+        keys = (cluster or {}) | ({"roster-file": str(self.roster)} if way == "roster" else {})
+        super().__init__(count, directory=directory, at_once=True, level="info", shards=1, cluster=keys, **settings)
+
+    @property
+    def ctl(self):
+        return Ctl(self.directory, url(self.nodes[0]), "--token-file", operator().token_file)
+
+    def spawn(self, place, name=None, **settings):
+        more = self.blocks(place) | operator().settings
+        more["events"] = {"path": str(self.directory / str(place) / "events"), **more.get("events", {})}
+        if self.way == "flag" and place > 0:
+            more["leave"] = "leave"
+        return super().spawn(place, name, more=more, **settings)
+
+    def write_roster(self, places):
+        draft = self.roster.with_suffix(".new")
+        draft.write_text("".join(f"node{place + 1}\n" for place in places))
+        draft.rename(self.roster)
+
+    def api(self, place=0):
+        return bearer(self.nodes[place], operator().token)
+
+    def members(self):
+        return {member["name"]: member["state"] for member in self.api().get("/api/v1/cluster/nodes")}
+
+    def backlogs(self, node):
+        """What a node has recorded: the count by source."""
+        items = self.api().get("/api/v1/cluster/backlogs")["items"]
+        return {item["source"]: item["count"] for item in items if item["node"] == node}
+
+    def publish(self, place, client_id, count, size=16, topic="t"):
+        with contextlib.closing(opened(self.nodes[place], client_id=client_id, keep_alive=0)[0]) as client:
+            assert set(publish_numbered(client, topic, range(count), size)) <= {0, NO_SUBSCRIBERS}
+
+    def begin_to_leave(self, *places):
+        """As with Kubernetes, a node that is scaled away does not see the new roster."""
+        for place in places:
+            if self.way == "ctl":
+                self.ctl.run("remove", f"node{place + 1}", "--yes")
+            else:
+                self.nodes[place].process.send_signal(signal.SIGTERM)
+
+    def leave(self, *places):
+        self.begin_to_leave(*places)
+        for place in places:
+            assert self.nodes[place].wait() == 0
+        self.write_roster(place for place in self.places if place not in places)
+        until(lambda: not {f"node{place + 1}" for place in places} & self.members().keys(), "the nodes are removed")
+
+    def await_healthy(self):
+        self.ctl.run("status", "--wait", "--timeout=60s")
+        assert self.nodes[0].metric(LOST) == 0
+
+
+@contextlib.contextmanager
+def leavers(*arguments, **settings):
+    cluster = Leavers(*arguments, **settings)
+    try:
+        cluster.await_votes()
+        yield cluster
+    finally:
+        cluster.kill()
+        for node in cluster.nodes:
+            print(node.log_tail(20), end="\n\n")
+    assert not any(node.panicked for node in cluster.nodes)
