@@ -185,7 +185,10 @@ class EventComparison(Comparison):
         ]
 
     def _is_late_will(self, theirs, ours):
-        return bool(theirs and ours) and self.event.has_caused(self._origin_of(ours)) and not self._origin_of(theirs).connect
+        if not (theirs and ours):
+            return False
+        will = self._origin_of(ours)
+        return self.event.has_caused(will) and will.step < (self._origin_of(theirs).step or 0)
 
     def _compare_retained(self, number):
         """A node that was away catches up when it returns, so the nodes get some time to agree."""

@@ -2,9 +2,11 @@
 """Three nodes, and what an operator does to them. A thread does the waiting, so that the clients go on meanwhile."""
 
 import contextlib
+import tempfile
 import time
 import types
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from deploy.balancer import Balancer
 from differential.brokers import SHARDS
@@ -21,9 +23,9 @@ DRAIN_TIMEOUT = 10
 
 
 class Operator(contextlib.ExitStack):
-    def __init__(self, directory):
+    def __init__(self):
         super().__init__()
-        self.directory = directory
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="corqtt-test-")))
         # HAProxy's endpoint, from the first drain on
         self.balancer = None
         # every process, also those that have ended

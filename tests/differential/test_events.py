@@ -24,14 +24,14 @@ def test_each_allowance_is_in_the_guarantees():
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(VARIABLE, range(1, 61)))
-def test_an_event(seed, tmp_path, request):
+def test_an_event(seed, request):
     generator = EventGenerator(seed)
     steps = generator.scenario()
     comparison = EventComparison(steps, EXCUSES, generator.everything, generator.applications)
     with mosquitto() as control:
         comparison.record(control)
     assert not comparison.cut
-    with Operator(tmp_path) as operator:
+    with Operator() as operator:
         try:
             operator.start()
             found = comparison.differences(operator)
@@ -43,4 +43,6 @@ def test_an_event(seed, tmp_path, request):
         lines = [f"seed {seed}, {steps[comparison.event.first].operator} in step {comparison.event.first}: {'; '.join(found)}"]
         for cause, differences in found.items():
             lines += [f"{cause} ({len(differences)}):", *(f"  {each}" for each in differences[:SHOWN_PER_CAUSE])]
+        if any("link is too slow for raft" in line for process in operator.processes for line in process.lines):
+            lines.append("note: the machine was so loaded that the nodes logged `link is too slow for raft`")
         pytest.fail("\n".join([*lines, f"replay: {replay_line(VARIABLE, seed, request)}"]), pytrace=False)
