@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Holds three nodes with an operator's event to what mosquitto's clients got, and names the cause of each difference.
 
-It goes on after a difference, so that one cause does not hide another. Only a client that is refused or closed ends it.
+It goes on after a difference, so that one cause does not hide another. It ends when a client is refused or closed, or
+the operator cannot go on.
 """
 
 import collections
@@ -23,6 +24,7 @@ SHORT_PATIENCE = 2
 
 REFUSAL = "a CONNECT is refused"
 TROUBLE = "a client is closed or not answered"
+UNSETTLED = "a node does not stop, start or come to rest"
 OVERTAKEN = "a request overtakes its subscription"
 LATE_WILL = "a late will replaces a newer message"
 MISSING_WILL = "a will is missing"
@@ -69,6 +71,8 @@ class EventComparison(Comparison):
                     self._compare_step(number)
             except Trouble as trouble:
                 self._report(REFUSAL if "refused with CONNACK" in str(trouble) else TROUBLE, self.ours.step, trouble)
+            except AssertionError as error:
+                self._report(UNSETTLED, self.ours.step, error)
         self._compare_wills()
         for client in self.applications:
             self._compare_copies(client)
@@ -87,6 +91,7 @@ class EventComparison(Comparison):
         # pytest shows it if the test has failed. The broker's log has UTC too.
         print(f"{datetime.now(UTC):%H:%M:%S.%f} {number:3}  {step}")
         retained = {key for key in self.theirs.retained.get(number, ()) if self._is_retained_by(number, key)}
+        self.ours.retained_patience = self._patience
         self.ours.play(step, retained=retained)
         self.ours.await_messages(lambda: not self._unmet(number), self._patience)
         for claim in self._unmet(number):

@@ -41,6 +41,8 @@ class Player:
 
     def __init__(self, nodes, patience=DEADLINE, drops_answers=False):
         self.nodes, self.patience, self.drops_answers = nodes, patience, drops_answers
+        # Seconds for which a node may lack a retained message.
+        self.retained_patience = patience
         # by client and message, the deliveries
         self.inboxes = collections.defaultdict(dict)
         # by step, the messages that its filter `retained` found
@@ -178,7 +180,7 @@ class Player:
 
     def _probe(self, node, text, wanted):
         """The retained messages that a new subscriber gets, once they include `wanted` or patience has ended."""
-        end = time.monotonic() + self.patience
+        end = time.monotonic() + self.retained_patience
         while True:
             inbox = {}
             self._connect(Connect("probe", unique(), node=node), inbox)
