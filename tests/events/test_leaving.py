@@ -219,8 +219,7 @@ def test_the_backlog_of_a_dead_node_is_counted_when_that_is_removed(tmp_path, ab
         cluster.nodes[2].kill()
         assert cluster.nodes[0].metric(LOST) == 0
         if removal == "ctl":
-            assert "node3 alone has 300 messages" in cluster.ctl.run("remove", "node3", "--wait", status=6).stderr
-            cluster.ctl.run("remove", "node3", "--wait", "--yes")
+            assert "node3 alone has 300 messages" in cluster.ctl.run("remove", "node3", "--wait").stderr
         cluster.write_roster(range(2))
         until(lambda: "node3" not in cluster.members(), "the node is removed")
         assert "node3 has taken along 300 events for the webhook backend;" in cluster.ctl.run("status", status=1).stdout

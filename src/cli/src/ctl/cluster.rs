@@ -194,11 +194,14 @@ pub(super) fn remove(ctl: &Context, node: &str, gives_up_store: bool) -> Result<
             Err(Exit::Failed.because(format!("{loss}; {step}, and --give-up-store gives them up")))
         }
     })?;
-    let backlog =
-        backlogs::of_member(ctl, node).map(|backlog| format!("{node} alone has {backlog}"));
-    let losses = Vec::from_iter(loss.into_iter().chain(backlog));
-    if !losses.is_empty() {
-        ctl.confirm(&format!("{}; the removal gives that up", losses.join("; ")))?;
+    // no question, because scripts remove a dead node without --yes
+    if let Some(backlog) = backlogs::of_member(ctl, node) {
+        tell(&format!(
+            "warning: {node} alone has {backlog}; keep its disk, and see corqtt ctl status"
+        ));
+    }
+    if let Some(loss) = loss {
+        ctl.confirm(&format!("{loss}; the removal gives that up"))?;
     }
     let path = format!("{path}?force=true");
     ctl.change(Method::DELETE, &path, &format!("removed {node}"))
