@@ -347,8 +347,8 @@ def mosquitto(full: bool) -> Iterator[Job]:
 
 @stage
 def differential(full: bool) -> Iterator[Job]:
-    """seeded clients against mosquitto and corqtt, both with their defaults (DIFFERENTIAL_SEEDS chooses the seeds)"""
-    needs, workers = [tools.MOSQUITTO], 3 if full else 0
+    """seeded clients against mosquitto and corqtt, both with their defaults (DIFFERENTIAL_SEEDS and DIFFERENTIAL_EVENT_SEEDS)"""
+    needs, workers = [tools.MOSQUITTO, *([tools.HAPROXY] if full else [])], 3 if full else 0
     yield pytest("differential", Variant(2, store="fjall"), needs=needs, without=full_only(full), workers=workers)
 
 

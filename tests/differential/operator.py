@@ -13,7 +13,7 @@ from differential.brokers import SHARDS
 from differential.scenario import Checkpoint, Crash, Drain, Restart
 from harness import Deadline
 from harness.backup import url
-from harness.cluster import Cluster
+from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
 from harness.ctl import Ctl
 from harness.http import Api
 from harness.transport import LOOPBACK, Endpoint, listener
@@ -36,7 +36,7 @@ class Operator(contextlib.ExitStack):
         listeners = [(transport, listener(transport)) for transport in ("tcp", "proxy2")]
         settings = {"shards": SHARDS, "level": "info", "listeners": listeners, "mqtt": {"limits": {"drain-timeout": DRAIN_TIMEOUT}}}
         # An empty variable restores the default, which the harness turns off for tests without a load balancer.
-        settings["env"] = {"CORQTT_DRAIN_DELAY": ""}
+        settings["env"] = DEFAULT_DRAIN_DELAY
         self._cluster = Cluster(3, directory=self.directory, store="fjall", at_once=True, **settings)
         self.callback(self._cluster.kill)
         self._thread = self.enter_context(ThreadPoolExecutor(1))
