@@ -72,7 +72,8 @@ class EventComparison(Comparison):
             except Trouble as trouble:
                 self._report(REFUSAL if "refused with CONNACK" in str(trouble) else TROUBLE, self.ours.step, trouble)
             except AssertionError as error:
-                self._report(UNSETTLED, self.ours.step, error)
+                # The notes have the log of a node that did not start.
+                self._report(UNSETTLED, self.ours.step, "\n".join([str(error), *getattr(error, "__notes__", ())]))
         self._compare_wills()
         for client in self.applications:
             self._compare_copies(client)
