@@ -4,6 +4,8 @@
 from differential.event_generator import WILL_ROW_MAX
 from differential.scenario import Connect, Crash, Drop, Restart
 
+# Seconds by which a later connection may precede the end of the will's. A crash counts from the node's last sign of life.
+LEAD_AT_A_STOP, LEAD_AT_A_CRASH = 2, 40 + 2
 # by allowance, its quotation
 QUOTATIONS = {}
 
@@ -62,8 +64,10 @@ def yields_to_a_later_connection(will, event):
     # Only sensors retain messages on the topic of a retained will, and only in the step of their CONNECT.
     connected = next(number for number, step in enumerate(event.comparison.steps) if will.connect in step.actions)
     messages = (each for each in event.comparison.retained_on(will.messages.topics[0], event.last) if not each.connect)
-    is_later = (each.step > connected or (each.step == connected and each.client != will.client) for each in messages)
-    return will.messages.retain and any(is_later)
+    later = (each for each in messages if each.step > connected or (each.step == connected and each.client != will.client))
+    began = event.comparison.began
+    earliest = began[will.step] - (LEAD_AT_A_CRASH if event.is_crash else LEAD_AT_A_STOP)
+    return will.messages.retain and any(each.step > will.step or began[each.step + 1] >= earliest for each in later)
 
 
 @rests_on("A larger will stays on the client's node and behaves as on a single broker")

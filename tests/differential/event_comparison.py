@@ -49,6 +49,8 @@ class EventComparison(Comparison):
         self.checkpoints = [number for number, step in enumerate(steps) if isinstance(step.operator, Checkpoint)]
         first = next(number for number, step in enumerate(steps) if isinstance(step.operator, Restart | Crash | Drain))
         self.event = allowances.Event(self, first, next(number for number in self.checkpoints if number > first))
+        # by step, the monotonic time at which it began at corqtt
+        self.began = []
         # by cause, its differences
         self.found = collections.defaultdict(list)
 
@@ -89,6 +91,7 @@ class EventComparison(Comparison):
 
     def _compare_step(self, number):
         step = self.steps[number]
+        self.began.append(time.monotonic())
         # pytest shows it if the test has failed. The broker's log has UTC too.
         print(f"{datetime.now(UTC):%H:%M:%S.%f} {number:3}  {step}")
         retained = {key for key in self.theirs.retained.get(number, ()) if self._is_retained_by(number, key)}
