@@ -11,7 +11,7 @@ from pathlib import Path
 from deploy.balancer import Balancer
 from differential.brokers import SHARDS
 from differential.scenario import Checkpoint, Crash, Drain, Restart
-from harness import Deadline
+from harness import DEADLINE, Deadline
 from harness.backup import url
 from harness.cluster import DEFAULT_DRAIN_DELAY, Cluster
 from harness.ctl import Ctl
@@ -35,8 +35,9 @@ class Operator(contextlib.ExitStack):
     def start(self):
         listeners = [(transport, listener(transport)) for transport in ("tcp", "proxy2")]
         settings = {"shards": SHARDS, "level": "info", "listeners": listeners, "mqtt": {"limits": {"drain-timeout": DRAIN_TIMEOUT}}}
-        # An empty variable restores the default, which the harness turns off for tests without a load balancer.
         settings["env"] = DEFAULT_DRAIN_DELAY
+        # A node whose sessions were adopted fetches its store, and then starts a second time.
+        settings["start_seconds"] = DEADLINE * 6
         self._cluster = Cluster(3, directory=self.directory, store="fjall", at_once=True, **settings)
         self.callback(self._cluster.kill)
         self._thread = self.enter_context(ThreadPoolExecutor(1))
