@@ -49,6 +49,10 @@ impl Watermarks {
         }
         true
     }
+
+    fn was_refused(&self, serial: Serial) -> bool {
+        !serial.is_of_will() && self.streams.contains_key(&serial.of_refusal().stream)
+    }
 }
 
 impl Intake {
@@ -125,16 +129,21 @@ impl Intake {
     }
 
     /// Removes the recipients of repeated messages, except for a will's shared groups. The items stay in the batch, so that
-    /// they are acknowledged in order.
+    /// they are acknowledged in order. The repeat of a message that was refused keeps its recipients.
     pub(crate) fn blank_repeats(&self, batch: &mut Batch) {
         let mut watermarks = lock(&self.watermarks);
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
-                && publish
-                    .dedup_serial()
-                    .is_some_and(|serial| !watermarks.note(serial))
+                && let Some(serial) = publish.dedup_serial()
+                && !watermarks.note(serial)
             {
-                publish.blank();
+                match &mut publish.label {
+                    // the serial would lower the stored watermark
+                    Some(label) if watermarks.was_refused(serial) => {
+                        Arc::make_mut(label).serial = None
+                    }
+                    _ => publish.blank(),
+                }
             }
         }
     }

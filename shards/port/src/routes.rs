@@ -139,6 +139,14 @@ impl Serial {
         }
     }
 
+    /// The serial that a node remembers if it has refused this message. The refusal may be lost in a crash, so a repeat of the
+    /// message has to be delivered. It has the form of a will's serial, since that too stands for a single message.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_refusal(self) -> Self {
+        Self::of_will(self.stream ^ self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15))
+    }
+
     /// Whether this is the serial of a will.
     #[must_use]
     pub const fn is_of_will(self) -> bool {

@@ -493,7 +493,12 @@ impl OrphanedStore for AdoptedStore {
                 if watermark.is_some_and(|watermark| watermark.number >= serial.number)
                     || !seen.insert((serial.stream, serial.number))
                 {
-                    publish.blank();
+                    let refusal = serial.of_refusal().stream.to_be_bytes();
+                    if serial.is_of_will()
+                        || self.engine().get(Table::Watermarks, &refusal)?.is_none()
+                    {
+                        publish.blank();
+                    }
                 } else {
                     ops.push(Op::Marked { serial, at_ms });
                 }

@@ -2,7 +2,8 @@
 //! Handles the batches of other shards and nodes, and acknowledges them cumulatively.
 
 use corqtt_codec::{MessageId, MessageRef, Payload, QoS};
-use corqtt_port::routes::{Batch, Item, Publish};
+use corqtt_port::claims::ToCluster;
+use corqtt_port::routes::{Batch, Item, Publish, Serial};
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId, StreamSet};
 
@@ -339,6 +340,9 @@ impl Shard {
             || Next::Batches { from, item },
             &mut routed,
         );
+        if routed.refused {
+            self.record_refusal_of(publish, &mut routed);
+        }
         // A refused message stays in the intent record until its publisher knows of the refusal. Otherwise the publisher's
         // repeat after a crash would count as delivered. Exempt are a message with a label and, unless the store is full,
         // the broker's own.
@@ -355,6 +359,19 @@ impl Shard {
         self.router.put_frame(frame);
         self.router.put_matches(matches);
         routed
+    }
+
+    /// Notes that a peer's QoS 2 message was refused, in the commit that would have held its copies.
+    #[cold]
+    fn record_refusal_of(&mut self, publish: &Publish, routed: &mut Routed) {
+        let serial = publish.serial().filter(|serial| !serial.is_of_will());
+        if let Some(refusal) = serial.map(Serial::of_refusal)
+            && self.persistence.has_store()
+        {
+            self.cluster.send(ToCluster::Marked(refusal));
+            self.persistence.push_watermark(refusal, self.now.wall_ms);
+            routed.add_write();
+        }
     }
 
     /// Whether the subscribers get a forwarded message. If not, its timestamp still decides whether it is retained.
