@@ -2,9 +2,11 @@
 """A retained will that the cluster has held up yields to a later connection's retained message, and to nothing else."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from cluster.faults import leader
 from cluster.sessions import HASTY, admitted
 from cluster.test_departure import order
 from cluster.test_presence import Watcher, await_retained
@@ -141,3 +143,26 @@ def test_a_will_still_yields_after_every_node_has_restarted(own_cluster):
         cluster.await_ready()
     await_wills_left(cluster.nodes[0], 0)
     await_retained(cluster.nodes, base, {back: b"online 1", away: b"offline 0"})
+
+
+@pytest.mark.full
+def test_the_wills_of_a_leader_that_restarts_at_once_precede_the_next_connections(own_cluster):
+    cluster, base = own_cluster(store="fjall"), unique("t")
+    for turn in range(0, 6, 2):
+        place = leader(cluster)
+        others = [node for node in cluster.nodes if node is not cluster.nodes[place]]
+        topics = [f"{base}/{turn}/{number}" for number in range(12)]
+        watcher = Watcher(others[0], f"{base}/{turn}")
+        old = [device(cluster.nodes[place], topic, turn, topic) for topic in topics]
+        await_replicated(cluster.nodes[place])
+        cluster.nodes[place].kill()
+        with ThreadPoolExecutor(len(topics)) as pool:
+            returning = [pool.submit(device, others[at % 2], topic, turn + 1, topic) for at, topic in enumerate(topics)]
+            cluster.bring_back(place)
+            new = [each.result() for each in returning]
+        watcher.await_all(topics, b"online %d" % (turn + 1))
+        assert [watcher.counts[topic, b"offline %d" % turn] for topic in topics] == [1] * len(topics)
+        for wire in old + new:
+            wire.close()
+        cluster.await_ready()
+        cluster.await_copies()

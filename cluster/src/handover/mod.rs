@@ -118,6 +118,8 @@ pub struct HandOvers {
     /// The shards can drop all their forwarding records once all messages matched below this log index have arrived.
     forwarding_until: AtomicU64,
     will_wait: Mutex<wills::DueWillWait>,
+    /// A log index by which this node's current incarnation had begun.
+    begun_by: AtomicU64,
     /// When each peer last reported that its store is full.
     full: Mutex<BTreeMap<NodeId, Instant>>,
     /// The running adoptions, by dead node.
@@ -282,6 +284,7 @@ impl HandOvers {
             bridge_order: bridge_order::BridgeOrder::default(),
             forwarding_until: AtomicU64::new(0),
             will_wait: Mutex::default(),
+            begun_by: AtomicU64::new(0),
             full: Mutex::default(),
             adoptions: Mutex::default(),
             store_turn: tokio::sync::Mutex::default(),

@@ -5,6 +5,7 @@
 //! rules follow. A published will counts as not arrived until its row is gone. A hand-over first waits for the wills that
 //! are about to be published. A hand-over is aborted if a member's incarnation ends meanwhile.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corqtt_port::handover::Ask;
@@ -46,13 +47,13 @@ impl HandOvers {
 
     /// Waits until a peer confirms that a client's wills have arrived, or is no longer live. The caller sets the timeout.
     pub(crate) async fn await_wills_of(&self, peer: NodeId, client_id: &str, index: u64) {
-        let question = Question::Wills {
-            client_id: client_id.into(),
-            index,
-        };
         let is_gone = |tables: &Machine| !tables.node(peer).is_some_and(|row| row.is_live);
         let confirmed = async {
             loop {
+                let question = Question::Wills {
+                    client_id: client_id.into(),
+                    index: index.max(self.proposer.look(Machine::applied)),
+                };
                 match self.ask_peer(peer, &question).await {
                     Ok(Response::Stamp(ns)) => return self.holder.exchange.pass_stamp(ns),
                     Ok(_) => return,
@@ -69,8 +70,14 @@ impl HandOvers {
 
     /// Answers a peer's [`Self::await_wills_of`]. The claim at `index` is applied first, so the shard knows of the takeover
     /// when it is asked.
+    ///
+    /// A restarted node knows nothing of its earlier incarnation's wills. It answers only once the peer's tables show them as
+    /// due, so that the peer waits for them.
     pub(super) async fn confirm_wills(&self, client_id: &str, index: u64) -> Outcome<Response> {
-        if !self.proposer.applied_here(index).await {
+        if !self.proposer.applied_here(index).await
+            || !self.has_begun()
+            || index < self.begun_by.load(Ordering::Relaxed)
+        {
             return Err(HandOverError::CutOff);
         }
         let (shard, client_id) = ((self.holder.owner)(client_id), client_id.into());
@@ -108,12 +115,23 @@ impl HandOvers {
     /// The lowest index at which this node matched a will that may be published again. Returns 0 until the tables show the
     /// current incarnation, because the previous one's published wills are unknown.
     pub(super) fn floor_of_wills(&self) -> Option<u64> {
-        let incarnation = lock(&self.holder.clients).incarnation();
-        let own = self.proposer.look(|tables| tables.node(self.proposer.me()));
-        if own.is_some_and(|row| row.boot == incarnation) {
+        if self.has_begun() {
             lock(&self.holder.wills).floor()
         } else {
             Some(0)
         }
+    }
+
+    /// Whether the tables show this node's current incarnation.
+    fn has_begun(&self) -> bool {
+        let incarnation = lock(&self.holder.clients).incarnation();
+        let own = self.proposer.look(|tables| tables.node(self.proposer.me()));
+        own.is_some_and(|row| row.boot == incarnation)
+    }
+
+    /// Called when an incarnation of this node has begun.
+    pub(crate) fn handle_begun(&self) {
+        let index = self.proposer.look(Machine::applied);
+        self.begun_by.store(index, Ordering::Relaxed);
     }
 }

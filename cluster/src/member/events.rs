@@ -37,6 +37,7 @@ impl Member {
                     self.end_session(&client_id, epoch, fate);
                 }
                 if let Some(hand_overs) = self.hand_overs.get() {
+                    hand_overs.handle_begun();
                     // `tidy` sends its request to the shards at once, and their replies are not needed
                     drop(hand_overs.tidy());
                 }
