@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client subscribes to its reply topic, and sends its request without waiting for SUBACK. The service is on another node."""
 
+import itertools
 import statistics
 import threading
 import time
 
 import pytest
 
+from cluster.faults import leader, stopped
 from cluster.sessions import admitted
 from harness import V5, unique
-from harness.wire import PUBLISH, publish, subscribe
+from harness.wire import PING, PINGRESP, PUBLISH, disconnect, publish, subscribe, will_of
 
 CLEAN = {"clean": True, "block": None}
 
@@ -70,3 +72,27 @@ def test_200_requests_at_once_take_at_most_20_times_as_long_as_one(cluster, requ
     one, many = map(statistics.median, times.values())
     print(f"one pair: {one * 1000:.1f} ms; 200 pairs: {many * 1000:.1f} ms")
     assert many <= 20 * one
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("session", (CLEAN, {}), ids=("clean", "persistent"))
+def test_a_client_that_disconnects_behind_its_request_and_returns_loses_nothing(own_cluster, session):
+    """A silent third node makes each SUBACK take a lease, so the next CONNECT comes while the request is held."""
+    cluster, topic = own_cluster(cluster={"dead-node-timeout": "300s"}), unique("t/")
+    silent = (leader(cluster) + 1) % 3
+    first, second = (node for place, node in enumerate(cluster.nodes) if place != silent)
+    watcher, _ = admitted(second, V5, unique("c"), **CLEAN)
+    watcher.subscribe(topic)
+    with stopped(cluster, silent, 0):
+        for payload, next_node in itertools.product((b"small", bytes(300_000)), (first, second)):
+            name = unique("c")
+            wire, _ = admitted(first, V5, name, will=will_of(V5, topic, b"will"), **session)
+            wire.send(subscribe(V5, 1, (unique("reply/"), 0)), PING, publish(V5, topic, payload), PING)
+            wire.expect(PINGRESP)
+            wire.expect(PINGRESP)
+            wire.send(disconnect(V5))
+            wire.close()
+            back, _ = admitted(next_node, V5, name, **CLEAN)
+            assert watcher.expect_message().payload == payload
+            back.publish(topic, b"marker")
+            assert watcher.expect_message().payload == b"marker"

@@ -41,8 +41,12 @@ pub(crate) enum Pending {
     LookUp { packet: Bytes, topic: Box<str> },
     /// A retained PUBLISH waits in the carry until its client's own new subscription has got the message that it replaces.
     Retain,
-    /// A PUBLISH waits in the carry until all shards and nodes know its connection's routes. `searched` is as in [`Held`].
-    Routes { searched: usize },
+    /// A PUBLISH of `packet_bytes` waits in the carry until all shards and nodes know its connection's routes. `searched` is as
+    /// in [`Held`].
+    Routes {
+        packet_bytes: usize,
+        searched: usize,
+    },
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
     /// CONNECT is refused, and the connection is about to close. The client id and user name are for operators.

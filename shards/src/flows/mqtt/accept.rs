@@ -95,8 +95,12 @@ impl Shard {
         if connection.stage != Stage::Live {
             return None;
         }
+        if self.stop_awaiting_routes_of(old) {
+            return Some(UnreadInput::Soon);
+        }
+        let connection = &self.connections[old];
         let goes_on = connection.fanning_out
-            || connection.reads_ahead()
+            || connection.is_held()
             || matches!(connection.pending.as_deref(), Some(Pending::Retain));
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
         let awaits_turn = is_pipelined && is_read && self.connections[old].ready;

@@ -220,7 +220,7 @@ impl Shard {
                 return true;
             }
         }
-        if !self.route_waits.is_empty() && self.holds_for_routes(slot, &unread.0[unread.1..]) {
+        if !self.route_waits.is_empty() && self.holds_for_routes(slot, unread) {
             return true;
         }
         if packet.flags() & RETAIN_BIT != 0 && self.holds_retain(slot, packet) {

@@ -57,7 +57,7 @@ impl Shard {
             self.connections[slot].paused = true;
             return;
         }
-        if waits {
+        if waits && !self.ends_wait_for_routes(slot) {
             return self.read_ahead(slot);
         }
         match self.connections.take_carry(slot) {

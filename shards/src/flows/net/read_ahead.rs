@@ -46,13 +46,22 @@ impl Shard {
     fn may_read_ahead(&self, slot: ConnectionSlot, bytes: &[u8]) -> bool {
         let connection = &self.connections[slot];
         // the end of a connection is read when all that came before it is handled
-        connection.readable && !connection.hangup && bytes.len() < READ_AHEAD_BYTES_MAX
+        connection.readable && !connection.hangup && self.room_to_read_ahead(slot, bytes) > 0
+    }
+
+    fn room_to_read_ahead(&self, slot: ConnectionSlot, bytes: &[u8]) -> usize {
+        let held_bytes = match self.connections[slot].pending.as_deref() {
+            Some(Pending::Routes { packet_bytes, .. }) => *packet_bytes,
+            _ => 0,
+        };
+        READ_AHEAD_BYTES_MAX.saturating_sub(bytes.len().saturating_sub(held_bytes))
     }
 
     /// One read. Returns false at the end of the stream.
     fn read_more(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
         let mut scratch = self.connections.take_scratch();
-        let count = self.read(slot, &mut scratch[..READ_AHEAD_BYTES_MAX - bytes.len()]);
+        let room = self.room_to_read_ahead(slot, bytes);
+        let count = self.read(slot, &mut scratch[..room]);
         let read = &scratch[..count.unwrap_or(0)];
         bytes.reserve_exact(read.len());
         bytes.extend_from_slice(read);
@@ -108,7 +117,7 @@ impl Shard {
     fn searched(&mut self, slot: ConnectionSlot) -> Option<&mut usize> {
         match self.connections[slot].pending.as_deref_mut() {
             Some(Pending::Held(held)) => Some(&mut held.searched),
-            Some(Pending::Routes { searched }) => Some(searched),
+            Some(Pending::Routes { searched, .. }) => Some(searched),
             _ => None,
         }
     }

@@ -12,6 +12,7 @@ use corqtt_codec::{Packet, QoS, TopicFilter, decode, frame_of};
 use corqtt_port::ConnectionKey;
 use corqtt_topics::{ShardId, Subscription};
 
+use crate::event_loop::budget::SERVED_WORK;
 use crate::mqtt::filters::{filter_work, part};
 use crate::mqtt::pending::Pending;
 use crate::net::connection::Stage;
@@ -21,6 +22,8 @@ use crate::slot::{ConnectionSlot, RouteMark, SessionSlot};
 /// The most packets behind a held PUBLISH that are searched for SUBSCRIBE packets, and the largest of those that is read.
 const LOOKED_AT_MAX: usize = 1024;
 const SUBSCRIBE_BYTES_MAX: usize = 4096;
+/// How often a held connection is still served when another node has taken its client over.
+const LAST_READS: usize = 4;
 
 impl Shard {
     /// Whether the connection's stand-in has announced the route of this subscription, so that no PUBLISH needs to wait for it.
@@ -52,34 +55,42 @@ impl Shard {
         self.sessions[session].awaited_routes = self.route_waits.mark(items);
     }
 
-    /// Stops decoding in front of a PUBLISH if the connection's routes are not confirmed. Returns whether it did. `behind` is
-    /// the input that follows the PUBLISH.
+    /// Stops decoding in front of a PUBLISH if the connection's routes are not confirmed. Returns whether it did. The second
+    /// argument has the bytes from the packet on, and its size.
     #[inline(never)]
-    pub(crate) fn holds_for_routes(&mut self, slot: ConnectionSlot, behind: &[u8]) -> bool {
-        let connection = &self.connections[slot];
-        if connection.stage != Stage::Live {
+    pub(crate) fn holds_for_routes(
+        &mut self,
+        slot: ConnectionSlot,
+        (unread, packet_bytes): (&[u8], usize),
+    ) -> bool {
+        if self.connections[slot].stage != Stage::Live || !self.awaits_routes(slot) {
             return false;
         }
-        let session = connection.session;
-        let entry = &mut self.sessions[session];
+        if self.route_waits.stand_in(slot).is_none() && !self.limits.is_memory_full() {
+            self.announce_ahead(slot, &unread[packet_bytes..]);
+        }
+        let mark = self.sessions[self.connections[slot].session].awaited_routes;
+        self.route_waits.hold(mark, self.connections.key(slot));
+        self.connections[slot].wait_for(Pending::Routes {
+            packet_bytes,
+            searched: 0,
+        });
+        // so that acknowledgements and pings behind the PUBLISH are read
+        self.connections.make_ready(slot);
+        true
+    }
+
+    /// Whether a connected client's PUBLISH has to wait for its routes.
+    fn awaits_routes(&mut self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
+        let entry = &mut self.sessions[connection.session];
         if self.route_waits.is_confirmed(entry.awaited_routes) {
             entry.awaited_routes = RouteMark::NONE;
             return false;
         }
+        let can_get_reply = !connection.hangup || entry.session.is_persistent();
         // without a lease, the cluster may not answer for a long time
-        if !self.fence.is_current() {
-            return false;
-        }
-        if self.route_waits.stand_in(slot).is_none() && !self.limits.is_memory_full() {
-            self.announce_ahead(slot, behind);
-        }
-        let key = self.connections.key(slot);
-        self.route_waits
-            .hold(self.sessions[session].awaited_routes, key);
-        self.connections[slot].wait_for(Pending::Routes { searched: 0 });
-        // so that acknowledgements and pings behind the PUBLISH are read
-        self.connections.make_ready(slot);
-        true
+        can_get_reply && self.fence.is_current()
     }
 
     /// Gives the connection a stand-in with the filters of the SUBSCRIBE packets in `input`, up to one [`part`] of them.
@@ -162,32 +173,56 @@ impl Shard {
 
     fn resume_after_routes(&mut self, released: Vec<ConnectionKey>) {
         for key in released {
-            if let Some(slot) = self.connections.find(key) {
+            if let Some(slot) = self.connections.find(key)
+                && self.is_held_for_routes(slot)
+            {
                 self.end_wait_for_routes(slot);
+                self.connections.make_ready(slot);
             }
         }
     }
 
-    /// Returns whether the connection has waited for its routes.
-    fn end_wait_for_routes(&mut self, slot: ConnectionSlot) -> bool {
-        let connection = &mut self.connections[slot];
-        let has_waited = matches!(connection.pending.as_deref(), Some(Pending::Routes { .. }));
-        if has_waited {
-            (connection.asking, connection.pending) = (false, None);
-            // restarts the keep-alive, because the client's packets were not handled
-            connection.note_activity(self.now.mono_ms);
-            self.connections.make_ready(slot);
-        }
-        has_waited
+    fn is_held_for_routes(&self, slot: ConnectionSlot) -> bool {
+        let pending = self.connections[slot].pending.as_deref();
+        matches!(pending, Some(Pending::Routes { .. }))
     }
 
-    /// Handles the input that waits for routes, because another node has taken the client over. A single broker would
-    /// have handled it already, and it may end with DISCONNECT, which discards the will.
+    /// Lets a connection that is being served go on, if it waits for routes that it no longer needs. Returns whether it did.
+    #[cold]
+    pub(crate) fn ends_wait_for_routes(&mut self, slot: ConnectionSlot) -> bool {
+        let is_over = self.is_held_for_routes(slot) && !self.awaits_routes(slot);
+        if is_over {
+            self.end_wait_for_routes(slot);
+        }
+        is_over
+    }
+
+    fn end_wait_for_routes(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
+        (connection.asking, connection.pending) = (false, None);
+        // restarts the keep-alive, because the client's packets were not handled
+        connection.note_activity(self.now.mono_ms);
+    }
+
+    /// Has a connection go on at its next read, because its client has connected again. A single broker would have handled
+    /// the held input already, and that may end with DISCONNECT, which discards the will. Returns whether any input is held.
+    pub(crate) fn stop_awaiting_routes_of(&mut self, slot: ConnectionSlot) -> bool {
+        let is_held = self.is_held_for_routes(slot);
+        if is_held {
+            self.sessions[self.connections[slot].session].awaited_routes = RouteMark::NONE;
+            self.connections.make_ready(slot);
+        }
+        is_held
+    }
+
+    /// Handles the input that waits for routes at once, because another node has taken the client over.
     pub(crate) fn handle_input_behind_routes(&mut self, session: SessionSlot) {
         let slot = self.sessions[session].connection;
-        while slot != ConnectionSlot::NONE && self.end_wait_for_routes(slot) {
-            self.sessions[session].awaited_routes = RouteMark::NONE;
-            self.serve(slot);
+        if slot != ConnectionSlot::NONE && self.is_held_for_routes(slot) {
+            for _ in 0..LAST_READS {
+                self.stop_awaiting_routes_of(slot);
+                self.with_work(SERVED_WORK, |shard| shard.serve(slot));
+            }
         }
     }
 

@@ -81,17 +81,49 @@ fn many_requests_wait_for_one_confirmation_of_their_routes() {
 }
 
 #[test]
-fn a_connection_that_is_taken_over_leaves_no_route_of_a_later_subscribe() {
+fn a_connection_that_breaks_the_protocol_leaves_no_route_of_a_later_subscribe() {
     let member = Member::start(SOME[0]);
     let mut client = member.broker.client("c");
     send_and_ping(&mut client, &[pair(1), pair(2)].concat());
     changes(&member, 2);
-    let next = member.broker.client("c");
+    // a PUBACK with a length of 0
+    client.send(&[0x40, 0]);
     let (_, mut withdrawn) = changes(&member, 2);
     withdrawn.sort();
     let wanted = ["reply/1", "reply/2"].map(|filter| (filter.to_owned(), false));
     assert_eq!(withdrawn, wanted);
-    member.broker.drain((client, next));
+    member.broker.drain(client);
+}
+
+#[test]
+fn a_held_request_is_published_when_its_client_hangs_up_or_connects_again() {
+    let member = Member::start(SOME[0]);
+    let mut service = member.subscriber("service", "request", 0);
+    let (mut leaving, mut first) = (member.broker.client("a"), member.broker.client("b"));
+    send_and_ping(&mut leaving, &pair(1));
+    send_and_ping(&mut first, &[pair(2), pair(3)].concat());
+    expect_no_request(&member, &mut service);
+    drop(leaving);
+    assert_eq!(service.message().1, b"1");
+    let second = member.broker.client("b");
+    assert_eq!(service.message().1, b"2");
+    assert_eq!(service.message().1, b"3");
+    member.broker.drain((first, second, service));
+}
+
+#[test]
+fn a_ping_overtakes_a_large_request() {
+    let member = Member::start(SOME[0]);
+    let mut service = member.subscriber("service", "request", 0);
+    let mut client = member.broker.client("c");
+    let payload = vec![7; 300_000];
+    let request = publish_bytes(0x30, "request", 0, &payload);
+    send_and_ping(&mut client, &[subscribe_bytes(1, "reply", 0), request]);
+    expect_no_request(&member, &mut service);
+    let (last, _) = changes(&member, 1);
+    member.ack(&member.tables, SHARD, last, last, &[]);
+    assert_eq!(service.message().1, payload);
+    member.broker.drain((client, service));
 }
 
 #[test]
