@@ -95,8 +95,8 @@ def test_messages_flow_and_sessions_move_while_a_link_is_broken(start, ends, is_
         assert "{}: the link to {} has failed, so {} relays".format(*names) in ctl(cluster, place, "status", status=1)
         why = ctl(cluster, place, "why", traffic.names[0], status=0)
         assert "The link from {} to {} has failed, so {} relays".format(*names) in why
-    with cluster.inside(one):
-        assert not is_ready(cluster.nodes[one], "?copies=complete"), "the relay cannot be spared"
+        with cluster.inside(place):
+            assert not is_ready(cluster.nodes[place], "?copies=complete"), "the relay cannot be spared"
 
     cluster.network.heal()
     deadline = Deadline("the links are direct again", RECOVERY_SECONDS)
@@ -105,6 +105,7 @@ def test_messages_flow_and_sessions_move_while_a_link_is_broken(start, ends, is_
         deadline.left()
     traffic.assert_arrived()
     assert "link" not in ctl(cluster, third, "status", status=None)
+    cluster.await_copies()
     assert not is_logged(cluster, "a node is dead")
 
 

@@ -2,7 +2,7 @@
 //! The peers that run, but that this node does not reach directly, for the operator's tools.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use corqtt_port::locks::lock;
 
@@ -24,6 +24,8 @@ pub(super) struct BrokenLinks {
     relays: Mutex<BTreeMap<NodeId, NodeId>>,
     /// The peers that gossip has heard without a link for longer than it takes to notice a killed node.
     unlinked: Mutex<BTreeSet<NodeId>>,
+    /// Each tunnel that this node relays for two others holds a clone.
+    tunnels: Arc<()>,
 }
 
 impl BrokenLinks {
@@ -37,6 +39,15 @@ impl BrokenLinks {
 
     pub(super) fn set_unlinked(&self, peers: BTreeSet<NodeId>) {
         *lock(&self.unlinked) = peers;
+    }
+
+    /// This node counts as a relay for as long as the result lives.
+    pub(super) fn count_tunnel(&self) -> Arc<()> {
+        Arc::clone(&self.tunnels)
+    }
+
+    pub(super) fn is_relay(&self) -> bool {
+        Arc::strong_count(&self.tunnels) > 1
     }
 
     /// Each peer with its relay.

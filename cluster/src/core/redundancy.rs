@@ -54,6 +54,9 @@ impl Proposer {
         // during a change of voters, the old ones need a majority of their own
         let lacks_voter = self.shared.raft.half_changed().is_some()
             || !can_spare_voter(members.len(), voters.len(), voters_up);
+        // the relay itself has direct links to both ends, but one of them is lost with it
+        let relays_voter = self.shared.broken_links.is_relay()
+            && !can_spare_voter(members.len(), voters.len(), voters_up.saturating_sub(1));
         let lacking = stores.iter().filter(|store| !store.is_complete);
         let lacking_copies: Vec<_> = lacking.map(|store| store.node.clone()).collect();
         let mut copies = stores.iter().flat_map(|store| &store.replicas);
@@ -66,7 +69,7 @@ impl Proposer {
                 false => lacks_voter || !lacking_copies.is_empty(),
             },
             lacking_copies,
-            lacks_voter,
+            lacks_voter: lacks_voter || relays_voter,
         }
     }
 }

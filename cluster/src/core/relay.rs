@@ -97,6 +97,7 @@ impl Shared {
         if let Ok(onward) = self.ask_for_tunnel(target, target).await
             && let Ok(back) = request.accept_tunnel().await
         {
+            let _counted = self.broken_links.count_tunnel();
             back.splice(onward).await;
         }
     }
