@@ -49,7 +49,7 @@ const DROPS: [(&str, &str, bool); 20] = [
     ("node-removed", "they were in the outbox for a node that was removed", true),
     ("purged", "an operator purged a queue", false),
     ("stranded", "their session was replaced while its node was unreachable", true),
-    ("will-superseded", "they are wills whose clients had connected again", false),
+    ("will-superseded", "they are wills that a later connection has made obsolete", false),
 ];
 /// The limits at which a message or a subscription is lost.
 const LOSING_LIMITS: [&str; 7] = [
