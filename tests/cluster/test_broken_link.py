@@ -105,7 +105,7 @@ def test_messages_flow_and_sessions_move_while_a_link_is_broken(start, ends, is_
         deadline.left()
     traffic.assert_arrived()
     assert "link" not in ctl(cluster, third, "status", status=None)
-    cluster.await_copies()
+    cluster.await_copies(third)
     assert not is_logged(cluster, "a node is dead")
 
 
