@@ -248,6 +248,8 @@ def test_backlogs_are_handed_over_once_the_last_node_of_the_release_is_upgraded(
         cluster.leave(2)
         assert "7 events for the webhook backend (not all nodes were upgraded)" in cluster.ctl.run("status", status=1).stdout
         upgrade(1)
+        # of two nodes, the other has lost its lease meanwhile
+        cluster.await_copies(0)
         until(lambda: cluster.nodes[1].metric("corqtt_cluster_protocol_level"), lambda level: level >= BACKLOGS, "the level rises")
         cluster.leave(1)
         assert numbers_by_client(receiver.open().await_events(COUNT)) == {"pump": ALL_NUMBERS}
