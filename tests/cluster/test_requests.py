@@ -5,11 +5,12 @@ import itertools
 import statistics
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from cluster.faults import leader, stopped
-from cluster.sessions import admitted
+from cluster.sessions import admitted, resumed
 from harness import V5, unique
 from harness.wire import PING, PINGRESP, PUBLISH, disconnect, publish, subscribe, will_of
 
@@ -57,6 +58,22 @@ def test_every_reply_arrives(cluster, requests, session, qos):
         wire, _ = admitted(node, V5, unique("c"), **session)
         for count in (*[1] * 10, 300):
             ask(wire, requests, count, qos)
+
+
+def test_a_client_that_resumes_its_session_at_once_gets_the_reply(cluster):
+    node, name, request = cluster.nodes[0], unique("c"), unique("request/")
+    service, _ = admitted(cluster.nodes[-1], V5, unique("c"), **CLEAN)
+    service.subscribe(request)
+    wire, _ = admitted(node, V5, name)
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(20):
+            topic = unique("reply/")
+            replied = pool.submit(lambda: service.publish(service.expect_message().payload.decode(), qos=1))
+            wire.send(subscribe(V5, 1, (topic, 1)), publish(V5, request, topic.encode()), disconnect(V5))
+            earlier, wire = wire, resumed(node, V5, name)
+            replied.result()
+            assert wire.expect_message().topic == topic
+            earlier.close()
 
 
 @pytest.mark.full

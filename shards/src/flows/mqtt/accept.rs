@@ -25,7 +25,7 @@ use crate::net::connection::{Connection, Stage};
 use crate::net::connections::CARRY_BYTES;
 use crate::net::reason::{Close, Refused, TENANT_AT_QUOTA, TENANT_SUSPENDED};
 use crate::shard::Shard;
-use crate::slot::{ConnectionSlot, SessionSlot};
+use crate::slot::{ConnectionSlot, RouteMark, SessionSlot};
 use crate::waiter::Waiter;
 
 /// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The bound is needed because
@@ -103,7 +103,11 @@ impl Shard {
             || connection.is_held()
             || matches!(connection.pending.as_deref(), Some(Pending::Retain));
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
-        let awaits_turn = is_pipelined && is_read && self.connections[old].ready;
+        let connection = &self.connections[old];
+        // routes that were confirmed in this turn have released a PUBLISH that is not handled yet
+        let was_held =
+            has_deadline && self.sessions[connection.session].awaited_routes != RouteMark::NONE;
+        let awaits_turn = (is_pipelined || was_held) && is_read && connection.ready;
         let is_full =
             has_deadline && is_read && self.connections[old].unread_bytes() >= FULL_WINDOW_BYTES;
         let has_more = (is_read || goes_on) && self.connections.has_hung_up(old);
@@ -135,9 +139,19 @@ impl Shard {
         let begun_ms = self.connections[slot].clock_ms.saturating_sub(timeout_ms);
         let wait_ms = UNREAD_INPUT_WAIT_MS.min(timeout_ms / 2);
         let may_wait = self.now.mono_ms < begun_ms + wait_ms && packet.len() <= CARRY_BYTES;
-        if may_wait && let Some(words) = self.unread_input(admitted.client_id(connect), true) {
+        let client_id = admitted.client_id(connect);
+        // a session that is resumed can get the reply to a held request, so that request keeps waiting for half of the time
+        let awaits_routes = !connect.clean_start
+            && self.now.mono_ms < begun_ms + wait_ms / 2
+            && self.is_held_for_routes(self.connection_of(client_id));
+        let unread = match (may_wait, awaits_routes) {
+            (true, true) => Some(UnreadInput::Soon),
+            (true, false) => self.unread_input(client_id, true),
+            (false, _) => None,
+        };
+        if let Some(unread) = unread {
             let key = self.hold_connect(slot, packet, admitted);
-            return match words {
+            return match unread {
                 UnreadInput::Soon => self.jobs.push(Job::Packet(key)),
                 UnreadInput::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };

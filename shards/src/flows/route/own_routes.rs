@@ -182,8 +182,9 @@ impl Shard {
         }
     }
 
-    fn is_held_for_routes(&self, slot: ConnectionSlot) -> bool {
-        let pending = self.connections[slot].pending.as_deref();
+    pub(crate) fn is_held_for_routes(&self, slot: ConnectionSlot) -> bool {
+        let connection = self.connections.get(slot);
+        let pending = connection.and_then(|connection| connection.pending.as_deref());
         matches!(pending, Some(Pending::Routes { .. }))
     }
 
@@ -218,7 +219,7 @@ impl Shard {
     /// Handles the input that waits for routes at once, because another node has taken the client over.
     pub(crate) fn handle_input_behind_routes(&mut self, session: SessionSlot) {
         let slot = self.sessions[session].connection;
-        if slot != ConnectionSlot::NONE && self.is_held_for_routes(slot) {
+        if self.is_held_for_routes(slot) {
             for _ in 0..LAST_READS {
                 self.stop_awaiting_routes_of(slot);
                 self.with_work(SERVED_WORK, |shard| shard.serve(slot));
