@@ -38,6 +38,13 @@ def await_wills_left(node, count):
         deadline.pause()
 
 
+def await_superseded(nodes, count):
+    """Metrics are cached for a moment."""
+    deadline = Deadline(f"{count} wills are counted as superseded")
+    while sum(map(int, re.findall(r'reason="will-superseded"} (\d+)', "".join(node.metrics_page() for node in nodes)))) != count:
+        deadline.pause()
+
+
 def send_away(node, cause):
     if cause == "drain":
         assert order(node, "node3/drain")[0] == 200
@@ -85,8 +92,7 @@ def test_only_a_later_connection_keeps_a_held_up_will_from_being_published(own_c
         got = {key: count for key, count in watcher.counts.items() if key[1].startswith(b"offline")}
         assert got == {(topic, b"offline %d" % turn): 1 for topic, turn in wills}
     alive = cluster.nodes if cause == "drain" else (first, second)
-    counts = (re.findall(r'reason="will-superseded"} (\d+)', node.metrics_page()) for node in alive)
-    assert sum(int(count) for of_node in counts for count in of_node) == (3 if cause == "sigkill" else 2)
+    await_superseded(alive, 3 if cause == "sigkill" else 2)
 
 
 @pytest.mark.full
