@@ -136,7 +136,9 @@ def test_an_end_of_a_broken_link_restarts_and_then_fails(start):
         cluster.nodes[place].stop()
         cluster.bring_back(place)
         await_relayed(cluster, (one, other))
-        cluster.await_copies(third, RECOVERY_SECONDS)
+        deadline = Deadline("all stores have their copies", RECOVERY_SECONDS)
+        while [store["complete"] for store in cluster.stores(third).values()] != [True] * 3:
+            deadline.pause()
         assert_session_moves(cluster, one, other)
     topic = unique("t/")
     with cluster.inside(other):
