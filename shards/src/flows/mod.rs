@@ -90,6 +90,7 @@ pub(crate) mod retained {
     pub(crate) mod set;
 }
 pub(crate) mod route {
+    pub(crate) mod answers;
     pub(crate) mod births;
     pub(crate) mod completion;
     pub(crate) mod deliver;

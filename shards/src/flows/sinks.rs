@@ -133,39 +133,42 @@ impl Shard {
         intents
     }
 
-    /// As [`Self::acknowledge_later`]. Also forwards the copies with these `intents` after the next commit, and waits for the
-    /// sinks' shards, which may refuse them.
+    /// As [`Self::acknowledge`]. Also forwards the copies with these `intents` after the next commit, and waits for the
+    /// sinks' shards, which may refuse them. With `awaits_caller`, the caller has to resolve the returned waiter.
     pub(crate) fn acknowledge_with_copies(
         &mut self,
         slot: ConnectionSlot,
         publish: &Publish<'_>,
         mut routed: Routed,
         intents: Vec<IntentRecord>,
-        more: u16,
+        awaits_caller: bool,
     ) -> Option<Waiter> {
         let (qos, id) = (publish.qos, publish.packet_id);
-        if intents.is_empty() && more == 0 {
+        if intents.is_empty() && !awaits_caller {
             self.acknowledge(slot, qos, id, routed);
             return None;
         }
-        let answers: u32 = intents
-            .iter()
-            .map(|intent| intent.receivers().count_ones())
-            .sum();
-        if answers > 0 {
+        if intents.iter().any(|intent| intent.receivers() != 0) {
             routed.add_write();
         }
-        let waiter = self.acknowledge_later(slot, qos, id, routed, more + answers as u16);
+        let mut answers = self.acknowledge_later(slot, qos, id, routed, true);
         for intent in intents {
             self.persistence.push_intent(&intent, None);
-            self.persistence.forward(Forward {
+            let forward = Forward {
                 intent,
-                waiter,
+                waiter: None,
                 recorded: true,
                 retained: None,
                 label: None,
-            });
+            };
+            match &mut answers {
+                Some(answers) => answers.await_forward(self, forward),
+                None => self.persistence.forward(forward),
+            }
         }
+        let mut answers = answers?;
+        let waiter = awaits_caller.then(|| answers.promise());
+        answers.close(self);
         waiter
     }
 

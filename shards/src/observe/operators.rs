@@ -16,7 +16,6 @@ use crate::observe::topic_rates::TopicRates;
 use crate::observe::tracer::Tracer;
 use crate::recent::Recent;
 use crate::slot::SessionSlot;
-use crate::waiter::Waiter;
 
 /// While this many operators' requests wait for confirmations, further ones that would wait are refused as busy.
 const WAITING_MAX: usize = 1024;
@@ -134,12 +133,11 @@ impl Operators {
         self.tickets
     }
 
-    /// Makes the request wait for `count` more confirmations, and returns the waiter for them.
-    pub(crate) fn expect(&mut self, ticket: u64, count: usize) -> Waiter {
+    /// Makes the request wait for `count` more confirmations.
+    pub(crate) fn expect(&mut self, ticket: u64, count: usize) {
         if let Some((_, due)) = self.waiting.get_mut(&ticket) {
             *due += count;
         }
-        Waiter::Operator(ticket)
     }
 
     /// Counts a confirmation, and returns the request after its last one.

@@ -6,7 +6,7 @@ use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::paging::Page;
 use corqtt_port::routes::CumulativeAck;
 use corqtt_session::{DropReason, QueueFull};
-use corqtt_topics::{Publisher, StreamSet};
+use corqtt_topics::{Publisher, ShardId, StreamSet};
 
 use crate::cluster::outbox::{Entry, OutboxContext, Outboxes};
 use crate::route::outbound_streams::OutboundStreams;
@@ -99,14 +99,12 @@ impl Shard {
             .is_ok()
     }
 
-    /// Resolves `waiter` once for each of these streams, when the entry just posted is durable at the peer or in the store.
-    pub(crate) fn await_outboxes(&mut self, streams: StreamSet, waiter: Waiter) {
-        for stream in streams {
-            let peer = self.cluster.replica().nodes().behind(stream);
-            if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
-                // the peer was just removed, and its stream is free or belongs to another node now
-                self.persistence.wait(waiter);
-            }
+    /// Resolves `waiter` when the entry just posted for `stream` is durable at the peer or in the store.
+    pub(crate) fn await_outbox(&mut self, stream: ShardId, waiter: Waiter) {
+        let peer = self.cluster.replica().nodes().behind(stream);
+        if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
+            // the peer was just removed, and its stream is free or belongs to another node now
+            self.persistence.wait(waiter);
         }
     }
 

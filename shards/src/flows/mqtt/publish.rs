@@ -7,13 +7,14 @@ use corqtt_codec::{
     namespace,
 };
 use corqtt_port::auth::{Action, Verdict};
-use corqtt_port::store::{IntentRecord, Op};
+use corqtt_port::store::Op;
 use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, SHARED_PAYLOAD_BYTES_MIN, View};
-use corqtt_topics::{Publisher, Stamp};
+use corqtt_topics::Publisher;
 
 use crate::access::table::Rules;
 use crate::event_loop::budget::NAME_BYTES_PER_WORK;
 use crate::event_loop::job::Job;
+use crate::flows::route::answers::Answers;
 use crate::flows::route::completion::REFUSED;
 use crate::flows::tenants::holds::Passage;
 use crate::limited::Limited;
@@ -23,7 +24,6 @@ use crate::route::fan_outs::Next;
 use crate::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
-use crate::waiter::Waiter;
 
 /// The raw bytes of a PUBLISH, for the case that it has to wait.
 #[derive(Clone, Copy)]
@@ -371,7 +371,10 @@ impl Shard {
         if qos == QoS::AtLeastOnce && routed.is_done() {
             return self.acknowledge_now(slot, id, routed.reason());
         }
-        self.acknowledge_later(slot, qos, id, routed, 0);
+        let is_awaited = !routed.is_done();
+        if let Some(answers) = self.acknowledge_later(slot, qos, id, routed, is_awaited) {
+            answers.close(self);
+        }
     }
 
     /// Acknowledges a QoS 1 message that waits for nothing but the client's earlier acknowledgements.
@@ -388,17 +391,18 @@ impl Shard {
         state.acknowledge(QoS::AtLeastOnce, id, reason, 0, out);
     }
 
-    /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The acknowledgement also waits until the caller has
-    /// resolved the returned waiter `more` times. Before 5.0, a message that is refused already closes the connection
-    /// instead.
+    /// Acknowledges QoS 1 or 2 once everything in `routed` has answered, and whatever the caller adds before it closes the
+    /// returned waits. `is_awaited` may be false only if neither has anything to wait for. Before 5.0, a message that is
+    /// refused already closes the connection instead.
+    #[inline]
     pub(crate) fn acknowledge_later(
         &mut self,
         slot: ConnectionSlot,
         qos: QoS,
         id: Option<PacketId>,
         mut routed: Routed,
-        more: u16,
-    ) -> Option<Waiter> {
+        is_awaited: bool,
+    ) -> Option<Answers> {
         let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
@@ -424,69 +428,38 @@ impl Shard {
         if recorded {
             routed.add_write();
         }
-        let intent = routed.intent.take();
-        let answers = routed.awaited.len() as u16
-            + routed.outboxes.len() as u16
-            + intent
-                .as_ref()
-                .map_or(0, |intent| intent.receivers().count_ones() as u16)
-            + u16::from(routed.stored)
-            + u16::from(routed.continues())
-            + more;
         let out = self.connections.output(slot);
         let state = &mut self.sessions[session];
         if routed.stored {
             let batch = self.persistence.batch_mut();
             batch.note_publisher(state.publisher, self.now.mono_ms);
         }
+        let due = u16::from(is_awaited || recorded);
         let key = state
             .session
-            .acknowledge(qos, id, routed.reason(), answers, out);
+            .acknowledge(qos, id, routed.reason(), due, out);
         self.record_changes(session);
-        let waiter = self.sessions.waiter(session, key?);
-        if let (Some(intent), Some(packet_id)) = (intent, id) {
-            self.commit_intent(
-                session,
-                packet_id,
-                *intent,
-                waiter,
+        let mut answers = Answers::new(self.sessions.waiter(session, key?));
+        if let (Some(intent), Some(packet_id)) = (routed.intent.take(), id) {
+            // the intent record notes who has yet to receive a message whose packet id is stored
+            if recorded {
+                let client_id = self.sessions[session].client_id();
+                self.persistence.push(Op::Owed {
+                    publisher: Some((client_id, packet_id)),
+                    owed: intent.clone(),
+                });
+            }
+            let forward = Forward {
+                intent: *intent,
+                waiter: None,
                 recorded,
-                routed.retained,
-            );
+                retained: routed.retained,
+                label: None,
+            };
+            answers.await_forward(self, forward);
         }
-        self.await_answers(&routed, waiter);
-        if routed.continues() {
-            self.fan_outs.set_next(Next::Release(waiter));
-        }
-        Some(waiter)
-    }
-
-    /// Forwards a QoS 2 message after the next commit. With `recorded` (the publisher's packet id is stored), also stores
-    /// the intent record, which notes who has yet to receive the message.
-    fn commit_intent(
-        &mut self,
-        session: SessionSlot,
-        packet_id: PacketId,
-        intent: IntentRecord,
-        waiter: Waiter,
-        recorded: bool,
-        retained: Option<Stamp>,
-    ) {
-        if recorded {
-            let client_id = self.sessions[session].client_id();
-            let intent = Box::new(intent.clone());
-            self.persistence.push(Op::Owed {
-                publisher: Some((client_id, packet_id)),
-                owed: intent,
-            });
-        }
-        self.persistence.forward(Forward {
-            intent,
-            waiter: Some(waiter),
-            recorded,
-            retained,
-            label: None,
-        });
+        answers.await_routed(self, &routed);
+        Some(answers)
     }
 
     /// Continues a PUBLISH that had to wait. `goes_on`: it waited for the look-up of its matching filters.

@@ -93,7 +93,7 @@ impl Shard {
             let kind = published(&message, id.map_or(0, PacketId::value), expiry_secs);
             self.feed_and_acknowledge(slot, publish, audience, kind, routed, copies);
         } else {
-            self.acknowledge_with_copies(slot, publish, routed, copies, 0);
+            self.acknowledge_with_copies(slot, publish, routed, copies, false);
         }
     }
 
@@ -117,7 +117,7 @@ impl Shard {
         let may_be_refused =
             id.is_some() && (asks_others || !copies.is_empty() || routed.continues());
         let waits = id.is_some() && acks_wait || may_be_refused;
-        let waiter = self.acknowledge_with_copies(slot, publish, routed, copies, waits.into());
+        let waiter = self.acknowledge_with_copies(slot, publish, routed, copies, waits);
         let Some(feed) = self.observers.feed() else {
             return;
         };

@@ -14,6 +14,7 @@ use crate::caller::{Caller, Outcome};
 use crate::flows::cluster::redirect::SHUTTING_DOWN;
 use crate::flows::net::decode::MISDIRECTED;
 use crate::flows::observe::tracing::subject;
+use crate::flows::route::answers::Answers;
 use crate::flows::sinks::Sender;
 use crate::limited::Limited;
 use crate::mqtt::activity::Start;
@@ -135,11 +136,9 @@ impl Shard {
         self.router
             .subscribe(slot, TopicFilter::trusted(filter), options);
         self.spread_interest();
-        let interest = self.outbound.unconfirmed_interest();
-        let ticket = self.begin_order(caller, None);
-        let waiter = self.operators.expect(ticket, interest.len());
-        self.await_interest(&interest, waiter);
-        self.confirm_order(ticket, false);
+        let mut answers = Answers::new(Waiter::Operator(self.begin_order(caller, None)));
+        answers.await_interest(self);
+        answers.close(self);
     }
 
     pub(super) fn close_tap(&mut self, tap: u64) {
@@ -181,7 +180,9 @@ impl Shard {
             stored,
             ..Routed::without_receipt()
         };
-        self.await_order(ticket, &routed);
+        let mut answers = Answers::new(Waiter::Operator(ticket));
+        answers.await_routed(self, &routed);
+        answers.close(self);
     }
 
     /// Publishes the next of the broker's `$SYS/` messages. Returns whether none is left for a later turn.
@@ -214,7 +215,8 @@ impl Shard {
             self.sample_topic(SessionSlot::NONE, &message.topic, message.payload.len());
         }
         let ticket = self.begin_order(caller, audience.map(|who| (who, message.clone())));
-        self.route_order(ticket, &message, source);
+        let is_refused = self.route_order(ticket, &message, source);
+        self.confirm_order(ticket, is_refused);
     }
 
     /// Publishes presence events in order, and responds when a PUBACK could be sent for each.
@@ -224,15 +226,16 @@ impl Shard {
             return caller.respond(Outcome::Refused(refusal));
         }
         let ticket = self.begin_order(caller, None);
-        self.operators.expect(ticket, messages.len());
+        let mut is_refused = false;
         for message in messages {
-            self.route_order(ticket, message, Source::Operator);
+            is_refused |= self.route_order(ticket, message, Source::Operator);
         }
-        self.confirm_order(ticket, false);
+        self.confirm_order(ticket, is_refused);
     }
 
-    /// Routes a message of the request with this ticket. That counts as one of the request's confirmations.
-    fn route_order(&mut self, ticket: u64, message: &Message, source: Source) {
+    /// Routes a message, and makes the request with this ticket wait for everything that a PUBACK would wait for. Returns
+    /// whether the message is refused already.
+    fn route_order(&mut self, ticket: u64, message: &Message, source: Source) -> bool {
         let now_ms = self.now.wall_ms;
         let latest_ms = self
             .config
@@ -254,7 +257,7 @@ impl Shard {
         if source == Source::Operator {
             self.copy_birth(&borrowed, source);
         }
-        let next = || Next::Release(Waiter::Operator(ticket));
+        let next = || Next::Nothing;
         let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
         if source == Source::Operator && !routed.refused {
             self.copy_to_sinks(&borrowed, Sender::Operator, &mut routed);
@@ -264,7 +267,10 @@ impl Shard {
             "only a persistent publisher has intent records"
         );
         routed.require_commit();
-        self.await_order(ticket, &routed);
+        let mut answers = Answers::new(Waiter::Operator(ticket));
+        answers.await_routed(self, &routed);
+        answers.extend(self);
+        routed.refused
     }
 
     /// Checks an operator's message. Returns who is to hear of it.
@@ -307,17 +313,6 @@ impl Shard {
             is_refused: false,
             report,
         })
-    }
-
-    /// Makes a request wait for everything that a PUBACK would wait for.
-    pub(crate) fn await_order(&mut self, ticket: u64, routed: &Routed) {
-        let count = routed.awaited.len()
-            + routed.outboxes.len()
-            + usize::from(routed.stored)
-            + usize::from(routed.continues());
-        let waiter = self.operators.expect(ticket, count);
-        self.await_answers(routed, waiter);
-        self.confirm_order(ticket, routed.refused);
     }
 
     pub(crate) fn confirm_order(&mut self, ticket: u64, is_refused: bool) {

@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Registers what an acknowledgement waits for, and resolves each [`Waiter`] whose wait is over.
+//! Resolves each [`Waiter`] whose wait is over.
 
 use corqtt_codec::{MessageId, ReasonCode};
 use corqtt_port::routes::CumulativeAck;
 use corqtt_port::store::Op;
+use corqtt_topics::StreamSet;
 
-use corqtt_topics::ShardId;
-
-use crate::persist::ack_wait::{AckWait, Writes, ack_wait};
+use crate::flows::route::answers::Answers;
 use crate::route::fan_outs::Next;
 use crate::routed::Routed;
 use crate::shard::Shard;
@@ -20,72 +19,32 @@ pub(crate) const REFUSED: &str = "a message that a full queue (queue-full: rejec
 const RESOLVED_PER_WORK: usize = 4;
 
 impl Shard {
-    /// Makes `waiter`, such as a publisher's acknowledgement, wait for the streams, outboxes and store writes that `routed`
-    /// lists.
-    pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
-        let mut copies = routed.retained_copies;
-        for (shard, item) in &routed.awaited {
-            let shard = ShardId(*shard);
-            self.outbound[shard].wait_for(*item, waiter, copies.remove(shard));
-            self.metrics.waits_for_stream(shard, *item);
-        }
-        self.await_outboxes(routed.outboxes, waiter);
-        // `true`: the caller expects one answer for `routed.stored`, so wait even if the store has caught up
-        let wait = ack_wait(Writes::of(routed), true);
-        if let AckWait::Receipt(receipt) = wait {
-            if !self.persistence.batch().is_held() {
-                self.metrics
-                    .waits_for_store(self.persistence.batch().last_token());
+    /// Raises the number of answers that `waiter` waits for. Only for [`Answers`].
+    pub(super) fn expect_answers(&mut self, waiter: Waiter, count: u16) {
+        match waiter {
+            Waiter::Ack {
+                session,
+                generation,
+                key,
+            } => {
+                if let Some(slot) = self.sessions.find_mut(session, generation) {
+                    slot.session.await_more(key, count);
+                }
             }
-            return self.persistence.wait_for_receipt(receipt, waiter);
-        }
-        if let Some(unused) = routed.receipt {
-            self.persistence.receipts_mut().close(unused);
-        }
-        if wait != AckWait::Nothing {
-            self.metrics
-                .waits_for_store(self.persistence.batch().last_token());
-            if wait == AckWait::Backlog {
-                self.persistence.backlog_mut().wait(waiter);
-            } else {
-                self.persistence.wait(waiter);
-            }
+            Waiter::Operator(ticket) => self.operators.expect(ticket, count.into()),
+            _ => unreachable!("{waiter:?} takes one answer"),
         }
     }
 
     /// Makes the acknowledgement of a fan-out also wait for what the fan-out's last step sent to other shards and outboxes.
-    pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
-        let awaited = std::mem::take(&mut routed.awaited);
-        let outboxes = std::mem::take(&mut routed.outboxes);
-        if let Next::Release(Waiter::Operator(ticket)) = next {
-            self.operators.expect(ticket, 1);
-            return self.await_order(
-                ticket,
-                &Routed {
-                    awaited,
-                    outboxes,
-                    ..Routed::default()
-                },
-            );
+    pub(crate) fn await_fan_out_step(&mut self, next: Next, routed: &mut Routed) {
+        if let Next::Release(waiter) = next {
+            let mut answers = Answers::new(waiter);
+            answers.await_receivers(self, routed);
+            answers.extend(self);
         }
-        if let Next::Release(waiter) = next
-            && let Waiter::Ack {
-                session,
-                generation,
-                key,
-            } = waiter
-            && let Some(slot) = self.sessions.find_mut(session, generation)
-            && slot
-                .session
-                .await_more(key, awaited.len() as u16 + outboxes.len() as u16)
-        {
-            self.await_outboxes(outboxes, waiter);
-            for (shard, item) in awaited {
-                let shard = ShardId(shard);
-                self.outbound[shard].wait(item, waiter);
-                self.metrics.waits_for_stream(shard, item);
-            }
-        }
+        routed.awaited.clear();
+        routed.outboxes = StreamSet::EMPTY;
     }
 
     /// Another shard, a peer or the cluster state has acknowledged a part of this shard's stream.

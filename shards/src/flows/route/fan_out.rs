@@ -125,7 +125,7 @@ impl Shard {
         } else if let Some(left) = job.matches.groups_left {
             let (publisher, routed) = (job.publisher, &mut job.routed);
             job.matches.groups_left = self.route_to_more(left, &mut outgoing, publisher, routed);
-            self.await_more(job.next, &mut job.routed);
+            self.await_fan_out_step(job.next, &mut job.routed);
         }
         if job.position < job.matches.hits.len() || job.matches.groups_left.is_some() {
             return self.fan_outs.put_back(job);
