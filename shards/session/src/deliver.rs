@@ -2,9 +2,11 @@
 //! Broker to client: sends a message at once or queues it, and moves messages from the queue into the in-flight window.
 
 mod inflight;
+mod member;
 mod paging;
 mod queue;
 mod scan;
+mod segment;
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ pub(crate) use self::inflight::Flight;
 use self::inflight::Step;
 pub use self::paging::{PAGED_ENTRY_BYTES, StoredRange, WantedPage};
 pub(crate) use self::queue::{Queue, Queued};
+pub use self::segment::{LOOK_AHEAD_MESSAGES, Peeked};
 use crate::drops::{DropReason, Drops};
 use crate::held::{Held, HeldIds};
 use crate::journal::Delivery;
@@ -112,6 +115,16 @@ pub struct Unsent {
     ids: Option<HeldIds>,
     qos: QoS,
     retain: bool,
+    bucket: Option<u16>,
+}
+
+impl Unsent {
+    /// See [`Session::set_last_bucket`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn bucket(&self) -> Option<u16> {
+        self.bucket
+    }
 }
 
 /// The fields of a PUBLISH that differ from one transmission of a message to the next.
@@ -247,6 +260,7 @@ impl Session {
             qos,
             retain: grant.retain,
             step: Step::Published,
+            bucket: None,
             seq,
             receipt: outgoing.receipt,
         };
@@ -580,6 +594,7 @@ impl Session {
             qos,
             retain,
             step: Step::Published,
+            bucket: None,
             seq,
             receipt,
         };

@@ -159,6 +159,10 @@ impl AckRing {
         self.publishes.len() + self.subscriptions.as_deref().map_or(0, weight)
     }
 
+    pub(crate) const fn has_subscriptions(&self) -> bool {
+        self.subscriptions.is_some()
+    }
+
     /// The indices of the later PUBRECs with the same packet id as the PUBREC at `index`.
     fn same_behind(&mut self, index: usize) -> Vec<usize> {
         let (first, publishes) = (self.first, &self.publishes);

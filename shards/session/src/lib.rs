@@ -31,6 +31,7 @@ mod inbound;
 mod journal;
 mod lazy;
 mod leftover;
+mod memberships;
 mod outgoing;
 mod output;
 mod packet_ids;
@@ -41,9 +42,12 @@ mod tests;
 mod transfer;
 mod view;
 mod will;
+mod window;
 
 pub use compat::Carried;
 pub use deliver::{Delivered, Grant, PAGED_ENTRY_BYTES, StoredRange, Unsent, WantedPage};
+#[doc(hidden)]
+pub use deliver::{LOOK_AHEAD_MESSAGES, Peeked};
 pub use drops::{DropReason, Drops};
 pub use held::{Counted, Held, held_bytes, message_bytes};
 pub use inbound::{AckKey, AckRing, FEWER_RECEIVED, Inbound, PublishTopic, Violation};
@@ -57,6 +61,8 @@ pub use transfer::TransferredMessage;
 #[doc(hidden)]
 pub use view::View;
 pub use will::Will;
+#[doc(hidden)]
+pub use window::Window;
 
 /// The two clocks, read once per turn by the shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

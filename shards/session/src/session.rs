@@ -14,6 +14,7 @@ use crate::deliver::{Flight, Queue, Queued};
 use crate::held::Counted;
 use crate::inbound::{AckRing, Received};
 use crate::journal::{Changes, Effect, Journal};
+use crate::memberships::Memberships;
 use crate::outgoing::Receipt;
 use crate::packet_ids::PacketIds;
 use crate::{Held, Leftover, Now, View, Will};
@@ -76,6 +77,8 @@ pub struct Session {
     /// The size of the whole queue, including its stored range.
     pub(crate) queue_bytes: usize,
     pub(crate) filled: Filled,
+    /// `None` until the session is considered for a message of a shared group.
+    pub(crate) memberships: Option<Box<Memberships>>,
 
     // client to broker
     /// QoS 1 and 2 messages from this connection that count against our Receive Maximum.
@@ -102,7 +105,7 @@ pub struct Session {
     pub(crate) expires_at: Option<Moment>,
 }
 
-const _: () = assert!(size_of::<Session>() <= 184);
+const _: () = assert!(size_of::<Session>() <= 192);
 
 /// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,6 +207,7 @@ impl Session {
             queue: Lazy::new(),
             queue_bytes: 0,
             filled: Filled::Never,
+            memberships: None,
             received_unacked: 0,
             received_credit: 0,
             is_quota_waived: false,
@@ -392,6 +396,9 @@ impl Session {
         }
         self.resend = self.outbound.slots() as u32;
         self.fresh = 0;
+        if let Some(memberships) = &mut self.memberships {
+            memberships.handle_opened();
+        }
         self.connected = true;
     }
 
@@ -417,6 +424,7 @@ impl Session {
         if let Some(acks) = self.acks.if_used() {
             acks.mute();
         }
+        self.away_ms(now);
         // [MQTT-3.1.2-10] [MQTT-3.14.4-3] [MQTT5-3.1.2-10] [MQTT5-3.14.4-3]
         if !keep_will {
             self.will = None;
@@ -728,6 +736,7 @@ impl Session {
         self.fresh = 0;
         self.unacked = 0;
         self.journal = None;
+        self.memberships = None;
         Leftover {
             flights: self.outbound.take_all().take(),
             queue: self.queue.take_all().head,

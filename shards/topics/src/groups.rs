@@ -122,6 +122,8 @@ pub(crate) struct Groups {
     strategy: Strategy,
     /// Strategies that override the default, by group name.
     strategies: BTreeMap<CompactString, Strategy>,
+    /// See [`Partition::share_persistence`](crate::Partition::share_persistence).
+    shares_persistence: bool,
 }
 
 impl Groups {
@@ -134,7 +136,12 @@ impl Groups {
             index: Index::default(),
             strategy,
             strategies: BTreeMap::new(),
+            shares_persistence: false,
         }
+    }
+
+    pub(crate) const fn share_persistence(&mut self) {
+        self.shares_persistence = true;
     }
 
     pub(crate) fn set_nodes(&mut self, nodes: Arc<Nodes>) {
@@ -233,7 +240,7 @@ impl Groups {
         if !group.remotes.is_empty() && !is_local {
             let shard = self.shard(at, online, publisher, topic, StreamSet::ALL, false)?;
             if shard != self.own {
-                return self.groups[at].remote(shard, online);
+                return self.groups[at].remote(shard, online, self.shares_persistence);
             }
         }
         let group = &mut self.groups[at];
@@ -254,7 +261,7 @@ impl Groups {
     ) -> Option<Choice> {
         let online = self.groups[at].is_online();
         let shard = self.shard(at, online, publisher, topic, among, true)?;
-        self.groups[at].remote(shard, online)
+        self.groups[at].remote(shard, online, self.shares_persistence)
     }
 
     /// Chooses again for a message, such as when another shard chose this one, or a member did not take the message. In order
@@ -273,7 +280,7 @@ impl Groups {
             let member = self.groups[at].member(online, publisher, topic, except);
             member.or_else(|| {
                 let shard = self.shard(at, online, publisher, topic, others, true)?;
-                self.groups[at].remote(shard, online)
+                self.groups[at].remote(shard, online, self.shares_persistence)
             })
         })
     }
@@ -324,6 +331,27 @@ impl Group {
     #[inline]
     pub(crate) fn is_online(&self) -> bool {
         self.online > 0 || self.remotes.iter().any(|remote| remote.online > 0)
+    }
+
+    /// Whether any member, on any shard or node, is a persistent session with QoS above 0.
+    #[inline]
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.persistent > 0 || self.remotes.iter().any(|remote| remote.persistent)
+    }
+
+    pub(crate) const fn strategy(&self) -> Strategy {
+        self.strategy
+    }
+
+    /// Connected members on this shard.
+    pub(crate) const fn online_count(&self) -> u32 {
+        self.online
+    }
+
+    /// The other shards and nodes with members, each with the number of its connected members and of all.
+    pub(crate) fn remote_counts(&self) -> impl Iterator<Item = (ShardId, u32, u32)> {
+        let counts = |remote: &Remote| (remote.shard, remote.online, remote.online + remote.offline);
+        self.remotes.iter().map(counts)
     }
 
     /// Members on this shard.
@@ -508,11 +536,11 @@ impl Group {
         })
     }
 
-    fn remote(&self, shard: ShardId, online: bool) -> Option<Choice> {
+    fn remote(&self, shard: ShardId, online: bool, shares_persistence: bool) -> Option<Choice> {
         let remote = self.remotes.iter().find(|remote| remote.shard == shard)?;
         Some(Choice::Shard {
             shard,
-            persistent: remote.persistent,
+            persistent: remote.persistent || shares_persistence && self.is_persistent(),
             online,
         })
     }

@@ -43,12 +43,16 @@ mod trie;
 
 pub use compat::Reach;
 pub use groups::Strategy;
+#[doc(hidden)]
+pub use hash::scatter;
 pub use index::Index;
 pub use interest::{Interest, ShardId, Want};
 pub use matches::{
     Choice, Destinations, GROUPS_AT_ONCE, GroupHit, GroupsLeft, Hit, Matches, Publisher,
 };
 pub use nodes::Nodes;
+#[doc(hidden)]
+pub use partition::GroupView;
 pub use partition::{Asker, Listed, Partition, Step};
 pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey,

@@ -21,11 +21,13 @@ use crate::subscription::{ClientKey, Subscription};
 use crate::trie::Trie;
 
 mod destinations;
+mod group_view;
 mod listing;
 mod look_up;
 mod many_groups;
 
 use corqtt_codec::namespace;
+pub use group_view::GroupView;
 pub use listing::Listed;
 use look_up::LookUp;
 pub use look_up::{Asker, Step};

@@ -27,6 +27,8 @@ pub(crate) struct Flight {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) step: Step,
+    /// See [`Session::set_last_bucket`].
+    pub(super) bucket: Option<u16>,
     /// The message's sequence number in the session and in the store; 0 if a durable session does not store the message.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
@@ -122,6 +124,7 @@ impl Flight {
             retain: delivery.retain,
             extra: delivery.into(),
             step: Step::PublishDue,
+            bucket: None,
             seq,
             receipt: Receipt::default(),
         }
@@ -130,22 +133,28 @@ impl Flight {
     /// Marks a restored message as having had its PUBREC, so that only PUBREL is resent.
     pub(crate) fn release(&mut self) {
         self.message = None;
-        self.extra = Extra::default();
+        self.extra.ids = None;
         self.step = Step::ReleaseDue;
     }
 
+    /// Whether the message may go to another member of its shared group.
+    pub(super) fn may_return(&self) -> bool {
+        // [MQTT5-4.8.2-5] a QoS 2 message whose PUBLISH was sent must not
+        self.qos == QoS::AtLeastOnce || matches!(self.step, Step::Committing | Step::FirstDue)
+    }
+
     pub(crate) fn into_unsent(self) -> Option<Unsent> {
-        // [MQTT5-4.8.2-5] a QoS 2 message whose PUBLISH was sent must not go to another member of its shared group
-        let begun = !matches!(self.step, Step::Committing | Step::FirstDue);
+        let may_return = self.may_return();
         let group = self.extra.group;
         Some(Unsent {
             message: self.message?,
             seq: self.seq,
-            group: group.filter(|_| self.qos == QoS::AtLeastOnce || !begun),
+            group: group.filter(|_| may_return),
             receipt: self.receipt,
             ids: self.extra.ids,
             qos: self.qos,
             retain: self.retain,
+            bucket: self.bucket,
         })
     }
 
@@ -158,6 +167,9 @@ impl Session {
     #[inline(always)]
     pub(crate) fn push_flight(&mut self, id: PacketId, flight: Flight) {
         self.inflight_bytes += flight.size();
+        if let Some(group) = &flight.extra.group {
+            self.add_to_window(group);
+        }
         self.outbound.push(id, flight);
     }
 
@@ -232,6 +244,7 @@ impl Session {
             } else {
                 Step::FirstDue
             },
+            bucket: None,
             seq: queued.seq,
             receipt: queued.receipt,
         };
@@ -398,6 +411,7 @@ impl Session {
         } else {
             self.inflight_bytes -= message.size();
             self.outbound.remove(id);
+            self.remove_from_window(extra.group.as_ref());
             self.note_dequeued(seq);
         }
         Some(false)
@@ -462,6 +476,7 @@ impl Session {
         if flight.step.counts() {
             self.unacked -= 1;
         }
+        self.acknowledge_in_window(flight.extra.group.as_ref());
         self.note_dequeued(flight.seq);
         Some(flight.receipt)
     }
@@ -487,7 +502,8 @@ impl Session {
                 }
                 self.inflight_bytes -= flight.size();
                 flight.message = None;
-                flight.extra = Extra::default();
+                // the group stays, since the message counts in its window until PUBCOMP
+                flight.extra.ids = None;
                 let seq = flight.seq;
                 let step = match flight.step {
                     // a repeated PUBREC: PUBREL follows when the first PUBREC is durable
@@ -536,6 +552,8 @@ impl Session {
         }
         let (seq, counted) = (flight.seq, flight.step.counts());
         flight.step = Step::Freeing;
+        let group = flight.extra.group.take();
+        self.acknowledge_in_window(group.as_ref());
         self.unacked -= u16::from(counted);
         if let Some(journal) = self.journal() {
             journal.dequeued(seq);

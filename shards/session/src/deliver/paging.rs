@@ -14,6 +14,7 @@
 use std::collections::VecDeque;
 
 use super::queue::{Queue, Queued};
+use super::segment::{LOOK_AHEAD_BYTES, LOOK_AHEAD_MESSAGES};
 use crate::drops::{DropReason, Drops};
 use crate::{Delivery, Held, Leftover, Limits, Now, Session};
 
@@ -286,8 +287,7 @@ impl Session {
     fn page_newest_out(&mut self, window_bytes: usize) -> bool {
         if let Some(paged) = &mut self.queue.paged {
             let tail_bytes = paged.tail_bytes + paged.tail.len() * PAGED_ENTRY_BYTES;
-            let stays =
-                self.connected && paged.range.memory_bytes() as usize + tail_bytes <= window_bytes;
+            let stays = (self.connected || self.queue.is_served) && paged.range.memory_bytes() as usize + tail_bytes <= window_bytes;
             if !stays {
                 paged.page_tail_out();
             }
@@ -300,7 +300,7 @@ impl Session {
         {
             self.queue.prepend(&newest);
         }
-        if !self.connected && self.queue.head.is_empty() {
+        if !self.is_served() && self.queue.head.is_empty() {
             self.queue.head.shrink_to_fit();
         }
         self.queue.paged.is_some()
@@ -310,7 +310,7 @@ impl Session {
     /// `window_bytes`. For a session whose client is not connected.
     pub fn page_all_out(&mut self, window_bytes: usize) {
         let is_short = self.queue.paged.is_none() && self.head_memory_bytes() <= window_bytes;
-        if is_short || !self.is_paged {
+        if is_short || !self.is_paged || self.queue.is_served {
             return;
         }
         let queue = &mut *self.queue;
@@ -392,6 +392,9 @@ impl Session {
         let drops = paged.is_too_long() || paged.expires_at_ms <= now.wall_ms;
         let is_for_session = if self.connected {
             self.head_memory_bytes() <= paged.previous_bytes
+        } else if self.queue.is_served {
+            self.queue.head.len() < LOOK_AHEAD_MESSAGES
+                && self.head_memory_bytes() <= LOOK_AHEAD_BYTES
         } else {
             drops && self.queue.head.is_empty()
         };

@@ -34,6 +34,8 @@ pub(crate) struct Queue {
     pub(super) is_over_limit: bool,
     /// See [`Session::gaps`].
     pub(super) gaps: u32,
+    /// See [`Session::is_served`].
+    pub(super) is_served: bool,
 }
 
 impl Empty for Queue {
@@ -43,6 +45,7 @@ impl Empty for Queue {
         lent_upto: 0,
         is_over_limit: false,
         gaps: 0,
+        is_served: false,
     };
 }
 
@@ -138,6 +141,7 @@ impl Queued {
             ids: self.extra.ids,
             qos: self.qos,
             retain: self.retain,
+            bucket: None,
         }
     }
 

@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A session without a client as a segment of a shared group's backlog. The shard takes messages from anywhere in its head.
+
+use corqtt_codec::MessageRef;
+
+use super::Unsent;
+use crate::Session;
+
+/// A segment that is being served reads pages until its head has this many messages, or takes this much memory.
+#[doc(hidden)]
+pub const LOOK_AHEAD_MESSAGES: usize = 4096;
+pub(super) const LOOK_AHEAD_BYTES: usize = 2 << 20;
+
+/// A message in the head of a queue.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Peeked<'a> {
+    pub message: MessageRef<'a>,
+    pub ids: &'a [u32],
+    pub seq: u64,
+}
+
+#[doc(hidden)]
+impl Session {
+    /// Whether the queue is being sent, to a client or to a group's members. Its front is then kept in memory.
+    #[inline]
+    #[must_use]
+    pub fn is_served(&self) -> bool {
+        self.connected || self.queue.is_served
+    }
+
+    pub fn set_served(&mut self, is_served: bool) {
+        self.queue.is_served = is_served;
+    }
+
+    /// Keeps the whole queue in memory from now on, so that [`Self::move_last_to`] may reorder it. The queue must be empty.
+    pub fn pin_queue(&mut self) {
+        debug_assert!(self.queue.is_empty());
+        self.queue.lent_upto = u64::MAX / 2;
+    }
+
+    /// Moves the newest message of a [pinned](Self::pin_queue) queue forward. The store keeps the order of arrival.
+    pub fn move_last_to(&mut self, position: usize) {
+        if let Some(last) = self.queue.head.pop_back() {
+            let position = position.min(self.queue.head.len());
+            self.queue.head.insert(position, last);
+        }
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn peek(&self, position: usize) -> Option<Peeked<'_>> {
+        self.queue.head.get(position).map(|queued| Peeked {
+            message: queued.message(),
+            ids: queued.extra.ids(),
+            seq: queued.seq,
+        })
+    }
+
+    /// Takes a message out of the head. The store keeps it until [`Session::give_up`].
+    #[inline]
+    pub fn lend(&mut self, position: usize) -> Option<Unsent> {
+        let queued = match position {
+            0 => self.pop_queue()?,
+            _ => {
+                let queued = self.queue.head.remove(position)?;
+                self.queue_bytes -= queued.size();
+                queued
+            }
+        };
+        self.queue.lent_upto = self.queue.lent_upto.max(queued.seq);
+        let mut unsent = queued.into_unsent();
+        if self.durable {
+            // the commit resolves this receipt
+            unsent.receipt = crate::Receipt::default();
+        }
+        Some(unsent)
+    }
+
+    /// Undoes [`Self::lend`].
+    pub fn put_back(&mut self, unsent: Unsent) {
+        let queued = super::Queued::from(unsent);
+        let head = &mut self.queue.head;
+        let position = head.iter().position(|later| later.seq > queued.seq);
+        self.queue_bytes += queued.size();
+        head.insert(position.unwrap_or(head.len()), queued);
+    }
+}

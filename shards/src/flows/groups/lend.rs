@@ -1,0 +1,293 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves one message out of a segment: to a member, to another shard, or to the declined ones.
+//!
+//! A stored QoS 1 message stays in its segment's rows until it is safe in its new place. A stored QoS 2 message leaves them in
+//! the commit that gives it that place.
+
+use std::sync::Arc;
+
+use corqtt_codec::QoS;
+use corqtt_session::{DropReason, Effect, Frame, Outgoing, Unsent};
+use corqtt_topics::Publisher;
+
+use crate::flows::route::answers::Answers;
+use crate::flows::route::deliver::member_grant;
+use crate::flows::tenants::clean_up::Deleted;
+use crate::groups::group::{Group, Member};
+use crate::groups::segments::{Kind, Tag};
+use crate::groups::table::Lent;
+use crate::groups::transfer::Transfer;
+use crate::persist::forwards::Forward;
+use crate::routed::{Destination, FormerCopy, Move, Routed};
+use crate::shard::Shard;
+use crate::slot::SessionSlot;
+use crate::waiter::Waiter;
+
+/// A message in the head of a segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiting {
+    pub(super) segment: SessionSlot,
+    pub(super) position: usize,
+    pub(super) tag: Tag,
+}
+
+/// Why a message goes to another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// That shard has asked for it: in an ordered group, for its candidate with this index.
+    Demand(Option<usize>),
+    /// No connected member here may read it.
+    Declined,
+    /// That shard is the home, and this one has no member to take it.
+    Return,
+}
+
+impl Shard {
+    /// The message at a position of a segment's head. Those that nobody may get any more are dropped on the way.
+    pub(super) fn waiting_at(&mut self, segment: SessionSlot, position: usize) -> Option<Waiting> {
+        loop {
+            let state = &mut self.sessions[segment].session;
+            let peeked = state.peek(position)?;
+            let (message, tenants) = (peeked.message, self.node.tenants());
+            let topic = message.topic.as_str();
+            let reason = if message.expires_at_ms.is_some_and(|ms| ms <= self.now.wall_ms) {
+                DropReason::Expired
+            } else if topic.starts_with('$')
+                && tenants.deletions() > 0
+                && Deleted::new(tenants).has(topic)
+            {
+                // a back end would take it for a message of the next tenant with that name
+                DropReason::NotAuthorized
+            } else {
+                return Some(Waiting {
+                    segment,
+                    position,
+                    tag: Tag::of_ids(peeked.ids),
+                });
+            };
+            let dropped = state.lend(position)?;
+            state.give_up(dropped.seq);
+            self.receipt_done(dropped.receipt);
+            self.count_client_drops(segment, reason, 1, "");
+            self.budget.spend(1);
+        }
+    }
+
+    pub(super) fn topic_of(&self, waiting: Waiting) -> &str {
+        let peeked = self.sessions[waiting.segment].session.peek(waiting.position);
+        peeked.map_or("", |peeked| peeked.message.topic.as_str())
+    }
+
+    fn take_waiting(&mut self, waiting: Waiting) -> Option<Lent> {
+        let entry = &mut self.sessions[waiting.segment];
+        let lent = Lent {
+            segment: waiting.segment,
+            generation: entry.generation,
+            message: entry.session.lend(waiting.position)?,
+        };
+        self.meter_queue(waiting.segment);
+        Some(lent)
+    }
+
+    /// A message that only changes its place.
+    pub(super) fn outgoing_of<'a>(
+        &mut self,
+        unsent: &'a Unsent,
+        frame: &'a mut Frame,
+    ) -> Outgoing<'a> {
+        let mut outgoing = Outgoing::held(&unsent.message, frame);
+        outgoing.set_single(true);
+        outgoing.set_transfer();
+        outgoing.set_id(self.persistence.next_message_id(self.me));
+        outgoing
+    }
+
+    /// The options for a message that only changes its place.
+    pub(super) fn routed_as_transfer(&self) -> Routed {
+        Routed {
+            ignores_full_store: true,
+            index: self.fence.applied(),
+            ..Routed::without_receipt()
+        }
+    }
+
+    /// Sends a waiting message to a member that has room for it and may read it.
+    pub(super) fn send_to_member(&mut self, filter: &Arc<str>, waiting: Waiting, member: Member) {
+        let Some(lent) = self.take_waiting(waiting) else {
+            return;
+        };
+        let mut frame = self.router.take_frame();
+        let mut outgoing = self.outgoing_of(&lent.message, &mut frame);
+        let mut routed = self.routed_as_transfer();
+        let qos = member.subscription.qos.min(outgoing.message().qos);
+        let is_stored = self.sessions[lent.segment].session.is_durable();
+        let stores_copy = self.sessions[member.session].session.is_durable();
+        let last_seq = self.sessions[member.session].session.last_seq();
+        match (qos, stores_copy) {
+            (QoS::AtLeastOnce, true) if is_stored => {
+                // as for a publisher, the member's PUBACK may spare the commit
+                routed.safe_after = Routed::default().safe_after;
+                self.hand_to_member(member, filter, &mut outgoing, &mut routed);
+                self.lend_until_answered(lent, &routed);
+            }
+            (QoS::AtLeastOnce, false) if is_stored => {
+                let ticket = self.groups.reserve_ticket();
+                let receipts = self.persistence.receipts_mut();
+                let receipt = receipts.open_for_move(Waiter::Lent(ticket));
+                routed.former_copy = FormerCopy::by(receipt);
+                self.hand_to_member(member, filter, &mut outgoing, &mut routed);
+                self.groups.lend(ticket, lent);
+                self.receipt_done(receipt);
+            }
+            (QoS::ExactlyOnce, false) if is_stored => {
+                self.commit_group_move(lent.segment, lent.generation, lent.message.seq);
+                self.send_after_commit(member, filter, &mut outgoing);
+            }
+            _ => {
+                self.hand_to_member(member, filter, &mut outgoing, &mut routed);
+                self.remove_moved(&lent);
+            }
+        }
+        self.router.put_frame(frame);
+        let state = &mut self.sessions[member.session].session;
+        if state.last_seq() > last_seq {
+            state.set_last_bucket(waiting.tag.bucket);
+        }
+    }
+
+    /// Sends a QoS 2 message to a clean session once its removal from its segment is durable. Another member would otherwise
+    /// get it again after a crash.
+    fn send_after_commit(&mut self, member: Member, filter: &Arc<str>, outgoing: &mut Outgoing<'_>) {
+        let id = member.subscription.id.map(std::num::NonZeroU32::get);
+        let grant = member_grant(member.subscription, id.as_slice(), filter, outgoing);
+        let entry = &mut self.sessions[member.session];
+        let before = entry.session.inflight_len();
+        let packet_id = entry.session.begin_unsent(outgoing, &grant);
+        entry.effects += 1;
+        self.metrics.inflight_changed(before, before + 1);
+        let effects = std::iter::once(Effect::Publish(packet_id));
+        let (generation, now_ms) = (entry.generation, self.now.mono_ms);
+        self.persistence
+            .await_effects(member.session, generation, effects, now_ms);
+        self.budget.spend(1);
+    }
+
+    /// Removes a message from its segment, in the commit that holds its new place.
+    fn remove_moved(&mut self, lent: &Lent) {
+        if self.sessions[lent.segment].session.is_durable() {
+            self.commit_group_move(lent.segment, lent.generation, lent.message.seq);
+        }
+        self.receipt_done(lent.message.receipt);
+    }
+
+    fn lend_until_answered(&mut self, lent: Lent, routed: &Routed) {
+        let ticket = self.groups.reserve_ticket();
+        self.groups.lend(ticket, lent);
+        let mut answers = Answers::new(Waiter::Lent(ticket));
+        answers.await_routed(self, routed);
+        answers.close(self);
+    }
+
+    /// Counts an answer for a lent message. The last one removes the message from its segment, or after a refusal returns it.
+    pub(crate) fn confirm_lent(&mut self, ticket: u32, is_refused: bool) {
+        let Some((lent, is_refused)) = self.groups.confirm(ticket, is_refused) else {
+            return;
+        };
+        let Some(entry) = self.sessions.find_mut(lent.segment, lent.generation) else {
+            return;
+        };
+        match is_refused {
+            true => entry.session.put_back(lent.message),
+            false => entry.session.give_up(lent.message.seq),
+        }
+        self.record_changes(lent.segment);
+        self.groups.handle_settled(lent.segment, is_refused);
+    }
+
+    /// Transfers a waiting message to the remote with this index.
+    pub(super) fn send_to_remote(
+        &mut self,
+        group: &mut Group,
+        waiting: Waiting,
+        (remote, reason): (usize, Reason),
+    ) {
+        let Some(lent) = self.take_waiting(waiting) else {
+            return;
+        };
+        self.budget.spend(1);
+        let segment = &self.sessions[lent.segment].session;
+        let (is_stored, is_persistent) = (segment.is_durable(), segment.is_persistent());
+        let transfer = Transfer {
+            number: self.groups.next_transfer(),
+            bucket: waiting.tag.bucket,
+            declines: match reason {
+                Reason::Declined => waiting.tag.declines + 1,
+                _ => 0,
+            },
+            is_return: reason == Reason::Return,
+            is_persistent,
+        };
+        let publisher = Publisher {
+            client_id_hash: transfer.pack(),
+            ..Publisher::default()
+        };
+        let mut frame = Frame::default();
+        let mut outgoing = self.outgoing_of(&lent.message, &mut frame);
+        let message = *outgoing.message();
+        let remote = &mut group.remotes.all_mut()[remote];
+        let candidate = match reason {
+            Reason::Demand(candidate) => candidate,
+            _ => None,
+        };
+        let sent = (transfer.number, transfer.bucket);
+        remote.handle_sent(sent, candidate, message.size(), self.now.mono_ms);
+        let is_move = is_stored && message.qos == QoS::ExactlyOnce;
+        let mut routed = Routed {
+            label: Some(remote.label().clone()),
+            moves: if is_move { Move::ToAnyMember } else { Move::No },
+            ..self.routed_as_transfer()
+        };
+        let to = Destination {
+            groups: &[&group.filter],
+            waits: is_persistent,
+            ..Destination::new(remote.stream())
+        };
+        if is_move && !self.config.is_node(to.stream) {
+            self.add_to_intent(to, &mut outgoing, publisher, &mut routed);
+        } else {
+            self.send_to_stream(to, &message, outgoing.id(), publisher, &mut routed);
+        }
+        // a full store gets this record too, since the message only changes its place
+        if let Some(intent) = routed.intent.take() {
+            self.persistence.push_intent(&intent, None);
+            self.persistence.forward(Forward {
+                intent: *intent,
+                waiter: None,
+                recorded: true,
+                retained: None,
+                label: routed.label.clone(),
+            });
+        }
+        match is_stored && !is_move {
+            true => self.lend_until_answered(lent, &routed),
+            false => self.remove_moved(&lent),
+        }
+    }
+
+    /// Moves a waiting message to a declined segment.
+    pub(super) fn set_aside(&mut self, group: &mut Group, waiting: Waiting) {
+        let Some(lent) = self.take_waiting(waiting) else {
+            return;
+        };
+        let is_persistent = self.sessions[lent.segment].session.is_persistent();
+        let tag = Tag {
+            declines: 0,
+            ..waiting.tag
+        };
+        let (mut frame, mut routed) = (Frame::default(), self.routed_as_transfer());
+        let mut outgoing = self.outgoing_of(&lent.message, &mut frame);
+        let place = (Kind::Declined, is_persistent);
+        self.enqueue_in(group, place, tag, &mut outgoing, &mut routed);
+        self.remove_moved(&lent);
+    }
+}

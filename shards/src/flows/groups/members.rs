@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A group's members on this shard: who they are, and what each has room for and may read.
+
+use std::sync::Arc;
+
+use corqtt_session::{Outgoing, Window};
+
+use crate::access::table::Rules;
+use crate::flows::access::judge::{judge_read, names_of};
+use crate::groups::group::{Group, Member, Members};
+use crate::groups::report::Report;
+use crate::routed::Routed;
+use crate::shard::Shard;
+use crate::slot::SessionSlot;
+
+/// The room of a member at QoS 0 while it reads its output.
+const UNACKNOWLEDGED_ROOM: usize = 256;
+/// Looking at this many members costs one unit of the turn's work budget.
+const MEMBERS_PER_WORK: u32 = 8;
+
+impl Shard {
+    /// How many messages of the group the member can be sent now.
+    #[inline]
+    pub(super) fn room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
+        let (session, limits) = (member.session, self.limits.session());
+        let entry = &mut self.sessions[session];
+        let slot = entry.connection;
+        let Some(connection) = self.connections.get(slot) else {
+            return 0;
+        };
+        let fixed = self.node.groups.window(filter);
+        let room = entry.session.room(filter, fixed, limits, self.now);
+        let out = connection.out.as_deref();
+        let room = match member.acknowledges() {
+            true if out.is_none_or(|out| !out.is_full(limits)) => room,
+            false if entry.session.is_connected() && out.is_none_or(|out| out.has_room(limits)) => {
+                UNACKNOWLEDGED_ROOM
+            }
+            _ => 0,
+        };
+        let is_held_up = connection.closing
+            || connection.overflows
+            || self.is_paused_by_long_batch(session)
+            || self.access.judges_deliveries(session)
+                && matches!(self.access.rules(session), Rules::Lapsed(_))
+            || self.is_fenced(slot);
+        if is_held_up { 0 } else { room }
+    }
+
+    /// As [`Self::room_of`], for messages that have waited. Those follow the member's SUBACK.
+    pub(super) fn backlog_room_of(&mut self, member: Member, filter: &Arc<str>) -> usize {
+        let room = self.room_of(member, filter);
+        match self.sessions[member.session].session.is_subscribing() {
+            true => 0,
+            false => room,
+        }
+    }
+
+    #[inline]
+    pub(super) fn may_read(&self, session: SessionSlot, topic: &str) -> bool {
+        if !self.access.judges_deliveries(session) {
+            return true;
+        }
+        let Rules::Acl(acl) = self.access.rules(session) else {
+            return true;
+        };
+        let names = names_of(&self.sessions[session].session);
+        judge_read(acl, topic, names, self.limits.options()).allowed
+    }
+
+    #[inline]
+    pub(super) fn member_takes(&mut self, member: Member, filter: &Arc<str>, topic: &str) -> bool {
+        self.room_of(member, filter) > 0 && self.may_read(member.session, topic)
+    }
+
+    /// Puts a message in flight to a member that has room.
+    #[inline]
+    pub(super) fn hand_to_member(
+        &mut self,
+        member: Member,
+        filter: &Arc<str>,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) {
+        self.deliver_to_own_queue(member, filter, outgoing, routed);
+        let state = &mut self.sessions[member.session].session;
+        if member.acknowledges() && state.queue_len() > 0 {
+            let before = state.inflight_len();
+            state.begin_queued();
+            self.metrics.inflight_changed(before, state.inflight_len());
+            self.record_changes(member.session);
+        }
+    }
+
+    /// Has the groups of a session served, since it may have more room.
+    #[inline]
+    pub(crate) fn wake_groups_of(&mut self, session: SessionSlot) {
+        if !self.groups.is_empty()
+            && let Some(entry) = self.sessions.get(session)
+        {
+            for filter in entry.session.groups() {
+                self.groups.wake(filter);
+            }
+        }
+    }
+
+    pub(super) fn window_of(&self, session: SessionSlot, filter: &str) -> Option<&Window> {
+        self.sessions[session].session.window(filter)
+    }
+
+    pub(super) fn holds_messages(&self, session: SessionSlot, filter: &str) -> bool {
+        let window = self.window_of(session, filter);
+        window.is_some_and(|window| window.held() > 0)
+    }
+
+    /// What a member does in about half a second.
+    pub(super) fn prefetch_of(&self, member: Member, filter: &str) -> u32 {
+        let window = self.window_of(member.session, filter);
+        window.map_or(0, |window| window.recent(self.now.mono_ms).div_ceil(4))
+    }
+
+    /// Reads the group's members from the routes.
+    pub(super) fn refresh_members(&mut self, group: &mut Group) {
+        let before = std::mem::take(&mut group.members);
+        let members = &mut group.members;
+        if let Some(view) = self.router.topics().group(&group.filter) {
+            (members.strategy, members.remotes) = (view.strategy(), view.remotes().collect());
+            for position in 0..view.member_count() {
+                let (client, subscription) = view.member(position);
+                let session = SessionSlot::of(client);
+                if self.groups.is_segment(session) {
+                    continue;
+                }
+                let member = Member {
+                    session,
+                    subscription,
+                };
+                members.count += 1;
+                members.acknowledges |= member.acknowledges();
+                match position < view.online_count() {
+                    true => members.online.push(member),
+                    false => members.absent.push(session),
+                }
+            }
+            self.budget
+                .spend((view.member_count() / MEMBERS_PER_WORK).into());
+        }
+        members.online.sort_by_key(|member| member.session);
+        // a client that has unsubscribed still finishes what it holds
+        let former = before.online.iter().map(|member| member.session);
+        members.absent.extend(former.chain(before.absent.clone()));
+        members.absent.sort();
+        members.absent.dedup();
+        let Members { online, absent, .. } = members;
+        absent.retain(|session| {
+            let found = online.binary_search_by_key(session, |member| member.session);
+            found.is_err() && self.holds_messages(*session, &group.filter)
+        });
+        group.has_had_member |= group.members.count > 0 || group.members.online_total() > 0;
+        group.times.broadcast_ms = None;
+        group.order.everywhere.doubt_exclusive();
+        if group.members.online_total() > before.online_total() {
+            group.times.retry_declined_soon();
+        }
+    }
+
+    /// The connected members that may take from the backlog. Those at QoS 0 may only if the group has no other kind.
+    pub(super) fn takers_of(&self, group: &Group) -> Vec<Member> {
+        let (members, reachable) = (&group.members, self.reachable());
+        let has_no_other = !members.acknowledges
+            && !group.remotes.any(|report| report.acknowledges)
+            && members.remotes.iter().all(|(stream, _, all)| {
+                let count = |report: &Report| report.members + report.segments;
+                !reachable.contains(*stream) || group.remotes.sum(*stream, count) == *all
+            });
+        let online = members.online.iter().copied();
+        Vec::from_iter(online.filter(|member| member.acknowledges() || has_no_other))
+    }
+}

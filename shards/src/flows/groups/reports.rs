@@ -1,0 +1,287 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells the other shards of a group what waits here and what this shard wants, and takes their reports.
+
+use corqtt_topics::{ShardId, StreamSet};
+
+use super::dispatch::{Pass, is_for_any_shard};
+use crate::groups::buckets::is_ordered;
+use crate::groups::group::{Group, Member};
+use crate::groups::report::{Demand, Envelope, Report};
+use crate::groups::segments::{Kind, Tag};
+use crate::shard::Shard;
+
+const BROADCAST_MS: u64 = 1000;
+/// The least time between two reports, and how many members or messages in them add a millisecond to that.
+const PAUSE_MS: u64 = 2;
+const ITEMS_PER_MS: usize = 2000;
+/// A shard stays in touch for this long after a message has passed its segments.
+const ACTIVE_MS: u64 = 3000;
+/// After this long, the reports so far are taken for all.
+const PATIENCE_MS: u64 = 1000;
+/// A shard with messages of its own asks for those of another only if they have waited this much longer.
+const OLDER_SECS: u32 = 2;
+/// The most messages that a shard asks for ahead, in an ordered group for each member, and the most bytes in its head segments.
+const AHEAD_MAX: u32 = 8192;
+const CREDIT_MAX: u32 = 1024;
+const HEAD_BYTES_MAX: usize = 4 << 20;
+
+impl Shard {
+    /// Whether the reports cover the connected members on all reachable shards, or have failed to for too long.
+    pub(super) fn knows_online_members(&self, group: &mut Group) -> bool {
+        let reachable = self.reachable();
+        let is_complete = group.members.remotes.iter().all(|(stream, online, _)| {
+            !reachable.contains(*stream)
+                || group.remotes.sum(*stream, |report| report.online) == *online
+        });
+        let (since_ms, now_ms) = (&mut group.times.incomplete_ms, self.now.mono_ms);
+        if is_complete {
+            *since_ms = None;
+        }
+        is_complete || *since_ms.get_or_insert(now_ms) + PATIENCE_MS <= now_ms
+    }
+
+    /// Whether this shard needs the others' reports.
+    pub(super) fn asks_for_reports(&self, group: &Group) -> bool {
+        let (members, segments) = (&group.members, group.segments.all());
+        let has_takers = members.online_total() > 0;
+        let is_active = has_takers
+            && segments.iter().any(|segment| {
+                segment.kind != Kind::Declined && segment.used_ms + ACTIVE_MS > self.now.mono_ms
+            });
+        let may_be_memberless = !segments.is_empty()
+            && !has_takers
+            && members.count == 0
+            && !members.has_others
+            && !self.groups.is_declared(&group.filter);
+        // members at QoS 0 have to know of all others
+        let has_unsure_members = !members.online.is_empty()
+            && !members.acknowledges
+            && group.remotes.any(|report| report.waited_secs.is_some());
+        let needs_order = is_ordered(members.strategy)
+            && match self.home_of(&group.filter) == self.me {
+                true => group.remotes.any(|report| !report.busy.is_empty()),
+                false => self.count_waiting(group, |kind| kind != Kind::Declined) > 0,
+            };
+        self.groups.is_on() && (is_active || may_be_memberless || has_unsure_members || needs_order)
+    }
+
+    /// Sends what the other shards do not know yet. Returns the time at which it may, if that is later.
+    pub(super) fn send_reports(&mut self, group: &mut Group, pass: Pass) -> Option<u64> {
+        let now_ms = self.now.mono_ms;
+        let last_ms = group.times.broadcast_ms;
+        let mut streams = StreamSet::EMPTY;
+        if last_ms.is_none_or(|at_ms| at_ms + BROADCAST_MS <= now_ms) && self.asks_for_reports(group)
+        {
+            streams = group.members.remotes.iter().map(|each| each.0).collect();
+            if is_ordered(group.members.strategy) {
+                streams.insert(self.home_of(&group.filter));
+            }
+            streams &= self.reachable() - StreamSet::of(self.me);
+        }
+        if streams.is_empty() && group.remotes.all().is_empty() {
+            return None;
+        }
+        if now_ms < group.times.next_report_ms {
+            return Some(group.times.next_report_ms);
+        }
+        let takers = self.takers_of(group);
+        let (report, demand) = self.make_report(group, &takers, pass);
+        let mut envelope = Envelope {
+            group: group.filter.to_string(),
+            sender: self.groups.id(),
+            sender_shard: self.me.0,
+            peer_stream: None,
+            report,
+            to: None,
+        };
+        if !streams.is_empty() {
+            group.times.broadcast_ms = Some(now_ms);
+            self.send_envelope(streams, &envelope);
+        }
+        let is_ordered = is_ordered(group.members.strategy);
+        for remote in group.remotes.all_mut() {
+            let asks = is_ordered || group.source == Some(remote.id());
+            let demand = Demand {
+                arrived: remote.arrived(),
+                ..if asks { demand.clone() } else { Demand::default() }
+            };
+            if remote.tell(&envelope.report, &demand) {
+                envelope.to = Some((remote.shard(), demand));
+                self.send_envelope(StreamSet::of(remote.stream()), &envelope);
+            }
+        }
+        let mut items = 10 * takers.len();
+        if is_ordered {
+            let held = |session| Some(self.window_of(session, &group.filter)?.held() as usize);
+            items += group.members.holders().filter_map(held).sum::<usize>();
+            items += self.count_waiting(group, |kind| kind == Kind::Head);
+        }
+        group.times.next_report_ms = now_ms + PAUSE_MS + (items / ITEMS_PER_MS) as u64;
+        None
+    }
+
+    fn send_envelope(&mut self, streams: StreamSet, envelope: &Envelope) {
+        let message = envelope.encode();
+        for stream in streams {
+            self.outbound.make_room(stream, false);
+            self.outbound[stream].push_unrouted(self.me, &message.as_ref());
+            self.budget.spend(1);
+        }
+    }
+
+    fn make_report(&mut self, group: &mut Group, takers: &[Member], pass: Pass) -> (Report, Demand) {
+        let members = &group.members;
+        let mut report = Report {
+            segments: group.segments.all().len() as u32,
+            members: members.count,
+            online: members.online.len() as u32,
+            acknowledges: members.acknowledges,
+            is_declared: self.groups.is_declared(&group.filter),
+            waited_secs: self.longest_wait_secs(group, |_| true),
+            ..Report::default()
+        };
+        let demand = match is_ordered(members.strategy) {
+            true => self.report_order(group, takers, &mut report),
+            false => self.make_demand(group, takers, pass),
+        };
+        // a shard that is about to go asks for nothing
+        let stays = !self.lifecycle.is_draining() && !self.cluster.redirects().is_leaving();
+        let segments = group.segments.all().iter();
+        let heads = segments.filter(|segment| segment.kind == Kind::Head);
+        let bytes = heads.map(|head| self.sessions[head.session].session.queue_bytes());
+        match stays && bytes.sum::<usize>() < HEAD_BYTES_MAX {
+            true => (report, demand),
+            false => (report, Demand::default()),
+        }
+    }
+
+    /// The longest wait of a message that another shard could get, in the segments of some kinds.
+    fn longest_wait_secs(&self, group: &Group, counts: impl Fn(Kind) -> bool) -> Option<u32> {
+        let served = self.segments_to_serve(group);
+        let segments = group.segments.all().iter().filter(|segment| {
+            let first = self.sessions[segment.session].session.peek(0);
+            counts(segment.kind)
+                && served.contains(&(segment.session, segment.kind))
+                && first.is_none_or(|first| is_for_any_shard(group, Tag::of_ids(first.ids).declines))
+        });
+        segments.filter_map(|each| self.waited_secs(each)).max()
+    }
+
+    /// Chooses the shard to ask in a group that keeps no order, and says what is wanted from it.
+    fn make_demand(&mut self, group: &mut Group, takers: &[Member], pass: Pass) -> Demand {
+        let oldest = group.remotes.all().iter().filter_map(|remote| {
+            let is_near = !self.config.is_node(remote.stream());
+            let is_asked = group.source == Some(remote.id());
+            Some((remote.report().waited_secs?, is_asked, is_near, remote.id()))
+        });
+        let oldest = oldest.max();
+        // while nothing waits anywhere the last source is kept, since it is the likeliest to have more
+        group.source = oldest.map(|oldest| oldest.3).or(group.source);
+        let (mut room, mut ahead) = (0, 0);
+        for member in takers {
+            room += self.backlog_room_of(*member, &group.filter) as u32;
+            ahead += self.prefetch_of(*member, &group.filter);
+        }
+        if pass != Pass::Complete {
+            room = 0;
+        }
+        let own_secs = self.longest_wait_secs(group, |kind| kind != Kind::Head);
+        let is_older = |own_secs| oldest.is_some_and(|oldest| oldest.0 >= own_secs + OLDER_SECS);
+        if !own_secs.is_none_or(is_older) || self.persistence.is_full() || self.limits.is_memory_full()
+        {
+            ahead = 0;
+        }
+        let at_hand = self.count_waiting(group, |kind| kind == Kind::Head) as u32;
+        Demand {
+            now: room.saturating_sub(at_hand),
+            ahead: ahead.min(AHEAD_MAX).saturating_sub(at_hand),
+            ..Demand::default()
+        }
+    }
+
+    /// Adds an ordered group's candidates and buckets to the report, and returns the candidates' credits.
+    fn report_order(&mut self, group: &mut Group, takers: &[Member], report: &mut Report) -> Demand {
+        let (strategy, now_ms) = (group.members.strategy, self.now.mono_ms);
+        report.is_home = self.home_of(&group.filter) == self.me;
+        let fixed = self.node.groups.window(&group.filter);
+        let mut credits = Vec::new();
+        for member in takers {
+            let room = self.backlog_room_of(*member, &group.filter) as u32;
+            // a key waits for its member anyway, so it may do that here, beyond the member's Receive Maximum
+            let in_window = self.window_of(member.session, &group.filter).map(|window| {
+                let size = fixed.map_or_else(|| window.size(now_ms), u32::from);
+                size.saturating_sub(window.held())
+            });
+            let ahead = self.prefetch_of(*member, &group.filter);
+            credits.push((room.max(in_window.unwrap_or(0)) + ahead).min(CREDIT_MAX));
+            let candidate = self.candidate_of(*member, &group.filter);
+            report.candidates.push(candidate);
+        }
+        group.order.here.set_candidates(report.candidates.clone());
+        for session in group.members.holders() {
+            self.add_flights(group, session, &mut report.busy);
+        }
+        for segment in group.segments.all() {
+            match segment.kind {
+                Kind::Head => {
+                    self.add_queued(segment.session, &mut report.busy);
+                    let state = &self.sessions[segment.session].session;
+                    for peeked in (0..).map_while(|position| state.peek(position)) {
+                        let bucket = Tag::of_ids(peeked.ids).bucket;
+                        if let Some(owner) = group.order.here.owner(strategy, bucket) {
+                            credits[owner] = credits[owner].saturating_sub(1);
+                        }
+                    }
+                }
+                Kind::Inherited | Kind::Main if !report.is_home => {
+                    self.add_queued(segment.session, &mut report.queued);
+                }
+                _ => {}
+            }
+        }
+        for remote in group.remotes.all() {
+            remote.add_uncovered(&mut report.busy);
+            // new messages would overtake those that are on their way back
+            if !report.is_home && remote.report().is_home && remote.uncovered_len() > 0 {
+                credits.fill(0);
+            }
+        }
+        Demand {
+            credits,
+            ..Demand::default()
+        }
+    }
+
+    /// Takes a report that has come on the stream `from`. That of a peer is passed on to the shards that it is for.
+    pub(crate) fn handle_envelope(&mut self, from: ShardId, mut envelope: Envelope) {
+        let filter = envelope.group.clone();
+        let view = self.router.topics().group(&filter);
+        let has_part = view.is_some_and(|view| view.member_count() > 0);
+        let home = view.filter(|view| is_ordered(view.strategy()));
+        let home = home.map(|_| self.home_shard_of(&filter));
+        let mut is_for_me = has_part || home == Some(self.me) || self.groups.get(&filter).is_some();
+        if self.config.is_node(from) {
+            let shards = match &envelope.to {
+                Some((shard, _)) => StreamSet::of(ShardId(shard % self.config.shards)),
+                None => {
+                    let others = view.into_iter().flat_map(|view| view.remotes());
+                    others.map(|each| each.0).chain(home).chain([self.me]).collect()
+                }
+            };
+            is_for_me &= shards.contains(self.me);
+            envelope.peer_stream = Some(from.0);
+            let others = (shards & self.config.local_shards()) - StreamSet::of(self.me);
+            self.send_envelope(others, &envelope);
+        }
+        if !is_for_me || !self.groups.is_on() {
+            return;
+        }
+        let stream = envelope.peer_stream.map_or(from, ShardId);
+        let sender = (envelope.sender, stream, envelope.sender_shard);
+        let news = (envelope.report, envelope.to.map(|(_, demand)| demand));
+        let mut group = self.groups.take(&filter);
+        let (me, now_ms) = (self.groups.id(), self.now.mono_ms);
+        group.remotes.handle_report(me, sender, news, now_ms);
+        self.groups.put(group);
+    }
+}

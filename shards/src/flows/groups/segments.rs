@@ -1,0 +1,315 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Creates, fills and ends the segments of a backlog.
+
+use std::sync::Arc;
+
+use corqtt_codec::{QoS, TopicFilter, Version};
+use corqtt_port::claims::{Claim, ToCluster};
+use corqtt_port::store::NAMES_BYTES_MAX;
+use corqtt_session::{DropReason, Grant, Outgoing, Session};
+use corqtt_topics::Subscription;
+
+use crate::groups::group::Group;
+use crate::groups::segments::{Kind, Segment, Tag};
+use crate::routed::Routed;
+use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
+
+/// An empty segment ends after this long.
+const IDLE_MS: u64 = 10_000;
+/// A claim of a segment's id is repeated after this long.
+const CLAIM_MS: u64 = 1000;
+
+impl Shard {
+    /// Whether messages of the group wait on this shard, apart from declined ones.
+    pub(super) fn has_waiting(&self, filter: &str) -> bool {
+        let group = self.groups.get(filter);
+        group.is_some_and(|group| self.count_waiting(group, |kind| kind != Kind::Declined) > 0)
+    }
+
+    pub(super) fn count_waiting(&self, group: &Group, counts: impl Fn(Kind) -> bool) -> usize {
+        let segments = group.segments.all().iter();
+        segments
+            .filter(|segment| counts(segment.kind))
+            .map(|segment| self.sessions[segment.session].session.queue_len())
+            .sum()
+    }
+
+    /// Adds a message to a segment of the `place`: a kind, and whether it has to be persistent.
+    #[inline(never)]
+    pub(super) fn enqueue(
+        &mut self,
+        filter: &str,
+        place: (Kind, bool),
+        tag: Tag,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) {
+        let mut group = self.groups.take(filter);
+        self.enqueue_in(&mut group, place, tag, outgoing, routed);
+        self.groups.put(group);
+    }
+
+    /// As [`Self::enqueue`]. Returns the segment, unless the message was dropped or refused.
+    pub(super) fn enqueue_in(
+        &mut self,
+        group: &mut Group,
+        place: (Kind, bool),
+        tag: Tag,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) -> Option<SessionSlot> {
+        let at = self.segment_for(group, place);
+        let segment = &mut group.segments.all_mut()[at];
+        let session = segment.session;
+        let state = &self.sessions[session].session;
+        let last_seq = state.last_seq();
+        if state.queue_len() == 0 {
+            segment.oldest_secs = Some(tag.arrived_secs);
+        }
+        segment.used_ms = self.now.mono_ms;
+        let grant = Grant {
+            qos: QoS::ExactlyOnce,
+            retain: false,
+            ids: &tag.ids(),
+            group: Some(&group.filter),
+        };
+        self.deliver(session.key(), outgoing, grant, routed);
+        (self.sessions[session].session.last_seq() > last_seq).then_some(session)
+    }
+
+    /// The index of the segment that takes messages for the `place`, which is created if there is none.
+    pub(super) fn segment_for(&mut self, group: &mut Group, place: (Kind, bool)) -> usize {
+        let (kind, is_persistent) = place;
+        let takes = |segment: &Segment| {
+            let state = &self.sessions[segment.session].session;
+            segment.kind == kind
+                && (segment.is_own || kind != Kind::Head)
+                && (state.is_persistent() || !is_persistent)
+                && !self.hand_overs.is_moving(segment.session)
+        };
+        match group.segments.all().iter().rposition(takes) {
+            Some(at) => at,
+            None => self.create_segment(group, place),
+        }
+    }
+
+    #[cold]
+    fn create_segment(&mut self, group: &mut Group, (kind, is_persistent): (Kind, bool)) -> usize {
+        let client_id = loop {
+            let id = kind.segment_id(&group.filter, self.now, self.router.random());
+            if self.shard_of(&id) == u64::from(self.me.0) {
+                break Arc::<str>::from(id);
+            }
+        };
+        let expiry_secs = if is_persistent { u32::MAX } else { 0 };
+        let mut state = Session::restored(&client_id, None, Version::V5, expiry_secs);
+        if kind == Kind::Head {
+            state.pin_queue();
+        }
+        state.set_served(true);
+        let session = self.sessions.add(state);
+        self.groups.add_segment(session, group.filter.clone());
+        self.declare(session, is_persistent, false);
+        let fits = client_id.len() + group.filter.len() <= NAMES_BYTES_MAX;
+        if is_persistent && fits && self.persistence.has_store() {
+            self.make_durable(session);
+            self.store_terms(session, Version::V5, expiry_secs, true);
+        }
+        if let Ok(filter) = TopicFilter::parse_qualified(&group.filter) {
+            let subscription = Subscription::new(QoS::ExactlyOnce);
+            self.router.subscribe(session, filter, subscription);
+            self.record_subscription(session, filter, subscription, false);
+        }
+        self.spread_interest();
+        self.join_tenant(session, None);
+        let is_claimed = is_persistent && self.cluster.is_on();
+        if is_claimed {
+            self.declare_held(session);
+            self.claim_segment(&client_id);
+        }
+        group.segments.insert(Segment {
+            session,
+            client_id,
+            kind,
+            is_own: true,
+            oldest_secs: None,
+            used_ms: self.now.mono_ms,
+            claimed_ms: is_claimed.then_some(self.now.mono_ms),
+        })
+    }
+
+    /// Asks the cluster for a segment's row. The claim has no connection, so a grant only gives the session its number.
+    fn claim_segment(&self, client_id: &Arc<str>) {
+        self.cluster.send(ToCluster::Claim(Claim {
+            shard: self.me,
+            connection: ConnectionSlot::NONE.key(0),
+            client_id: client_id.clone(),
+            username: None,
+            clean_start: false,
+            expiry_secs: u32::MAX,
+        }));
+    }
+
+    /// Whether the cluster has yet to learn of a segment, which a node that leaves must hand over too.
+    pub(crate) fn has_unclaimed_segment(&self) -> bool {
+        let mut segments = self.groups.iter().flat_map(|group| group.segments.all());
+        segments.any(|segment| segment.claimed_ms.is_some())
+    }
+
+    /// Looks at a session that was restored or has moved here with its subscriptions, which may be a segment or a member.
+    pub(crate) fn join_groups(&mut self, session: SessionSlot) {
+        if !self.router.topics().is_member(session.key()) {
+            return;
+        }
+        let entry = &mut self.sessions[session];
+        let Some(kind) = Kind::of_id(entry.session.client_id()) else {
+            // the client may still acknowledge messages that have returned, whose packet ids were not stored
+            let elsewhere = self.router.random() as u16;
+            return entry.session.go_on_with_packet_id(elsewhere);
+        };
+        let Some((filter, _)) = self.router.topics().subscriptions(session.key()).next() else {
+            return;
+        };
+        let mut group = self.groups.take(filter);
+        self.groups.add_segment(session, group.filter.clone());
+        group.segments.insert(Segment {
+            session,
+            client_id: entry.client_id(),
+            kind,
+            is_own: false,
+            oldest_secs: None,
+            used_ms: self.now.mono_ms,
+            claimed_ms: None,
+        });
+        group.is_stale = true;
+        self.groups.put(group);
+    }
+
+    /// Takes a session that ends or has moved out of its backlog, if it is a segment.
+    pub(crate) fn detach_segment(&mut self, session: SessionSlot) {
+        if let Some(filter) = self.groups.filter_of(session).cloned() {
+            let mut group = self.groups.take(&filter);
+            group.segments.remove(session);
+            self.groups.remove_segment(session);
+            self.groups.put(group);
+        }
+    }
+
+    /// Drops and counts the messages of a segment that is about to end, which would otherwise go back to their group.
+    pub(crate) fn empty_segment(&mut self, session: SessionSlot) -> u64 {
+        let state = &mut self.sessions[session].session;
+        let count = state.queue_len() as u64;
+        state.take_range();
+        for unsent in state.into_unsent() {
+            self.receipt_done(unsent.receipt);
+        }
+        let drops = self.metrics.drops_mut();
+        drops.add(DropReason::SessionEnded, count);
+        count
+    }
+
+    /// Ends a segment of a group that is being served. Returns the number of its messages, which are dropped.
+    pub(super) fn end_segment(&mut self, group: &mut Group, session: SessionSlot) -> u64 {
+        group.segments.remove(session);
+        self.groups.remove_segment(session);
+        let dropped = self.empty_segment(session);
+        self.end_session(session);
+        dropped
+    }
+
+    /// At shutdown, gives the messages that no store keeps to the members' own queues, here and on other nodes.
+    pub(crate) fn dissolve_unstored_segments(&mut self) {
+        let segments = self.groups.iter().flat_map(|group| group.segments.all());
+        for session in Vec::from_iter(segments.map(|segment| segment.session)) {
+            if !self.sessions[session].session.is_durable() && !self.hand_overs.is_moving(session) {
+                self.end_session(session);
+            }
+        }
+    }
+
+    /// A page of a session's queue has come, which may be a segment's.
+    pub(crate) fn handle_segment_page(&mut self, session: SessionSlot) {
+        if let Some(filter) = self.groups.filter_of(session).cloned() {
+            let mut group = self.groups.take(&filter);
+            for segment in group.segments.all_mut() {
+                self.note_oldest(segment);
+            }
+            self.groups.put(group);
+        }
+    }
+
+    fn note_oldest(&self, segment: &mut Segment) {
+        let state = &self.sessions[segment.session].session;
+        segment.oldest_secs = match state.peek(0).map(|first| Tag::of_ids(first.ids)) {
+            Some(Tag {
+                arrived_secs: secs @ 1..,
+                ..
+            }) => Some(secs),
+            Some(_) => (segment.oldest_secs).or_else(|| Some(Tag::new(self.now, 0).arrived_secs)),
+            None => segment.oldest_secs.filter(|_| state.queue_len() > 0),
+        };
+    }
+
+    /// For how long a segment's oldest message has waited, as far as that is known; `None` if it has none.
+    pub(crate) fn waited_secs(&self, segment: &Segment) -> Option<u32> {
+        let now_secs = Tag::new(self.now, 0).arrived_secs;
+        (self.sessions[segment.session].session.queue_len() > 0)
+            .then(|| now_secs.saturating_sub(segment.oldest_secs.unwrap_or(now_secs)))
+    }
+
+    /// Stores what has left the segments, pages them, repeats their claims, and ends idle ones. With `keeps_main`, one
+    /// persistent main segment stays. Returns when that is due again.
+    pub(super) fn tend_segments(&mut self, group: &mut Group, keeps_main: bool) -> Option<u64> {
+        let now_ms = self.now.mono_ms;
+        let kept = keeps_main.then(|| self.segment_for(group, (Kind::Main, true)));
+        let has_takers = group.members.online_total() > 0;
+        let (mut idle, mut due_ms) = (Vec::new(), None::<u64>);
+        let mut due_by = |at_ms: u64| due_ms = Some(due_ms.map_or(at_ms, |ms| ms.min(at_ms)));
+        for (at, segment) in group.segments.all_mut().iter_mut().enumerate() {
+            let session = segment.session;
+            segment.claimed_ms = (segment.claimed_ms).filter(|_| self.sessions[session].number == 0);
+            if self.hand_overs.is_moving(session) {
+                due_by(now_ms + CLAIM_MS);
+                continue;
+            }
+            if let Some(claimed_ms) = &mut segment.claimed_ms {
+                if *claimed_ms + CLAIM_MS <= now_ms {
+                    *claimed_ms = now_ms;
+                    self.claim_segment(&segment.client_id);
+                }
+                due_by(*claimed_ms + CLAIM_MS);
+            }
+            self.note_oldest(segment);
+            let state = &mut self.sessions[session].session;
+            let is_empty = state.queue_len() == 0;
+            // the first page is also read for the age of its messages
+            state.set_served(
+                has_takers && segment.kind != Kind::Declined
+                    || !is_empty && segment.oldest_secs.is_none(),
+            );
+            self.page_all_out(session);
+            self.record_changes(session);
+            self.ask_for_page(session);
+            if !is_empty || self.groups.lent_count(session) > 0 {
+                segment.used_ms = now_ms;
+            } else if kept == Some(at) {
+            } else if segment.used_ms + IDLE_MS > now_ms {
+                due_by(segment.used_ms + IDLE_MS);
+            } else if self.may_change_backlog() {
+                idle.push(session);
+            } else {
+                due_by(now_ms + CLAIM_MS);
+            }
+        }
+        for session in idle {
+            self.end_segment(group, session);
+        }
+        due_ms
+    }
+
+    /// Whether the routes are complete, and no other node may have adopted this node's segments.
+    pub(super) fn may_change_backlog(&self) -> bool {
+        self.lifecycle.is_open() && self.fence.is_current()
+    }
+}

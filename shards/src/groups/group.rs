@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A group that has a backlog on this shard or another, or whose members have left messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corqtt_codec::QoS;
+use corqtt_topics::{ShardId, Strategy, Subscription};
+use smallvec::SmallVec;
+
+use super::buckets::Owners;
+use super::remotes::Remotes;
+use super::segments::Segments;
+use crate::slot::SessionSlot;
+
+/// A connected member on this shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Member {
+    pub(crate) session: SessionSlot,
+    pub(crate) subscription: Subscription,
+}
+
+impl Member {
+    pub(crate) fn acknowledges(self) -> bool {
+        self.subscription.qos > QoS::AtMostOnce
+    }
+}
+
+/// A group's members, as the routes had them at their last change. Segments count only in `remotes`.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    pub(crate) strategy: Strategy,
+    /// Sorted by session slot.
+    pub(crate) online: Vec<Member>,
+    /// The number of members on this shard, connected or not.
+    pub(crate) count: u32,
+    /// One of those has subscribed at QoS 1 or 2.
+    pub(crate) acknowledges: bool,
+    /// The sessions that are not in `online` and have messages in flight, each with its generation.
+    pub(crate) absent: Vec<(SessionSlot, u32)>,
+    /// The other shards and nodes, each with the number of its connected members and of all.
+    pub(crate) remotes: SmallVec<[(ShardId, u32, u32); 4]>,
+}
+
+impl Members {
+    /// The connected members on all shards and nodes.
+    pub(crate) fn online_total(&self) -> u32 {
+        let remotes = self.remotes.iter().map(|(_, online, _)| online);
+        self.online.len() as u32 + remotes.sum::<u32>()
+    }
+}
+
+/// The state of an ordered group.
+#[derive(Debug, Default)]
+pub(crate) struct Order {
+    /// Among the members on all shards, and among those on this one.
+    pub(crate) everywhere: Owners,
+    pub(crate) here: Owners,
+    /// By bucket: the head segment's last sequence number when a message of the bucket left it. A message that comes back goes
+    /// ahead of those that were there then.
+    pub(crate) left_at: BTreeMap<u16, u64>,
+}
+
+/// When things have happened or are due, in monotonic milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Times {
+    /// The last report to all.
+    pub(crate) broadcast_ms: Option<u64>,
+    /// No changes are reported before this.
+    pub(crate) next_report_ms: u64,
+    /// Since when the reports do not add up to the connected members in the routes.
+    pub(crate) incomplete_ms: Option<u64>,
+    /// Since when the group is known to have no member.
+    pub(crate) memberless_ms: Option<u64>,
+    /// When the declined messages were last served again, and when they are next.
+    pub(crate) retried_ms: u64,
+    pub(crate) retry_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Group {
+    /// `$share/GROUP/FILTER`
+    pub(crate) filter: Arc<str>,
+    pub(crate) segments: Segments,
+    pub(crate) members: Members,
+    /// The routes have changed since `members` was made.
+    pub(crate) is_stale: bool,
+    /// A member has been seen since this state began.
+    pub(crate) has_had_member: bool,
+    pub(crate) remotes: Remotes,
+    /// The id of the remote that this shard asks for messages.
+    pub(crate) source: Option<u64>,
+    pub(crate) order: Order,
+    /// The round-robin counter.
+    pub(crate) turn: usize,
+    pub(crate) times: Times,
+}
+
+impl Group {
+    pub(crate) fn new(filter: Arc<str>) -> Self {
+        Self {
+            filter,
+            segments: Segments::default(),
+            members: Members::default(),
+            is_stale: true,
+            has_had_member: false,
+            remotes: Remotes::default(),
+            source: None,
+            order: Order::default(),
+            turn: 0,
+            times: Times::default(),
+        }
+    }
+}

@@ -1,0 +1,296 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The other shards that serve a group, on any node: their last reports, and the transfers that those do not cover yet.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corqtt_port::routes::Label;
+use corqtt_topics::{ShardId, StreamSet};
+
+use super::buckets::BucketSet;
+use super::report::{Demand, Report};
+use super::transfer::Address;
+
+/// A shard that has sent no report for this long is forgotten, and so is a transfer that no report has covered.
+const VALID_MS: u64 = 3000;
+/// The most bytes on their way to one shard, apart from the last message.
+const UNCOVERED_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+struct Sent {
+    number: u64,
+    at_ms: u64,
+    bytes: usize,
+    bucket: u16,
+    /// The id of the member that it counts for in an ordered group.
+    member: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Remote {
+    id: u64,
+    stream: ShardId,
+    /// Its number on its node.
+    shard: u8,
+    label: Arc<Label>,
+    heard_ms: u64,
+    report: Report,
+    /// Its demand on this shard, less the transfers in `uncovered`.
+    demand: Demand,
+    uncovered: VecDeque<Sent>,
+    uncovered_bytes: usize,
+    /// The number of its last transfer to this shard.
+    arrived: u64,
+    /// What it has been told; `None` if it waits for an answer.
+    told: Option<(Report, Demand)>,
+}
+
+impl Remote {
+    pub(crate) const fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) const fn stream(&self) -> ShardId {
+        self.stream
+    }
+
+    pub(crate) const fn shard(&self) -> u8 {
+        self.shard
+    }
+
+    /// The label of a transfer to it.
+    pub(crate) const fn label(&self) -> &Arc<Label> {
+        &self.label
+    }
+
+    pub(crate) const fn report(&self) -> &Report {
+        &self.report
+    }
+
+    pub(crate) const fn arrived(&self) -> u64 {
+        self.arrived
+    }
+
+    pub(crate) fn uncovered_len(&self) -> usize {
+        self.uncovered.len()
+    }
+
+    pub(crate) const fn has_room_on_the_way(&self) -> bool {
+        self.uncovered_bytes < UNCOVERED_BYTES_MAX
+    }
+
+    /// Whether it wants a message now or, if this shard `gives_ahead`, soon.
+    pub(crate) const fn wants(&self, gives_ahead: bool) -> bool {
+        self.has_room_on_the_way() && (self.demand.now > 0 || gives_ahead && self.demand.ahead > 0)
+    }
+
+    /// Whether it wants a message for the candidate with this index.
+    pub(crate) fn has_credit(&self, candidate: usize) -> bool {
+        let credit = self.demand.credits.get(candidate);
+        self.has_room_on_the_way() && credit.is_some_and(|credit| *credit > 0)
+    }
+
+    /// Notes a transfer, in an ordered group for the candidate with this index.
+    pub(crate) fn handle_sent(
+        &mut self,
+        (number, bucket): (u64, u16),
+        candidate: Option<usize>,
+        bytes: usize,
+        at_ms: u64,
+    ) {
+        let candidates = &self.report.candidates;
+        let member = candidate.and_then(|at| candidates.get(at));
+        self.uncovered.push_back(Sent {
+            number,
+            at_ms,
+            bytes,
+            bucket,
+            member: member.map_or(0, |member| member.id),
+        });
+        self.uncovered_bytes += bytes;
+        self.demand.subtract(candidate);
+    }
+
+    fn handle_demand(&mut self, mut demand: Demand) {
+        // a number that is not among these is old, or belongs to an earlier run of this shard
+        let last = self.uncovered.back().map_or(0, |sent| sent.number);
+        self.forget_while(|sent| (sent.number..=last).contains(&demand.arrived));
+        let candidates = &self.report.candidates;
+        for sent in &self.uncovered {
+            demand.subtract(candidates.iter().position(|each| each.id == sent.member));
+        }
+        self.demand = demand;
+    }
+
+    fn forget_while(&mut self, is_over: impl Fn(&Sent) -> bool) {
+        while let Some(sent) = self.uncovered.pop_front_if(|sent| is_over(sent)) {
+            self.uncovered_bytes -= sent.bytes;
+        }
+    }
+
+    /// Adds the buckets of the transfers that may not have arrived.
+    pub(crate) fn add_uncovered(&self, buckets: &mut BucketSet) {
+        for sent in &self.uncovered {
+            buckets.insert(sent.bucket);
+        }
+    }
+
+    /// Whether it has yet to be told this. If so, it counts as told.
+    pub(crate) fn tell(&mut self, report: &Report, demand: &Demand) -> bool {
+        let told = self.told.as_ref();
+        let is_new = told.is_none_or(|told| (&told.0, &told.1) != (report, demand));
+        if is_new {
+            self.told = Some((report.clone(), demand.clone()));
+        }
+        is_new
+    }
+}
+
+impl Demand {
+    fn subtract(&mut self, candidate: Option<usize>) {
+        let count = match candidate.and_then(|at| self.credits.get_mut(at)) {
+            Some(credit) => credit,
+            None if self.now > 0 => &mut self.now,
+            None => &mut self.ahead,
+        };
+        *count = count.saturating_sub(1);
+    }
+}
+
+/// Sorted by id.
+#[derive(Debug, Default)]
+pub(crate) struct Remotes(Vec<Remote>);
+
+impl Remotes {
+    pub(crate) fn all(&self) -> &[Remote] {
+        &self.0
+    }
+
+    pub(crate) fn all_mut(&mut self) -> &mut [Remote] {
+        &mut self.0
+    }
+
+    /// Takes a report of the shard `id`, which has the number `shard` behind `stream`. `me` is this shard's id.
+    pub(crate) fn handle_report(
+        &mut self,
+        me: u64,
+        (id, stream, shard): (u64, ShardId, u8),
+        (report, demand): (Report, Option<Demand>),
+        now_ms: u64,
+    ) {
+        // an earlier run of that shard
+        self.0
+            .retain(|known| known.id == id || (known.stream, known.shard) != (stream, shard));
+        let found = self.0.binary_search_by_key(&id, |known| known.id);
+        let at = found.unwrap_or_else(|at| {
+            let new = Remote {
+                id,
+                stream,
+                shard,
+                label: Address { shard, sender: me }.label(),
+                heard_ms: now_ms,
+                report: Report::default(),
+                demand: Demand::default(),
+                uncovered: VecDeque::new(),
+                uncovered_bytes: 0,
+                arrived: 0,
+                told: None,
+            };
+            self.0.insert(at, new);
+            at
+        });
+        let remote = &mut self.0[at];
+        remote.heard_ms = now_ms;
+        match demand {
+            Some(demand) => {
+                remote.report = report;
+                remote.handle_demand(demand);
+            }
+            None => {
+                if remote.report.candidates != report.candidates {
+                    remote.demand.credits.clear();
+                }
+                (remote.report, remote.told) = (report, None);
+            }
+        }
+    }
+
+    pub(crate) fn handle_arrived(&mut self, sender: u64, number: u64) {
+        if let Ok(at) = self.0.binary_search_by_key(&sender, |known| known.id) {
+            self.0[at].arrived = number;
+        }
+    }
+
+    /// Forgets the shards that are silent or out of reach, and transfers that may have gone elsewhere or have expired.
+    pub(crate) fn expire(&mut self, reachable: StreamSet, now_ms: u64) {
+        let is_old = |at_ms: u64| at_ms + VALID_MS < now_ms;
+        self.0
+            .retain(|remote| reachable.contains(remote.stream) && !is_old(remote.heard_ms));
+        for remote in &mut self.0 {
+            remote.forget_while(|sent| is_old(sent.at_ms));
+        }
+    }
+
+    /// The sum of `count` over the reports from behind one stream.
+    pub(crate) fn sum(&self, stream: ShardId, count: impl Fn(&Report) -> u32) -> u32 {
+        let behind = self.0.iter().filter(|remote| remote.stream == stream);
+        behind.map(|remote| count(&remote.report)).sum()
+    }
+
+    pub(crate) fn any(&self, holds: impl Fn(&Report) -> bool) -> bool {
+        self.0.iter().any(|remote| holds(&remote.report))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OTHER: (u64, ShardId, u8) = (9, ShardId(1), 1);
+
+    fn ask(remotes: &mut Remotes, arrived: u64, now: u32) {
+        let demand = Demand {
+            arrived,
+            now,
+            ..Demand::default()
+        };
+        remotes.handle_report(1, OTHER, (Report::default(), Some(demand)), 0);
+    }
+
+    /// Sends all that is wanted, and returns how many that were.
+    fn send(remotes: &mut Remotes, next: &mut u64) -> u64 {
+        let (first, remote) = (*next, &mut remotes.all_mut()[0]);
+        while remote.wants(true) {
+            remote.handle_sent((*next, 0), None, 10, 0);
+            *next += 1;
+        }
+        *next - first
+    }
+
+    #[test]
+    fn transfers_on_their_way_count_against_a_demand() {
+        let (mut remotes, mut next) = (Remotes::default(), 100);
+        ask(&mut remotes, 0, 5);
+        assert_eq!(send(&mut remotes, &mut next), 5);
+        for stale in [0, 99, 7000] {
+            ask(&mut remotes, stale, 5);
+            assert_eq!(send(&mut remotes, &mut next), 0);
+        }
+        ask(&mut remotes, 101, 5);
+        assert_eq!(send(&mut remotes, &mut next), 2);
+    }
+
+    #[test]
+    fn a_silent_or_unreachable_shard_is_forgotten() {
+        for (reachable, now_ms, left) in [
+            (StreamSet::ALL, VALID_MS, 1),
+            (StreamSet::ALL, VALID_MS + 1, 0),
+            (StreamSet::EMPTY, 0, 0),
+        ] {
+            let mut remotes = Remotes::default();
+            ask(&mut remotes, 0, 1);
+            remotes.expire(reachable, now_ms);
+            assert_eq!(remotes.all().len(), left);
+        }
+    }
+}

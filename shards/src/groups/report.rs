@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the shards that serve a group tell each other. A report is a complete state, so only the newest one counts.
+
+use corqtt_codec::{Message, MessageRef, QoS};
+use serde::{Deserialize, Serialize};
+
+use super::buckets::{BucketSet, Candidate};
+
+/// No client can publish below `$SYS`, so no client can forge a report. The last level is the format's version.
+const TOPIC: &str = "$SYS/group-report/1";
+
+/// One shard's part in a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) segments: u32,
+    /// The members that are clients, and how many of those are connected.
+    pub(crate) members: u32,
+    pub(crate) online: u32,
+    /// Some member has subscribed at QoS 1 or 2.
+    pub(crate) acknowledges: bool,
+    pub(crate) is_declared: bool,
+    pub(crate) is_home: bool,
+    /// For how long the oldest message that others may take has waited; `None` if there is none.
+    pub(crate) waited_secs: Option<u32>,
+    /// In an ordered group: the members that may own buckets.
+    pub(crate) candidates: Vec<Candidate>,
+    /// In an ordered group: the buckets with messages in flight, in a head segment, or on their way from there.
+    pub(crate) busy: BucketSet,
+    /// In an ordered group: the buckets that wait in other segments, on a shard that is not the home.
+    pub(crate) queued: BucketSet,
+}
+
+/// What a shard wants from one other shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Demand {
+    /// The number of the last transfer that has arrived from there. Later ones count against the rest.
+    pub(crate) arrived: u64,
+    /// What members have room for, and what they will take soon after.
+    pub(crate) now: u32,
+    pub(crate) ahead: u32,
+    /// In an ordered group: how many messages each of [`Report::candidates`] takes.
+    pub(crate) credits: Vec<u32>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    /// The group's full filter.
+    pub(crate) group: String,
+    /// The random id of the sending shard's run, and that shard's number on its node.
+    pub(crate) sender: u64,
+    pub(crate) sender_shard: u8,
+    /// Set by the shard that passes a peer's envelope on: the stream to that peer.
+    pub(crate) peer_stream: Option<u8>,
+    pub(crate) report: Report,
+    /// The number of the one shard that this is for, and the demand on it. `None`: each receiver is asked for its report.
+    pub(crate) to: Option<(u8, Demand)>,
+}
+
+impl Envelope {
+    pub(crate) fn encode(&self) -> Message {
+        let payload = postcard::to_stdvec(self).expect("a vector takes any envelope");
+        Message {
+            topic: TOPIC.into(),
+            qos: QoS::AtMostOnce,
+            payload: payload.into(),
+            ..Message::placeholder()
+        }
+    }
+
+    /// `None` for any other message.
+    pub(crate) fn decode(message: &MessageRef<'_>) -> Option<Self> {
+        let payload = (message.topic.as_str() == TOPIC).then_some(message.payload.bytes)?;
+        postcard::from_bytes(payload).ok()
+    }
+}

@@ -1,0 +1,337 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's groups that need attention, and when each is served next. A group that keeps up has no entry.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use compact_str::CompactString;
+use corqtt_session::Unsent;
+use foldhash::HashMap;
+
+use super::group::Group;
+use super::transfer::FIRST_NUMBER_BITS;
+use crate::slot::SessionSlot;
+
+/// A QoS 1 message that has left a stored segment, which keeps its row until the message is safe in its new place.
+#[derive(Debug)]
+pub(crate) struct Lent {
+    pub(crate) segment: SessionSlot,
+    pub(crate) generation: u32,
+    pub(crate) message: Unsent,
+}
+
+#[derive(Debug)]
+struct Loan {
+    lent: Lent,
+    answers_due: u16,
+    is_refused: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// `None` while a flow has taken it.
+    group: Option<Box<Group>>,
+    is_due: bool,
+    /// Its time in `timers`.
+    wake_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct SegmentOf {
+    filter: Arc<str>,
+    lent: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Groups {
+    /// False until the cluster's protocol level allows backlogs.
+    is_on: bool,
+    /// Some group may have a strategy that keeps order.
+    has_ordered: bool,
+    /// Names this run of the shard in reports.
+    id: u64,
+    last_transfer: u64,
+    entries: BTreeMap<Arc<str>, Entry>,
+    due: VecDeque<Arc<str>>,
+    timers: BTreeSet<(u64, Arc<str>)>,
+    /// The filters of groups whose routes have changed.
+    changed: BTreeSet<CompactString>,
+    segments: HashMap<SessionSlot, SegmentOf>,
+    loans: Vec<Option<Loan>>,
+    free_loans: Vec<u32>,
+    /// The qualified filters of the declared groups, as of this many changes of the tenants.
+    declared: BTreeSet<Arc<str>>,
+    declared_at: Option<u64>,
+}
+
+/// The switch, and the declared groups.
+impl Groups {
+    pub(crate) fn new(random: u64, has_ordered: bool) -> Self {
+        Self {
+            is_on: false,
+            has_ordered,
+            id: random,
+            last_transfer: random >> (u64::BITS - FIRST_NUMBER_BITS),
+            entries: BTreeMap::new(),
+            due: VecDeque::new(),
+            timers: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            segments: HashMap::default(),
+            loans: Vec::new(),
+            free_loans: Vec::new(),
+            declared: BTreeSet::new(),
+            declared_at: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    pub(crate) const fn turn_on(&mut self) {
+        self.is_on = true;
+    }
+
+    #[inline]
+    pub(crate) const fn has_ordered(&self) -> bool {
+        self.has_ordered
+    }
+
+    pub(crate) const fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) const fn next_transfer(&mut self) -> u64 {
+        self.last_transfer += 1;
+        self.last_transfer
+    }
+
+    pub(crate) fn is_declared(&self, filter: &str) -> bool {
+        self.declared.contains(filter)
+    }
+
+    #[inline]
+    pub(crate) fn has_declared_at(&self, tenant_changes: u64) -> bool {
+        self.declared_at == Some(tenant_changes)
+    }
+
+    /// Replaces the declared groups, and has those of before and after looked at.
+    pub(crate) fn declare(&mut self, filters: BTreeSet<Arc<str>>, tenant_changes: u64) {
+        let changed = self.declared.symmetric_difference(&filters);
+        self.changed.extend(changed.map(CompactString::new));
+        (self.declared, self.declared_at) = (filters, Some(tenant_changes));
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        for (filter, entry) in &self.entries {
+            let group = entry.group.as_ref().expect("no flow keeps a group");
+            let mut segments = group.segments.all().iter();
+            assert!(segments.all(|segment| self.filter_of(segment.session) == Some(filter)));
+        }
+        let waking = self.entries.values().filter_map(|entry| entry.wake_ms);
+        assert_eq!(waking.count(), self.timers.len());
+    }
+}
+
+/// The groups.
+impl Groups {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, filter: &str) -> Option<&Group> {
+        self.entries.get(filter)?.group.as_deref()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Group> {
+        let entries = self.entries.values();
+        entries.filter_map(|entry| entry.group.as_deref())
+    }
+
+    /// Lends a group to a flow, which calls [`Self::put`] or [`Self::remove`]. Adds the group if it is new.
+    pub(crate) fn take(&mut self, filter: &str) -> Box<Group> {
+        if let Some(entry) = self.entries.get_mut(filter) {
+            return entry.group.take().expect("one flow at a time has a group");
+        }
+        let entry = Entry {
+            group: None,
+            is_due: false,
+            wake_ms: None,
+        };
+        let filter = Arc::<str>::from(filter);
+        self.entries.insert(filter.clone(), entry);
+        Box::new(Group::new(filter))
+    }
+
+    /// Takes a group back, which is then served in this turn or the next.
+    pub(crate) fn put(&mut self, group: Box<Group>) {
+        if let Some(entry) = self.entries.get_mut(&group.filter) {
+            if !std::mem::replace(&mut entry.is_due, true) {
+                self.due.push_back(group.filter.clone());
+            }
+            entry.group = Some(group);
+        }
+    }
+
+    /// Takes back a group that was served, and has it served again by `wake_ms`.
+    pub(crate) fn put_served(&mut self, group: Box<Group>, wake_ms: Option<u64>) {
+        let Some(entry) = self.entries.get_mut(&group.filter) else {
+            return;
+        };
+        if let Some(wake_ms) = wake_ms
+            && entry.wake_ms.is_none_or(|known_ms| wake_ms < known_ms)
+        {
+            if let Some(known_ms) = entry.wake_ms.replace(wake_ms) {
+                self.timers.remove(&(known_ms, group.filter.clone()));
+            }
+            self.timers.insert((wake_ms, group.filter.clone()));
+        }
+        entry.group = Some(group);
+    }
+
+    pub(crate) fn remove(&mut self, group: &Group) {
+        let entry = self.entries.remove(&group.filter);
+        if let Some(wake_ms) = entry.and_then(|entry| entry.wake_ms) {
+            self.timers.remove(&(wake_ms, group.filter.clone()));
+        }
+    }
+
+    /// Has a group served, if it has an entry.
+    pub(crate) fn wake(&mut self, filter: &Arc<str>) {
+        if let Some(entry) = self.entries.get_mut(filter)
+            && !std::mem::replace(&mut entry.is_due, true)
+        {
+            self.due.push_back(filter.clone());
+        }
+    }
+
+    /// Notes that a group's members have changed, on any shard or node.
+    pub(crate) fn handle_changed(&mut self, filter: &str) {
+        if let Some(group) = self.entries.get_mut(filter) {
+            group.group.iter_mut().for_each(|group| group.is_stale = true);
+        }
+        self.changed.insert(filter.into());
+    }
+
+    pub(crate) fn pop_changed(&mut self) -> Option<CompactString> {
+        self.changed.pop_first()
+    }
+
+    /// Makes the groups due whose time has come, and returns the number of due ones. Each call lets another go first, since
+    /// groups may compete for a member.
+    pub(crate) fn begin_round(&mut self, now_ms: u64, random: u64) -> usize {
+        while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+            && let Some((_, filter)) = self.timers.pop_first()
+        {
+            if let Some(entry) = self.entries.get_mut(&filter) {
+                entry.wake_ms = None;
+            }
+            self.wake(&filter);
+        }
+        if self.due.len() > 1 {
+            self.due.rotate_left(random as usize % self.due.len());
+        }
+        self.due.len()
+    }
+
+    /// As [`Self::take`], for the next due group.
+    pub(crate) fn take_due(&mut self) -> Option<Box<Group>> {
+        let entry = self.entries.get_mut(&self.due.pop_front()?)?;
+        entry.is_due = false;
+        entry.group.take()
+    }
+
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        !self.due.is_empty() || !self.changed.is_empty()
+    }
+
+    /// When the next group has to be served (monotonic ms).
+    #[inline]
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+}
+
+/// Segments, and the messages that they have lent.
+impl Groups {
+    pub(crate) fn add_segment(&mut self, session: SessionSlot, filter: Arc<str>) {
+        self.segments.insert(session, SegmentOf { filter, lent: 0 });
+    }
+
+    pub(crate) fn remove_segment(&mut self, session: SessionSlot) {
+        self.segments.remove(&session);
+    }
+
+    pub(crate) fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// The group of a segment; `None` for the session of a client.
+    #[inline]
+    pub(crate) fn filter_of(&self, session: SessionSlot) -> Option<&Arc<str>> {
+        self.segments.get(&session).map(|of| &of.filter)
+    }
+
+    #[inline]
+    pub(crate) fn is_segment(&self, session: SessionSlot) -> bool {
+        self.filter_of(session).is_some()
+    }
+
+    /// How many of a segment's messages are lent.
+    pub(crate) fn lent_count(&self, session: SessionSlot) -> usize {
+        self.segments.get(&session).map_or(0, |of| of.lent)
+    }
+
+    /// A ticket for the next call of [`Self::lend`].
+    pub(crate) fn reserve_ticket(&mut self) -> u32 {
+        self.free_loans.pop().unwrap_or_else(|| {
+            self.loans.push(None);
+            self.loans.len() as u32 - 1
+        })
+    }
+
+    /// Keeps a message until its answers have come. One is due at first.
+    pub(crate) fn lend(&mut self, ticket: u32, lent: Lent) {
+        if let Some(of) = self.segments.get_mut(&lent.segment) {
+            of.lent += 1;
+        }
+        self.loans[ticket as usize] = Some(Loan {
+            lent,
+            answers_due: 1,
+            is_refused: false,
+        });
+    }
+
+    pub(crate) fn expect(&mut self, ticket: u32, count: u16) {
+        if let Some(loan) = &mut self.loans[ticket as usize] {
+            loan.answers_due += count;
+        }
+    }
+
+    /// Counts an answer. After the last one, returns the message and whether it was refused.
+    pub(crate) fn confirm(&mut self, ticket: u32, is_refused: bool) -> Option<(Lent, bool)> {
+        let loan = self.loans[ticket as usize].take_if(|loan| {
+            loan.is_refused |= is_refused;
+            loan.answers_due -= 1;
+            loan.answers_due == 0
+        })?;
+        self.free_loans.push(ticket);
+        Some((loan.lent, loan.is_refused))
+    }
+
+    /// A segment that still exists has got the outcome of a lent message. Its group is served if that was the last one, or
+    /// the message is back.
+    pub(crate) fn handle_settled(&mut self, session: SessionSlot, is_back: bool) {
+        if let Some(of) = self.segments.get_mut(&session) {
+            of.lent -= 1;
+            if of.lent == 0 || is_back {
+                let filter = of.filter.clone();
+                self.wake(&filter);
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How a message of a backlog is marked on its way to another shard.
+//!
+//! Streams, outboxes and intent records keep a message's label and the hash of its publisher, so a transfer uses those two and
+//! needs no format of its own. A message that loses its label, as in an adoption, arrives as a new one of the same bucket.
+
+use std::sync::Arc;
+
+use corqtt_port::routes::Label;
+
+use super::buckets::BUCKET_BITS;
+
+const ADDRESS_PREFIX: &str = "$shard/";
+const DECLINES_BITS: u32 = 7;
+const FLAG_BITS: u32 = 2;
+pub(crate) const DECLINES_MAX: u8 = (1 << DECLINES_BITS) - 1;
+/// A shard's first number has so many bits, which leaves it a million million transfers.
+pub(crate) const FIRST_NUMBER_BITS: u32 = 42;
+
+/// The shard of the receiving node that a transfer is for, and the id of its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) shard: u8,
+    pub(crate) sender: u64,
+}
+
+impl Address {
+    pub(crate) fn label(self) -> Arc<Label> {
+        Arc::new(Label {
+            serial: None,
+            only: Some(format!("{ADDRESS_PREFIX}{}/{:x}", self.shard, self.sender).into()),
+            is_accepted: true,
+        })
+    }
+
+    /// `only` is [`Label::only`] of a message for a group.
+    pub(crate) fn parse(only: &str) -> Option<Self> {
+        let (shard, sender) = only.strip_prefix(ADDRESS_PREFIX)?.split_once('/')?;
+        Some(Self {
+            shard: shard.parse().ok()?,
+            sender: u64::from_str_radix(sender, 16).ok()?,
+        })
+    }
+}
+
+/// What a transfer has in place of the hash of a publisher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Transfer {
+    /// Counts the sending shard's transfers, and is never 0.
+    pub(crate) number: u64,
+    pub(crate) bucket: u16,
+    /// See [`Tag::declines`](super::segments::Tag::declines).
+    pub(crate) declines: u8,
+    /// The message goes back to the home of its ordered group.
+    pub(crate) is_return: bool,
+    /// The message was in a persistent segment, so it needs one there too.
+    pub(crate) is_persistent: bool,
+}
+
+impl Transfer {
+    pub(crate) fn pack(self) -> u64 {
+        let flags = u64::from(self.is_return) << 1 | u64::from(self.is_persistent);
+        let high = (self.number << FLAG_BITS | flags) << DECLINES_BITS | u64::from(self.declines);
+        high << BUCKET_BITS | u64::from(self.bucket)
+    }
+
+    pub(crate) const fn unpack(packed: u64) -> Self {
+        let high = packed >> BUCKET_BITS;
+        let flags = high >> DECLINES_BITS;
+        Self {
+            number: flags >> FLAG_BITS,
+            bucket: (packed % (1 << BUCKET_BITS)) as u16,
+            declines: high as u8 & DECLINES_MAX,
+            is_return: flags & 2 != 0,
+            is_persistent: flags & 1 != 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_topics::Strategy;
+
+    use super::*;
+    use crate::groups::buckets::bucket_of;
+
+    #[test]
+    fn a_transfer_keeps_its_marks_and_without_them_its_bucket() {
+        let transfer = Transfer {
+            number: (1 << (FIRST_NUMBER_BITS + 1)) - 1,
+            bucket: 4001,
+            declines: DECLINES_MAX,
+            is_return: true,
+            is_persistent: false,
+        };
+        assert_eq!(Transfer::unpack(transfer.pack()), transfer);
+        assert_eq!(bucket_of(Strategy::HashClient, "t", transfer.pack()), 4001);
+        let address = Address {
+            shard: 63,
+            sender: u64::MAX,
+        };
+        let only = address.label().only.clone().expect("an address");
+        assert_eq!(Address::parse(&only), Some(address));
+    }
+}
