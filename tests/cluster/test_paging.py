@@ -157,7 +157,7 @@ def test_a_short_queue_does_not_pay_for_a_long_one_that_moves_in(own_cluster):
     short, long = Consumer().begin(first, "short").leave(), Consumer().begin(second, "long").leave()
     Producer(first).fill("short", range(400), sizes=[1000])
     Producer(second).fill("long", range(800), sizes=[1000])
-    assert long.resume(first).drain(first)[-1] == 799
+    assert long.resume(first).drain(first) == list(range(800))
     assert short.resume(first).drain(first) == list(range(400))
 
 

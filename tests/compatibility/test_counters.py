@@ -1,17 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This build goes on from the totals, the default of `queued-bytes` and the count of starts that a release has stored."""
+"""This build goes on from the totals, the allowance of `queued-bytes` and the count of starts that a release has stored."""
 
 import json
-import shutil
 
 import pytest
 
-from cluster.sessions import HASTY, resumed
+from cluster.sessions import HASTY, payloads_so_far, resumed
 from compatibility import counters
 from compatibility.archives import each_release, three_nodes, unpack
+from crash.backlog import await_fact, has_only
 from harness import V5
 from harness.backup import corqtt
 from harness.redis import store_flags
+from harness.wire import opened
 from tenants.site import listeners
 from tenants.test_totals import await_totals
 
@@ -29,14 +30,19 @@ def test_a_backup_has_the_totals(folder, spawn, tmp_path):
     await_totals(spawn(arguments=flags, listeners=listeners()), *counters.TOTALS)
 
 
-def test_the_default_of_queued_bytes_keeps_its_room_and_its_allowance(folder, spawn, small_disk):
+def test_a_queue_that_had_moved_is_whole_and_has_room_under_a_lower_limit(folder, spawn, tmp_path):
     rows = map(json.loads, (folder / "dump").read_text().splitlines())
     (allowance,) = (int(row["value"], 16) for row in rows if row.get("about") == "queue-allowance")
     assert allowance >= sum(map(len, counters.MOVED))
-    flags = store_flags("redb", small_disk / "store")
+    flags = store_flags("redb", tmp_path / "store")
     corqtt("store", "load", folder / "dump", *flags)
-    # The stored room is cut to the whole disk. Without it, only the free space would count.
-    assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == shutil.disk_usage(small_disk).total // 2 + allowance
+    broker = spawn(arguments=flags, listeners=listeners(), conf=f"mqtt: {{limits: {{queued-bytes: {allowance // 2}}}}}")
+    (publisher, _), more = opened(broker), [b"%04000d" % number for number in (50, 51)]
+    for payload in more:
+        assert publisher.publish("moved", payload, qos=1).reason == 0
+    await_fact(lambda: has_only(broker, len(counters.MOVED) + len(more)), "the store has all messages")
+    assert broker.metric("corqtt_store_queued_bytes") < broker.metric("corqtt_store_queued_max_bytes")
+    assert payloads_so_far(resumed(broker, V5, "moved"), publisher, "moved", 1) == counters.MOVED + more
 
 
 @pytest.mark.full

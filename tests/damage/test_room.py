@@ -5,6 +5,7 @@ import contextlib
 import math
 import os
 import random
+import shutil
 import time
 
 import pytest
@@ -120,23 +121,25 @@ def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, st
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))
 
 
-def test_the_files_of_other_programs_do_not_lower_the_limit_of_the_queues_at_a_restart(spawn, small_disk):
+def test_a_restart_does_not_take_the_queues_for_the_files_of_other_programs(spawn, small_disk):
     flags = store_flags("fjall", small_disk / "store")
     broker = spawn(arguments=flags)
     sleeper(broker, "t")
-    limit = broker.metric("corqtt_store_queued_max_bytes")
+    limit, (publisher, _) = broker.metric("corqtt_store_queued_max_bytes"), opened(broker)
+    for _ in range(16 * MIB // len(BODY)):
+        assert publisher.publish("t", BODY, qos=1).reason == 0
     broker.kill()
-    filler = fill(small_disk)
-    os.truncate(filler, filler.stat().st_size - 110 * MIB)
     assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(limit, rel=0.01)
 
 
-def test_version_1_of_the_stored_limit_is_read_and_must_fit_the_disk(spawn, small_disk):
+def test_version_1_of_the_stored_limit_opens_and_leaves_the_default_alone(spawn, small_disk):
     flags = store_flags("fjall", small_disk / "store")
+    broker = spawn(arguments=store_flags("fjall", small_disk / "empty"))
+    default = broker.metric("corqtt_store_queued_max_bytes")
+    broker.stop()
+    shutil.rmtree(small_disk / "empty")
     corqtt("store", "load", "-", *flags, stdin=STORED_LIMIT)
-    filler = fill(small_disk)
-    os.truncate(filler, filler.stat().st_size - 110 * MIB)
-    assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == 128 * MIB
+    assert spawn(arguments=flags).metric("corqtt_store_queued_max_bytes") == pytest.approx(default, rel=0.005)
 
 
 def test_a_load_on_a_full_disk_blames_the_store_and_not_the_dump(spawn, tmp_path, small_disk):

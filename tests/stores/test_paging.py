@@ -177,6 +177,29 @@ def test_queued_bytes_trims_the_longest_queue(store):
     assert MIB // 2 < len(numbers) * size < MIB
 
 
+@stores("fjall")
+def test_queues_above_a_lowered_limit_lose_only_what_new_messages_add(store):
+    broker, count, size = store.start(), 1000, 2000
+    old, live = Consumer().begin(broker, "old").leave(), Consumer().begin(broker, "live")
+    Producer(broker).fill("old", range(count), sizes=[size])
+    live.leave()
+    broker.kill()
+    broker = store.start({"queued-bytes": MIB // 4})
+    producer = Producer(broker)
+    producer.fill("old", range(count, count + 100), sizes=[size])
+    await_fact(lambda: dropped(broker) >= 100, "the new messages have displaced old ones")
+    old.resume(broker).take(500).leave()
+    lost = dropped(broker)
+    assert lost < 110
+    live.resume(broker)
+    for number in range(300):
+        producer.fill("live", [number], sizes=[size])
+        live.take(number + 1)
+    old.resume(broker).drain(broker)
+    assert old.distinct == list(range(lost, count + 100))
+    await_fact(lambda: broker.metric("corqtt_store_queued_max_bytes") == MIB // 4, "the setting is in force")
+
+
 @stores("redb")
 def test_queued_bytes_rejects_for_the_longest_queue_first(store):
     broker, size = store.start({"queued-bytes": MIB, "queue-full": "reject"}), 4000

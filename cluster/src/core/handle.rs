@@ -133,6 +133,14 @@ impl Proposer {
         let _ = self.shared.hand_overs.set(hand_overs);
     }
 
+    /// The names of the dead nodes of which this node leaves sessions unadopted for lack of room.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unadopted_for_room(&self) -> Vec<String> {
+        let hand_overs = self.shared.hand_overs.get().and_then(Weak::upgrade);
+        hand_overs.map_or_else(Vec::new, |hand_overs| hand_overs.unadopted_for_room())
+    }
+
     /// Whether a hand-over of the client's session is running.
     #[doc(hidden)]
     #[must_use]

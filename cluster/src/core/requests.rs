@@ -50,6 +50,9 @@ pub(crate) trait HandOverService: Send + Sync {
     /// The encoded response to a peer's request. `None`: the request cannot be decoded.
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
 
+    /// See [`super::Proposer::unadopted_for_room`].
+    fn unadopted_for_room(&self) -> Vec<String>;
+
     /// See [`super::Proposer::await_bridge_order`].
     fn hold_bridge(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }

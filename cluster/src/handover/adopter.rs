@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Received;
+use super::room::{Fit, Room};
 use super::take::groups_of;
 use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::core::Proposer;
@@ -105,6 +106,15 @@ impl HandOvers {
             .get(&dead)
             .and_then(Weak::upgrade)
             .ok_or(HandOverError::Unreachable)
+    }
+
+    /// The names of the dead nodes of which this node leaves sessions unadopted for lack of room.
+    pub(super) fn adoptions_without_room(&self) -> Vec<String> {
+        let adopters = Vec::from_iter(lock(&self.adoptions).values().filter_map(Weak::upgrade));
+        let lacking = adopters
+            .iter()
+            .filter(|adopter| adopter.lacks_room.load(Ordering::Relaxed));
+        lacking.map(|adopter| adopter.name.to_string()).collect()
     }
 
     /// Answers an adopter's [`Question::Waiting`] with a batch's worth of clients at most.
@@ -180,6 +190,8 @@ pub(super) struct Adopter {
     /// Wait for the store. All go to the blocking thread together, since its wake-up costs more than a session's rows.
     calls: Mutex<Vec<Call>>,
     has_failed: AtomicBool,
+    /// The last attempt has left sessions in the store for lack of room.
+    lacks_room: AtomicBool,
     /// The sessions that have ended below this log index are deleted from the orphaned store. Locked while more are deleted.
     released_below: tokio::sync::Mutex<u64>,
     /// Locked while an outbox is delivered, because the store remembers only one page as being on its way.
@@ -219,6 +231,7 @@ impl Adopter {
             calendar: store.calendar(),
             store: Mutex::new(Some(store)),
             has_failed: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
             released_below: tokio::sync::Mutex::default(),
             calls: Mutex::default(),
             delivering: tokio::sync::Mutex::default(),
@@ -231,18 +244,25 @@ impl Adopter {
         reached("an adoption begins");
         log::warn!(node = name, sessions = sessions; "this node adopts the sessions of a dead one");
         loop {
-            match self.adopt_all().await {
-                Ok(()) => break,
-                Err(_) if !self.goes_on() => return,
-                Err(cause @ HandOverError::NoRoom) => {
-                    log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now; ctl status shows what is full");
-                    // a copy's disk may be the full one; the next attempt meets any error again
-                    let _ = self.free_room().await;
-                    sleep(STEP_MAX).await;
+            let pause = match self.adopt_all().await {
+                Ok(true) => break,
+                _ if !self.goes_on() => return,
+                // nothing was copied in vain, and a client may begin to wait
+                Ok(false) => TIDY_PERIOD,
+                Err(HandOverError::NoRoom) => STEP_MAX,
+                Err(_) => {
+                    sleep(TIDY_PERIOD).await;
+                    continue;
                 }
-                Err(_) => sleep(TIDY_PERIOD).await,
+            };
+            if !self.lacks_room.swap(true, Ordering::Relaxed) {
+                log::error!(node = name; "a session of a dead node cannot be adopted now for lack of room; ctl status shows what is full");
             }
+            // a copy's disk may be the full one; the next attempt meets any error again
+            let _ = self.free_room().await;
+            sleep(pause).await;
         }
+        self.lacks_room.store(false, Ordering::Relaxed);
         log::info!(node = name; "all sessions of a dead node are adopted");
         while self.goes_on() {
             let is_whole = self.collect_last().await.is_ok();
@@ -286,7 +306,8 @@ impl Adopter {
             && !self.has_failed.load(Ordering::Relaxed)
     }
 
-    async fn adopt_all(&self) -> Outcome<()> {
+    /// Returns false if it has left queues for which the disk has no room.
+    async fn adopt_all(&self) -> Outcome<bool> {
         let node = self.dead;
         self.settle().await?;
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
@@ -300,9 +321,19 @@ impl Adopter {
         let held = self.proposer.look(|tables| tables.held_by(node));
         let (long, short): (Vec<_>, Vec<_>) = held.into_iter().partition(|id| long.contains(id));
         let mut held = [short, long].map(BTreeSet::from_iter);
+        let mut is_complete = true;
         while held.iter().any(|clients| !clients.is_empty()) {
             self.note_waiting().await;
-            let (clients, are_long) = self.next_batch(&mut held);
+            let (mut clients, are_long) = self.next_batch(&mut held);
+            if are_long {
+                for (client_id, fit) in self.fit(std::mem::take(&mut clients)).await? {
+                    match fit {
+                        Fit::Now => clients.push(client_id),
+                        Fit::InLaterBatch => _ = held[1].insert(client_id),
+                        Fit::No => is_complete = false,
+                    }
+                }
+            }
             let is_free =
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
@@ -315,7 +346,29 @@ impl Adopter {
             }
             adopted?;
         }
-        self.propose_adopted(false).await.map(drop)
+        if is_complete {
+            self.propose_adopted(false).await?;
+        }
+        Ok(is_complete)
+    }
+
+    /// Whether the disk has room for each of these clients' queues.
+    async fn fit(&self, clients: Vec<CompactString>) -> Outcome<Vec<(CompactString, Fit)>> {
+        // the sessions of earlier batches may still take room
+        self.release().await?;
+        let node = self.node.clone();
+        self.with(move |store, _| {
+            let mut room = Room::new(store.free_bytes());
+            let fit = |client_id: CompactString| {
+                let fit = room.take(
+                    store.queue_bytes(&client_id)?,
+                    node.pages.is_waiting(&client_id),
+                );
+                Ok((client_id, fit))
+            };
+            clients.into_iter().map(fit).collect()
+        })
+        .await
     }
 
     /// Takes a batch's clients out of those with short and with long queues: waiting ones first, and then short queues first.

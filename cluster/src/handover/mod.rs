@@ -26,6 +26,7 @@ mod horizon;
 mod invariants;
 mod orphans;
 mod pages;
+mod room;
 mod stop;
 mod take;
 mod wills;
@@ -258,6 +259,10 @@ impl HandOverService for HandOvers {
             let response = self.answer(peer, network::read(request).ok()?).await;
             Some(network::written(&response))
         })
+    }
+
+    fn unadopted_for_room(&self) -> Vec<String> {
+        self.adoptions_without_room()
     }
 
     fn hold_bridge(self: Arc<Self>) -> BoxFuture<'static, ()> {

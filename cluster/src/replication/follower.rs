@@ -18,7 +18,7 @@ use crate::machine::ReplicaId;
 use crate::threads::run_blocking;
 
 /// A follower leaves this much of the disk to its node's own store, unless its group has no majority without it.
-pub(super) const FREE_BYTES_MIN: u64 = 64 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
 /// Committed entries are applied together after this long. Most rows of a queue that is read are then gone again.
 const APPLY_PERIOD: Duration = Duration::from_millis(200);
 /// Without new entries the engine is only asked to reclaim room, at pauses that double up to this.

@@ -29,6 +29,7 @@ mod tests;
 mod view;
 mod writer;
 
+pub(crate) use follower::FREE_BYTES_MIN;
 pub use log::ReplicaLog;
 pub use service::Replication;
 pub(crate) use status::Readiness;

@@ -102,6 +102,18 @@ pub trait OrphanedStore: Send {
         Ok(self.long_queues()?.iter().any(|long| long == client_id))
     }
 
+    /// The size of a session's queue.
+    #[doc(hidden)]
+    fn queue_bytes(&mut self, _client_id: &str) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    /// The free space of this node's disk, if the store lies there.
+    #[doc(hidden)]
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// The page of a session's queue above the sequence number `after`, without messages in flight.
     fn queue_page(&mut self, _client_id: &str, after: u64) -> io::Result<MovingPage> {
         Ok(MovingPage::new(after, true, Vec::new()))

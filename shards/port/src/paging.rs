@@ -73,6 +73,12 @@ pub enum QueueOp {
     /// Says that the messages so far of a session that this batch has begun came from another node, as [`Self::Attach`] does.
     #[doc(hidden)]
     Arrived(Arc<str>),
+    /// Says that a message which this batch adds to a session is a transfer from another queue.
+    #[doc(hidden)]
+    Transferred {
+        client_id: Arc<str>,
+        seq: u64,
+    },
 }
 
 /// Shard to store: a request for a page, answered by one [`ToPager::Page`]. Bounded by the shard's memory for pages.
@@ -286,7 +292,6 @@ pub struct QueueUsage {
     unwritten_bytes: AtomicU64,
     longest_bytes: Box<[AtomicU64]>,
     is_unwritable: AtomicBool,
-    has_allowance: AtomicBool,
 }
 
 impl QueueUsage {
@@ -298,7 +303,6 @@ impl QueueUsage {
             unwritten_bytes: AtomicU64::new(0),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
             is_unwritable: AtomicBool::new(false),
-            has_allowance: AtomicBool::new(false),
         }
     }
 
@@ -312,18 +316,6 @@ impl QueueUsage {
     #[doc(hidden)]
     pub fn set_unwritable(&self, is_unwritable: bool) {
         self.is_unwritable.store(is_unwritable, Ordering::Relaxed);
-    }
-
-    /// Whether a queue that comes from another node now would not count against `queued-bytes`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_allowance(&self) -> bool {
-        self.has_allowance.load(Ordering::Relaxed)
-    }
-
-    #[doc(hidden)]
-    pub fn set_has_allowance(&self, has_allowance: bool) {
-        self.has_allowance.store(has_allowance, Ordering::Relaxed);
     }
 
     /// What counts against `queued-bytes`, as of the last commit.
@@ -383,6 +375,15 @@ impl QueueUsage {
         let all = self.longest_bytes.iter();
         let longest = all.map(|bytes| bytes.load(Ordering::Relaxed)).max();
         longest.filter(|bytes| *bytes != UNKNOWN)
+    }
+
+    /// How many shards have reported a queue of at least this size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shards_reaching(&self, bytes: u64) -> u64 {
+        let all = self.longest_bytes.iter();
+        all.filter(|longest| longest.load(Ordering::Relaxed) >= bytes)
+            .count() as u64
     }
 
     pub fn set_longest_bytes(&self, shard: usize, bytes: Option<u64>) {

@@ -94,6 +94,21 @@ pub struct Publish {
     pub label: Option<Arc<Label>>,
 }
 
+/// The [`Publish::publisher`] of a message that comes out of a queue and goes to a shared group. Outboxes, intent records and
+/// links all keep the publisher, so this mark needs no format of its own.
+#[doc(hidden)]
+pub const TRANSFER: u64 = 1;
+
+impl Publish {
+    /// Whether a client has published the message, and may still wait for its acknowledgement.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn has_publisher(&self) -> bool {
+        self.publisher > TRANSFER
+    }
+}
+
 /// Extra delivery attributes of a message in a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Label {

@@ -26,6 +26,8 @@ pub struct Outgoing<'a> {
     pub(crate) receipt: Receipt,
     /// A refusal can no longer be reported: the publisher has its acknowledgement, or the broker itself sends the message.
     pub(crate) accepted: bool,
+    /// The message comes out of another queue.
+    pub(crate) transfer: bool,
 }
 
 impl<'a> Outgoing<'a> {
@@ -43,6 +45,7 @@ impl<'a> Outgoing<'a> {
             id: None,
             receipt: Receipt::default(),
             accepted: false,
+            transfer: false,
         }
     }
 
@@ -89,6 +92,22 @@ impl<'a> Outgoing<'a> {
     #[must_use]
     pub const fn is_accepted(&self) -> bool {
         self.accepted
+    }
+
+    /// Declares that the message was in a queue before, and only changes its place. A paged queue takes it whatever its
+    /// limits, and drops nothing for it. Such a message is also [accepted](Self::set_accepted).
+    #[doc(hidden)]
+    #[inline]
+    pub const fn set_transfer(&mut self) {
+        (self.transfer, self.accepted) = (true, true);
+    }
+
+    /// See [`Self::set_transfer`].
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn is_transfer(&self) -> bool {
+        self.transfer
     }
 
     /// See [`Self::set_id`].

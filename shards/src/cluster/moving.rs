@@ -48,12 +48,6 @@ impl HandOvers {
         moving.is_some_and(|moving| !moving.filters.is_empty())
     }
 
-    /// The size of the longest queue whose pages are still arriving.
-    pub(crate) fn longest_incoming_bytes(&self) -> u64 {
-        let sizes = self.incoming.values().map(|(_, range)| range.bytes);
-        sizes.max().unwrap_or(0)
-    }
-
     /// Records, for a session that moves, that a non-shared subscription has queued message `seq`, which was matched at the
     /// Raft index `index`.
     pub(crate) fn note_queued(&mut self, session: SessionSlot, seq: u64, index: u64) {

@@ -21,7 +21,7 @@ use corqtt_codec::{MessageId, QoS, namespace};
 use corqtt_port::outbox::{Backlog, OutboxEntry, page};
 use corqtt_port::paging::{Page, QueueName, QueueOp, Read, StoredRange};
 use corqtt_port::replica::ReplicaState;
-use corqtt_port::routes::{CumulativeAck, Serial};
+use corqtt_port::routes::{CumulativeAck, Serial, TRANSFER};
 use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::ShardId;
@@ -683,7 +683,7 @@ impl Outbox {
         let entry = &mut self.entries[self.spilled];
         if !std::mem::replace(&mut entry.is_accepted, true)
             && self.spilled < self.sent
-            && entry.record.publisher != 0
+            && entry.record.publisher > TRANSFER
             && entry.is_of_tenant()
         {
             entry.doubt = Some(Doubt::Sent);

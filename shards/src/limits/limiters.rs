@@ -134,6 +134,12 @@ impl Limiters {
     pub(crate) fn of_queue(&self, session: &Session) -> &corqtt_session::Limits {
         match &self.level {
             _ if !session.is_paged() => &self.session,
+            // what transfers have brought does not make a queue full
+            Some(level)
+                if session.counted_bytes() < level.queue_bytes_max.min(session.queue_bytes()) =>
+            {
+                &self.paged
+            }
             // a subscriber that keeps up adds nothing to the store for long
             Some(level) if !session.is_connected() || session.queue_bytes() > 0 => level,
             _ => &self.paged,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corqtt_codec::{Message, MessageId, MessageRef};
 use corqtt_port::mailbox::Sender;
 use corqtt_port::outbox::OutboxEntry;
-use corqtt_port::routes::{Batch, CumulativeAck, Item, Label, Publish};
+use corqtt_port::routes::{Batch, CumulativeAck, Item, Label, Publish, TRANSFER};
 use corqtt_topics::{Interest, ShardId, Stamp};
 
 use crate::event_loop::message::ToShard;
@@ -362,7 +362,7 @@ impl Stream {
         if self.is_due() {
             self.flush_early();
         }
-        if entry.publisher == 0 {
+        if entry.publisher <= TRANSFER {
             // any message without a publisher counts as a will, because the serial (dedup number) does not always tell: a
             // QoS 2 will that is only for a shared group has an ordinary one
             self.last_will = self.next;

@@ -21,7 +21,7 @@ use smallvec::{SmallVec, smallvec};
 use super::engine::{Engine, Result, Row, Table, read_all};
 use super::key::Key;
 use super::peers::{self, WatermarkRow};
-use super::queues::{Arrival, Item, QueueChanges, QueueRecord, QueueTotals, name_key};
+use super::queues::{Allowance, Growth, Item, QueueChanges, QueueRecord, QueueTotals, name_key};
 use super::rows::{
     self, IntentRow, ReceivedRow, RetainedRow, SessionRow, SubscriptionRow, WillRow, client_key,
     decode, encode,
@@ -53,7 +53,7 @@ pub(crate) struct WriteBatch {
     /// The changes to stored queues, until [`Edit::seal`] turns them into rows and gives the new `totals`.
     queues: QueueChanges,
     totals: Option<QueueTotals>,
-    arrivals: Vec<Arrival>,
+    growth: Option<Growth>,
     /// The time of the newest retained-message stamp if this batch raises it, else 0.
     newest_stamp: u64,
     /// The intent records that this batch adds with a message to retain.
@@ -86,8 +86,9 @@ impl WriteBatch {
         &mut self.queues
     }
 
-    pub(crate) fn arrivals(&self) -> &[Arrival] {
-        &self.arrivals
+    /// See [`Growth::published_bytes`].
+    pub(crate) fn published_bytes(&self) -> u64 {
+        self.growth.as_ref().map_or(0, Growth::published_bytes)
     }
 
     /// The size in bytes of the batch's keys and values.
@@ -159,6 +160,7 @@ impl WriteBatch {
 #[derive(Debug, Default)]
 pub(crate) struct StoreIndex {
     pub(crate) queues: QueueTotals,
+    pub(crate) allowance: Allowance,
     /// The memory of a page of a stored queue, at most; 0 if that is unknown.
     pub(crate) page_bytes: usize,
     /// The messages that have an intent record.
@@ -283,6 +285,7 @@ impl StoreIndex {
         let mut index = Self {
             hasher,
             queues: QueueTotals::read(engine)?,
+            allowance: Allowance::read(engine)?,
             ..Self::default()
         };
         read_all(engine, Table::Intents, &[], |key, value| {
@@ -354,6 +357,9 @@ impl StoreIndex {
             }
         }
         self.queues = writes.totals.unwrap_or(self.queues);
+        if let Some(growth) = &writes.growth {
+            self.allowance.committed(growth);
+        }
         self.newest_stamp = self.newest_stamp.max(writes.newest_stamp);
     }
 }
@@ -500,15 +506,15 @@ impl Edit<'_> {
         };
         let mut write = |table, key: &[u8], value| self.writes.set_or_remove(table, key, value);
         let chunk_bytes = index.chunk_bytes();
-        let (totals, arrivals) = queues.seal(
+        let (totals, growth) = queues.seal(
             self.engine,
-            index.queues,
+            (index.queues, &index.allowance),
             chunk_bytes,
             &has_intent,
             &mut write,
         )?;
         self.writes.tables[Table::Intents as usize] = intents;
-        (self.writes.totals, self.writes.arrivals) = (Some(totals), arrivals);
+        (self.writes.totals, self.writes.growth) = (Some(totals), Some(growth));
         Ok(())
     }
 

@@ -468,8 +468,7 @@ pub struct Opened {
     /// `memory-max` in bytes; 0 for no limit.
     memory_max: u64,
     limits: PagingLimits,
-    /// `None` unless `queued-bytes` has its default.
-    queue_limit: Option<QueueLimit>,
+    queue_limit: QueueLimit,
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
@@ -734,7 +733,7 @@ fn begin(
         hash_seed,
         memory_max: 0,
         limits,
-        queue_limit: None,
+        queue_limit: QueueLimit::default(),
         left: Vec::new(),
         #[cfg(feature = "full")]
         local: None,

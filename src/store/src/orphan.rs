@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZeroU32;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use corqtt_codec::{Message, MessageId, QoS, RetainHandling};
 use corqtt_port::calendar::Calendar;
+use corqtt_port::files::files;
 use corqtt_port::handover::{Fate, Filter, ForwardingRecord, SessionCopy, TransferredMessage};
 use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
 use corqtt_port::outbox::{OutboxEntry, page};
 use corqtt_port::paging::{MovingPage, PagingLimits, QueueName, QueueOp};
-use corqtt_port::routes::{Batch, Item, Serial};
+use corqtt_port::routes::{Batch, Item, Serial, TRANSFER};
 use corqtt_port::store::{IntentRecord, Op};
 use corqtt_settings::{RedisSettings, Settings, StorageWay};
 use corqtt_topics::{ShardId, Subscription};
@@ -63,7 +65,7 @@ impl OrphanedStores for RedisStores {
             );
             redis.adopt()?;
             redis.serve();
-            AdoptedStore::open(Box::new(redis), node, paging::limits(0))
+            AdoptedStore::open(Box::new(redis), node, paging::limits(0), None)
         };
         open().map_err(io::Error::other)
     }
@@ -73,6 +75,8 @@ impl OrphanedStores for RedisStores {
 pub(super) struct AdoptedStore {
     store: Opened,
     queues: OrphanedQueues,
+    /// Where the store lies, if it is on this node's disk.
+    directory: Option<PathBuf>,
     /// The random stream id under which this adoption numbers the QoS 2 messages that it forwards, so that their
     /// receivers can drop duplicates.
     stream: u64,
@@ -87,11 +91,13 @@ impl AdoptedStore {
         engine: Box<dyn Engine>,
         node: &str,
         limits: PagingLimits,
+        directory: Option<PathBuf>,
     ) -> anyhow::Result<Box<dyn OrphanedStore>> {
         Ok(Box::new(Self {
             store: begin(engine, node, PreviousRun::default(), limits)?,
             queues: OrphanedQueues::new(node, limits.page_bytes_max),
             stream: corqtt_platform::random::draw().context("no random numbers")?,
+            directory,
             last_number: 0,
             leaving: BTreeSet::new(),
         }))
@@ -234,7 +240,7 @@ impl AdoptedStore {
                 number: id.number,
             }),
             message,
-            publisher: 0,
+            publisher: TRANSFER,
             plain: false,
             groups: Vec::new(),
             passed_on: 0,
@@ -579,6 +585,15 @@ impl OrphanedStore for AdoptedStore {
     fn has_long_queue(&mut self, client_id: &str) -> io::Result<bool> {
         let record = reads::record(self.engine(), &QueueName::Session(client_id.into()))?;
         Ok(record.is_some_and(|record| self.queues.is_long(&record)))
+    }
+
+    fn queue_bytes(&mut self, client_id: &str) -> io::Result<u64> {
+        let record = reads::record(self.engine(), &QueueName::Session(client_id.into()))?;
+        Ok(record.map_or(0, |record| record.bytes))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        files().free_bytes(self.directory.as_ref()?)
     }
 
     fn queue_page(&mut self, client_id: &str, after: u64) -> io::Result<MovingPage> {

@@ -43,16 +43,15 @@ impl Opened {
         let size = |limit: Option<u64>| limit.map_or(0, |max| usize::try_from(max).unwrap_or(0));
         self.limits.messages_max = size(limits.messages);
         self.limits.bytes_max = size(limits.bytes);
-        self.limits.queued_bytes_max = match limits.node_bytes {
-            Limit::Max(bytes) => bytes,
-            Limit::Derived => {
-                let (reserve, queued) = (self.reserve.as_ref(), self.index.queues.bytes());
-                self.queue_limit =
-                    QueueLimit::at_start(&*self.engine, reserve, stores, self.memory_max, queued);
-                self.queue_limit.as_ref().map_or(0, QueueLimit::share_bytes)
-            }
-            Limit::None => 0,
+        let limit = match (limits.node_bytes, &self.reserve) {
+            (Limit::Max(bytes), _) => QueueLimit::fixed(bytes),
+            (Limit::Derived, Some(reserve)) => QueueLimit::of_disk(reserve, stores),
+            // a store without a reserve is in Redis
+            (Limit::Derived, None) => QueueLimit::fixed(self.memory_max / u64::from(stores)),
+            (Limit::None, _) => QueueLimit::fixed(0),
         };
+        self.limits.queued_bytes_max = limit.bytes();
+        self.queue_limit = limit.starting_above(self.index.allowance.unassigned_bytes());
     }
 
     /// The time of the newest stamp that any retained message in this store has had (ns).

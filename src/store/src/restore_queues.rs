@@ -13,7 +13,9 @@ use corqtt_session::Change;
 use super::cursor::Cursor;
 use super::engine::{Result, Table, read_all};
 use super::index::WriteBatch;
-use super::queues::{Loaded, Part, QueueRecord, Selection, StoredMessage, load, name_key, name_of};
+use super::queues::{
+    Allowance, Loaded, Part, QueueRecord, Selection, StoredMessage, load, name_key, name_of,
+};
 use super::reads::report_damage;
 use super::restore::{EachOp, IdleStore, RestoreCounts};
 use super::rows::{self, SessionRow, SubscriptionRow, WillRow, decode};
@@ -72,7 +74,7 @@ impl<'a> QueueRestore<'a> {
     fn restore(
         &mut self,
         client_id: &Arc<str>,
-        record: &QueueRecord,
+        (record, allowance): (&QueueRecord, &Allowance),
         parts: impl Iterator<Item = (Part, Loaded)>,
         counts: &mut RestoreCounts,
         each: EachOp<'_>,
@@ -106,7 +108,8 @@ impl<'a> QueueRestore<'a> {
                 }
             }
         }
-        if range.messages > 0 || highest < record.last {
+        range.allowance_bytes = allowance.of_session(record);
+        if range.messages > 0 || highest < record.last || range.allowance_bytes > 0 {
             self.left.push((name, range, None));
         }
         Ok(())
@@ -257,7 +260,8 @@ impl IdleStore<'_> {
                         .into_iter()
                         .flatten()
                         .map(|selection| selection.part);
-                    queues.restore(client_id, record, parts.zip(&mut loaded), counts, each)?;
+                    let queue = (record, &self.index.allowance);
+                    queues.restore(client_id, queue, parts.zip(&mut loaded), counts, each)?;
                 }
                 queues.received.read(engine, client_id, |packet_id, _| {
                     let packet_id = rows::packet_id(packet_id)?;

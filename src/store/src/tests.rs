@@ -1553,7 +1553,7 @@ impl RunningWriter {
             hash_seed: 0,
             memory_max: 0,
             limits: PagingLimits::default(),
-            queue_limit: None,
+            queue_limit: QueueLimit::default(),
             left: Vec::new(),
             #[cfg(feature = "full")]
             local: None,

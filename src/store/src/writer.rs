@@ -145,8 +145,7 @@ pub(crate) struct Writer {
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
     headroom_bytes: u64,
-    /// `None` unless `queued-bytes` has its default.
-    queue_limit: Option<QueueLimit>,
+    queue_limit: QueueLimit,
     arrivals: Arrivals,
     outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
@@ -228,7 +227,7 @@ impl Writer {
     /// process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
-        self.report_queues();
+        self.report_queues(0);
         self.measure_free_space();
         if self.engine.is_overdrawn() {
             self.disk_is_full("Redis is at its maxmemory");
@@ -353,18 +352,9 @@ impl Writer {
         })
     }
 
-    fn report_queues(&mut self) {
+    fn report_queues(&mut self, published_bytes: u64) {
+        self.report_queue_limit(published_bytes);
         let totals = self.index.queues;
-        let allowance = self.update_allowance(totals.bytes());
-        let limit = self.metrics.queued_bytes_max.load(Relaxed) - allowance;
-        let was_near = self.usage.is_near(limit);
-        self.usage
-            .set_queued_bytes(totals.bytes().saturating_sub(allowance));
-        if self.usage.is_near(limit) && !was_near {
-            for pager in &self.pagers {
-                pager.push(ToPager::NearLimit);
-            }
-        }
         for (metric, value) in [
             (&self.metrics.queued_messages, totals.messages),
             (&self.metrics.queued_bytes, totals.bytes()),
@@ -387,6 +377,7 @@ impl Writer {
             let synced = self.sync == StorageSync::Always;
             lock.write_heartbeat(synced, self.calendar.now_ms(), stops);
             self.measure_free_space();
+            self.report_queue_limit(0);
         }
     }
 

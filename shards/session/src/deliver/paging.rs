@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use super::queue::{Queue, Queued};
+use super::queue::{Amount, Queue, Queued};
 use crate::drops::{DropReason, Drops};
 use crate::{Delivery, Held, Leftover, Limits, Now, Session};
 
@@ -37,6 +37,9 @@ pub struct StoredRange {
     pub lent_upto: u64,
     /// Whether some message may have an expiry time.
     pub may_expire: bool,
+    /// In a restored range: the allowance of the whole queue. See [`Session::counted_bytes`].
+    #[doc(hidden)]
+    pub allowance_bytes: u64,
 }
 
 impl StoredRange {
@@ -116,8 +119,8 @@ pub(super) struct Paged {
     wait: Wait,
     /// The range's first message does not expire before this (calendar time).
     expires_at_ms: u64,
-    /// The oldest messages have to be dropped as soon as they are read, until the queue is within its limits.
-    is_over_limit: bool,
+    /// So much of the oldest messages has to be dropped as soon as they are read, unless the queue is within its limits.
+    overdue: Amount,
     /// Bytes of the oldest messages that have to be dropped as soon as they are read, whatever the queue's limits.
     excess_bytes: usize,
     /// The client has left, and the range's shared messages are being offered to other members.
@@ -145,7 +148,7 @@ impl Paged {
             previous_bytes: 0,
             wait: Wait::Nothing,
             expires_at_ms: if range.may_expire { 0 } else { u64::MAX },
-            is_over_limit: false,
+            overdue: Amount::NONE,
             excess_bytes: 0,
             lends: false,
             scan: None,
@@ -165,8 +168,8 @@ impl Paged {
         self.tail.push_back(queued);
     }
 
-    pub(super) const fn set_over_limit(&mut self) {
-        self.is_over_limit = true;
+    pub(super) const fn postpone_drops(&mut self, due: Amount) {
+        self.overdue.add(due);
     }
 
     pub(super) const fn may_ask(&self, in_flight: usize) -> bool {
@@ -178,7 +181,7 @@ impl Paged {
     }
 
     const fn is_too_long(&self) -> bool {
-        self.is_over_limit || self.excess_bytes > 0
+        !self.overdue.is_none() || self.excess_bytes > 0
     }
 
     pub(super) fn start_scan(&mut self) {
@@ -338,6 +341,9 @@ impl Session {
     /// messages only says that new sequence numbers must be above its `last`.
     pub fn restore_range(&mut self, range: StoredRange, is_committed: bool) {
         self.next_seq = self.next_seq.max(range.last + 1);
+        if range.allowance_bytes > 0 {
+            self.queue.allowance_bytes = range.allowance_bytes as usize;
+        }
         if range.messages > 0 {
             self.queue_bytes += range.bytes as usize;
             self.queue.paged = Some(Box::new(Paged {
@@ -510,25 +516,20 @@ impl Session {
         };
         self.queue.head.append(&mut paged.tail);
         self.queue_bytes = self.queue.head.iter().map(Queued::size).sum();
-        self.queue.is_over_limit = paged.is_over_limit;
+        self.queue.overdue = paged.overdue;
         paged.range.messages
     }
 
     /// Called after [`Self::page_in`]. Drops the messages that were due to be dropped while only the store had them.
     pub fn drop_overdue(&mut self, limits: &Limits, drops: &mut Drops, now: Now) {
         self.drop_expired(usize::MAX, drops, now);
-        let mut is_over_limit = std::mem::take(&mut self.queue.is_over_limit);
+        let mut due = std::mem::take(&mut self.queue.overdue);
         let mut excess_bytes = 0;
         if let Some(paged) = self.paged_mut() {
-            is_over_limit |= std::mem::take(&mut paged.is_over_limit);
+            due.add(std::mem::take(&mut paged.overdue));
             excess_bytes = std::mem::take(&mut paged.excess_bytes);
         }
-        let (messages, bytes) = (limits.queue_messages_max, limits.queue_bytes_max);
-        while is_over_limit
-            && (messages > 0 && self.queue.len() > messages
-                || bytes > 0 && self.queue_bytes > bytes)
-            && self.make_way(drops)
-        {}
+        self.make_way(due, Amount::NONE, limits, drops);
         self.drop_oldest_bytes(excess_bytes, drops);
     }
 

@@ -30,8 +30,10 @@ pub(crate) struct Queue {
     pub(super) paged: Option<Box<Paged>>,
     /// See [`StoredRange::lent_upto`](crate::StoredRange::lent_upto).
     pub(crate) lent_upto: u64,
-    /// The stored range's last page has come, and has taken the queue beyond its limits.
-    pub(super) is_over_limit: bool,
+    /// What was still due when the stored range's last page came.
+    pub(super) overdue: Amount,
+    /// See [`Session::counted_bytes`]. It is lowered to the queue's size only when the queue grows again.
+    pub(super) allowance_bytes: usize,
     /// See [`Session::gaps`].
     pub(super) gaps: u32,
 }
@@ -41,7 +43,8 @@ impl Empty for Queue {
         head: VecDeque::new(),
         paged: None,
         lent_upto: 0,
-        is_over_limit: false,
+        overdue: Amount::NONE,
+        allowance_bytes: 0,
         gaps: 0,
     };
 }
@@ -76,6 +79,29 @@ impl Queue {
     pub(super) fn may_ask(&self, in_flight: usize) -> bool {
         let paged = self.paged.as_ref();
         paged.is_some_and(|paged| paged.may_ask(in_flight))
+    }
+}
+
+/// A number of messages and their size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Amount {
+    messages: usize,
+    bytes: usize,
+}
+
+impl Amount {
+    pub(super) const NONE: Self = Self {
+        messages: 0,
+        bytes: 0,
+    };
+
+    pub(super) const fn is_none(self) -> bool {
+        self.messages == 0 && self.bytes == 0
+    }
+
+    pub(super) const fn add(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
     }
 }
 
@@ -199,8 +225,8 @@ impl Session {
         }
         // if no publisher can be told of a refusal any more, `Reject` takes the message up to twice the queue's limit
         let is_taken = outgoing.accepted
-            && limits.queue_full == QueueFull::Reject
-            && !self.queue_holds(size, limits, 2);
+            && (outgoing.transfer && self.is_paged
+                || limits.queue_full == QueueFull::Reject && !self.queue_holds(size, limits, 2));
         if self.lacks_memory(limits)
             && !is_taken
             && let Some(refused) = self.make_room(size, limits, drops)
@@ -208,13 +234,15 @@ impl Session {
             return refused;
         }
         let never_fits = limits.queue_bytes_max > 0 && size > limits.queue_bytes_max;
-        while !is_taken && self.queue_is_full(size, limits) {
+        if !is_taken && self.queue_is_full(size, limits) {
             match limits.queue_full {
                 // do not drop old messages for a message that exceeds the whole queue
                 QueueFull::DropOldest if !never_fits => {
-                    if !self.make_way(drops) {
-                        break;
-                    }
+                    let new = Amount {
+                        messages: 1,
+                        bytes: size,
+                    };
+                    self.make_way(new, new, limits, drops);
                 }
                 QueueFull::DropOldest | QueueFull::DropNew => {
                     return Delivered::dropped(DropReason::QueueFullNew, drops);
@@ -229,6 +257,8 @@ impl Session {
             }
         }
         // [MQTT-4.5.0-1] [MQTT5-4.5.0-1] the message joins the session state, whether the client is connected or not
+        let allowance_bytes = self.allowance_bytes() + usize::from(outgoing.transfer) * size;
+        self.queue.allowance_bytes = allowance_bytes;
         self.queue_bytes += size;
         let seq = self.note_enqueued(outgoing, grant, qos);
         let message = outgoing.hold();
@@ -294,16 +324,54 @@ impl Session {
         limits.memory_full && !self.is_paged
     }
 
-    /// Drops the oldest message of a full queue. If only the store has that message, returns false and leaves the queue
-    /// beyond its limits until the message is read.
-    pub(super) fn make_way(&mut self, drops: &mut Drops) -> bool {
-        let has_dropped = self.drop_oldest();
-        if has_dropped {
+    /// Drops the oldest messages until the `coming` ones fit, but no more than what is `due` for new messages. A queue that
+    /// was beyond its limits before thus keeps its length. Messages that only the store has are dropped when they are read.
+    pub(super) fn make_way(
+        &mut self,
+        mut due: Amount,
+        coming: Amount,
+        limits: &Limits,
+        drops: &mut Drops,
+    ) {
+        let exceeds = |amount: usize, max: usize| max > 0 && amount > max;
+        while due.messages > 0
+            && exceeds(
+                self.queue.len() + coming.messages,
+                limits.queue_messages_max,
+            )
+            || due.bytes > 0 && exceeds(self.queue_bytes + coming.bytes, limits.queue_bytes_max)
+        {
+            let before = self.queue_bytes;
+            if !self.drop_oldest() {
+                if let Some(paged) = self.paged_mut() {
+                    paged.postpone_drops(due);
+                }
+                return;
+            }
             drops.count(DropReason::QueueFullOldest);
-        } else if let Some(paged) = &mut self.queue.paged {
-            paged.set_over_limit();
+            due.messages = due.messages.saturating_sub(1);
+            due.bytes = due.bytes.saturating_sub(before - self.queue_bytes);
         }
-        has_dropped
+    }
+
+    #[inline]
+    fn allowance_bytes(&self) -> usize {
+        self.queue.allowance_bytes.min(self.queue_bytes)
+    }
+
+    /// The queue's size without its allowance, which is what transfers have brought, or the queue's least size since then.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counted_bytes(&self) -> usize {
+        self.queue_bytes - self.allowance_bytes()
+    }
+
+    /// Declares that the whole queue has come from another node.
+    #[doc(hidden)]
+    pub fn set_transferred(&mut self) {
+        if self.queue_bytes > 0 {
+            self.queue.allowance_bytes = self.queue_bytes;
+        }
     }
 
     /// Drops the oldest message of the queue. Returns false if the head is empty.

@@ -47,6 +47,20 @@ fn drop_oldest_makes_room_in_bytes() {
 }
 
 #[test]
+fn a_queue_beyond_a_lowered_limit_loses_one_message_for_each_new_one() {
+    let mut bench = offline(QueueFull::DropOldest, 0, 0);
+    for payload in *b"1234" {
+        bench.deliver(payload, AtLeastOnce);
+    }
+    (
+        bench.limits.queue_messages_max,
+        bench.limits.queue_bytes_max,
+    ) = (2, 4);
+    bench.deliver(b'5', AtLeastOnce);
+    assert_eq!(payloads(&bench), b"2345");
+}
+
+#[test]
 fn subscription_identifiers_take_room_and_memory() {
     // identifiers must count: a message of two bytes may match thousands of one client's filters, each with an identifier
     let mut bench = offline(QueueFull::DropOldest, 0, 100);

@@ -286,6 +286,7 @@ impl Shard {
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
         self.restore_copied(session, began, copy.messages);
+        self.sessions[session].session.set_transferred();
         for message_copy in own {
             self.append_transferred(session, message_copy);
         }

@@ -10,7 +10,6 @@ use corqtt_port::handover::TransferredMessage;
 use corqtt_port::paging::{
     MoveReply, MoveStep, MovingPage, PAGED_ENTRY_BYTES, Page, QueueName, QueueOp, Read,
 };
-use corqtt_session::QueueFull;
 
 use crate::persist::pager::{MoveRead, Reader, ReplyTo};
 use crate::shard::Shard;
@@ -122,16 +121,6 @@ impl Shard {
         read.reply_to.send(MoveReply::Page(page));
     }
 
-    /// Whether `queued-bytes` leaves room for another node's queue. With `drop-oldest`, the longest queues make room.
-    fn has_queue_room(&self) -> bool {
-        let pager = self.persistence.pager();
-        pager.limits().queued_bytes_max == 0
-            || self.limits.session().queue_full == QueueFull::DropOldest
-            || pager.usage().is_some_and(|usage| {
-                usage.has_allowance() || usage.queued_bytes() < usage.limit(pager.limits())
-            })
-    }
-
     fn stage(
         &mut self,
         client_id: Arc<str>,
@@ -139,8 +128,7 @@ impl Shard {
         messages: Vec<TransferredMessage>,
         reply_to: ReplyTo,
     ) {
-        let has_room =
-            !self.persistence.is_full() && !self.lifecycle.is_draining() && self.has_queue_room();
+        let has_room = !self.persistence.is_full() && !self.lifecycle.is_draining();
         let new = self.persistence.next_message_id(self.me);
         let Some(new) = new.filter(|_| has_room) else {
             return reply_to.send(MoveReply::Refused);

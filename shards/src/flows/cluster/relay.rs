@@ -118,7 +118,7 @@ impl Shard {
         };
         let (mut frame, mut matches) = (Frame::default(), Matches::default());
         let mut outgoing = Outgoing::shared(message, &mut frame);
-        outgoing.set_accepted(true);
+        outgoing.set_transfer();
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());
         // only peers and this shard are matched, because on this node the client belongs to this shard

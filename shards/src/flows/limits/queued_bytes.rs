@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `queued-bytes`: applies `queue-full` to the node's longest queues first.
 //!
-//! Near the limit, each shard passes over its sessions again and again, and tells the others its longest queue.
+//! Near the limit, each shard passes over its sessions again and again, and tells the others its longest queue. What
+//! transfers have brought counts neither in the store's total nor in a queue's length.
 //!
 //! * `drop-oldest` trims the queues that are nearly as long as the longest, while the limit is exceeded.
 //! * The other policies cannot shorten a queue, so they begin early. Over the last sixteenth of the limit, the length from
@@ -9,10 +10,11 @@
 //!   others.
 //! * While a tenant is above its quota, `drop-oldest` trims only such tenants' queues.
 
-use corqtt_port::paging::QueueUsage;
+use corqtt_port::paging::{QueueOp, QueueUsage};
 use corqtt_session::QueueFull;
 
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// A queue is trimmed if it lacks at most 1/`PEER_PART` of the longest, and loses at most that part in one pass.
 const PEER_PART: u64 = 8;
@@ -38,6 +40,17 @@ impl Shard {
         }
     }
 
+    /// Tells the store that the message which the session has just taken is a transfer.
+    #[cold]
+    pub(crate) fn store_as_transfer(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
+        if slot.session.is_paged() {
+            let (client_id, seq) = (slot.client_id(), slot.session.last_seq());
+            self.persistence
+                .push_queue_op(QueueOp::Transferred { client_id, seq });
+        }
+    }
+
     #[cold]
     fn enforce_queued_bytes(&mut self, queued: u64, limit: u64, longest: Option<u64>) {
         if self.limits.queue_scan_mut().should_warn(self.now.mono_ms) {
@@ -60,8 +73,10 @@ impl Shard {
     /// Continues the pass over the sessions. A pass trims this shard's part of `excess` bytes from the queues that are nearly
     /// the `longest`, once `queued` shows the effect of the previous pass.
     fn scan_queues(&mut self, excess: u64, queued: u64, longest: u64) {
-        let longest = longest.max(self.hand_overs.longest_incoming_bytes());
-        let share = excess.div_ceil(self.config.shards.into());
+        let trimmed_from = longest - longest / PEER_PART;
+        let usage = self.persistence.pager().usage();
+        let shards = usage.map_or(1, |usage| usage.shards_reaching(trimmed_from));
+        let share = excess.div_ceil(shards.max(1));
         let scan = self.limits.queue_scan_mut();
         if !scan.resume(self.now.mono_ms, share, queued) {
             return;
@@ -70,7 +85,6 @@ impl Shard {
             let scan = self.limits.queue_scan_mut();
             let Some(session) = scan.next(self.sessions.slot_count()) else {
                 let longest = scan.finish(self.now.mono_ms);
-                let longest = longest.max(self.hand_overs.longest_incoming_bytes());
                 if let Some(usage) = self.persistence.pager().usage() {
                     usage.set_longest_bytes(self.me.0.into(), Some(longest));
                 }
@@ -83,7 +97,7 @@ impl Shard {
             if !state.is_paged() {
                 continue;
             }
-            let bytes = state.queue_bytes() as u64;
+            let bytes = state.counted_bytes() as u64;
             let rank = bytes
                 + if is_first && bytes > 0 {
                     OVER_QUOTA_BYTES
@@ -92,10 +106,7 @@ impl Shard {
                 };
             scan.observe(rank);
             // a queue that moves cannot be trimmed, and the short ones must not pay for it meanwhile
-            if bytes > 0
-                && rank >= longest - longest / PEER_PART
-                && !self.hand_overs.is_moving(session)
-            {
+            if bytes > 0 && rank >= trimmed_from && !self.hand_overs.is_moving(session) {
                 let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));
                 if trimmed > 0 {
                     state.drop_oldest_bytes(trimmed as usize, self.metrics.session_drops_mut());

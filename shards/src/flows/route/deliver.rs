@@ -347,6 +347,9 @@ impl Shard {
             if delivered == Delivered::Queued && self.sessions[to.session].session.is_paged() {
                 self.page_out(to.session, outgoing.id(), outgoing.message().size());
             }
+            if outgoing.is_transfer() {
+                self.store_as_transfer(to.session);
+            }
             routed.stored = true;
             match routed.receipt {
                 Some(receipt) if outgoing.message().qos == QoS::AtLeastOnce => {

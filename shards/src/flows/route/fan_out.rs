@@ -104,6 +104,9 @@ impl Shard {
         let mut frame = Frame::default();
         let mut outgoing = Outgoing::shared(&job.message, &mut frame);
         outgoing.set_accepted(job.is_accepted);
+        if job.routed.only().is_some() {
+            outgoing.set_transfer();
+        }
         outgoing.set_id(job.id);
         let hits = &job.matches.hits;
         if job.position < hits.len() {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses the member of a shared group, and redistributes what a member leaves behind.
 
-use corqtt_port::routes::PASSED_ON_MAX;
+use corqtt_port::routes::{PASSED_ON_MAX, TRANSFER};
 use corqtt_session::{DropReason, Frame, Leftover, Outgoing, Unsent};
 use corqtt_topics::{Choice, ClientKey, Publisher, ShardId, StreamSet};
 use smallvec::SmallVec;
@@ -272,11 +272,12 @@ impl Shard {
             return Moved::Gone;
         };
         let publisher = Publisher {
+            client: None,
+            client_id_hash: TRANSFER,
             rng: self.router.random(),
-            ..Publisher::default()
         };
         let mut outgoing = Outgoing::held(&unsent.message, frame);
-        outgoing.set_accepted(true);
+        outgoing.set_transfer();
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let receipt = match from {
             FormerOwner::Member {

@@ -3,7 +3,7 @@
 
 use corqtt_codec::{MessageId, MessageRef, Payload, QoS};
 use corqtt_port::claims::ToCluster;
-use corqtt_port::routes::{Batch, Item, Publish, Serial};
+use corqtt_port::routes::{Batch, Item, Publish, Serial, TRANSFER};
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId, StreamSet};
 
@@ -318,6 +318,9 @@ impl Shard {
         let label = publish.label.as_deref();
         outgoing
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
+        if publish.publisher == TRANSFER || label.is_some_and(|label| label.only.is_some()) {
+            outgoing.set_transfer();
+        }
         outgoing.set_id(self.forwarded_id(publish, is_node));
         let mut routed = self.begin_forwarded(publish, groups, from);
         if is_node && let Some(stamp) = routed.retained {
@@ -348,7 +351,7 @@ impl Shard {
         // the broker's own.
         let is_over = !routed.refused
             || label.is_some()
-            || publish.publisher == 0 && !self.persistence.is_full();
+            || !publish.has_publisher() && !self.persistence.is_full();
         if let Some(id) = publish.id
             && publish.is_owed
             && is_over
@@ -407,7 +410,7 @@ impl Shard {
         let mut routed = Routed {
             // a peer may have acknowledged the message to its publisher already; the peer soon learns that this store is
             // full, and keeps further messages in its outbox
-            ignores_full_store: publish.is_owed && publish.publisher != 0
+            ignores_full_store: publish.is_owed && publish.has_publisher()
                 || is_node
                 || publish.passed_on > 0
                 || publish.label.is_some(),
@@ -452,7 +455,7 @@ impl Shard {
         self.budget
             .spend((groups.len() / NAME_BYTES_PER_WORK) as i64);
         // a message that an ended or departed session left behind is for exactly one group
-        let is_left_over = publish.publisher == 0
+        let is_left_over = !publish.has_publisher()
             && !publish.plain
             && publish.retained.is_none()
             && groups.split_terminator('\0').count() == 1;

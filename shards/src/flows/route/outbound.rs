@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
-use corqtt_port::routes::Label;
+use corqtt_port::routes::{Label, TRANSFER};
 use corqtt_port::store::IntentRecord;
 use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp, StreamSet};
@@ -218,7 +218,9 @@ impl Shard {
                 .persistence
                 .next_message_id(self.me)
                 .unwrap_or(intent.id);
-            intent.publisher = 0;
+            if intent.publisher != TRANSFER {
+                intent.publisher = 0;
+            }
             self.forward_with_intent(*intent, routed.retained, None);
             routed.add_write();
         }

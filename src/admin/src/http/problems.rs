@@ -158,6 +158,9 @@ impl Part for Proposer {
         {
             to.error(!status.is_current(), why);
         }
+        for node in self.unadopted_for_room() {
+            to.error(true, &format!("it has no room to adopt all sessions of {node}, whose queues stay in that node's store; free some disk space or memory, or start {node} again"));
+        }
         let stores = self
             .replication()
             .map(|copies| copies.local_status())

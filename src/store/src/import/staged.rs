@@ -77,7 +77,8 @@ impl Loading {
         let starts = stored_number(&self.0, STARTS)?.unwrap_or(0);
         // the adoption counts as one more start
         let starts = u32::try_from(starts.saturating_add(1))?;
-        let mut store = AdoptedStore::open(Box::new(self.0), "the backup", paging::limits(0))?;
+        let mut store =
+            AdoptedStore::open(Box::new(self.0), "the backup", paging::limits(0), None)?;
         store.settle(&targets())?;
         let stale = info
             .stale

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The queues that came from other nodes since the start: how much they brought, and which messages they have in common.
+//! Finds the messages that the queues from other nodes have in common.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::num::NonZeroUsize;
 
@@ -13,32 +12,10 @@ const MEMORY_BYTES_PER_DIGEST: usize = 1 << 10;
 /// The same message arrives with slightly different expiry times, because each page converts them between two clocks.
 const EXPIRY_STEP_MS: u64 = 250;
 
-/// A queue after a commit in which it took messages from another node. With a size of 0, any queue that is gone.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Arrival {
-    pub(super) queue_id: u64,
-    /// With each body in full, although it may be shared.
-    pub(super) bytes: u64,
-    /// The size of those of the commit's messages that had arrived before.
-    pub(super) repeated_bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Sizes {
-    /// The messages that came first with this queue, and all entries.
-    new_bytes: u64,
-    repeated_bytes: u64,
-}
-
 #[derive(Debug)]
 pub(crate) struct Arrivals {
-    /// By queue id, until the queue is gone.
-    queues: HashMap<u64, Sizes, foldhash::fast::RandomState>,
-    total: Sizes,
-    /// The repeated messages, each counted once. They outlast the queue with which they came first.
-    shared_bytes: u64,
-    /// By digest: the id under which a recent message came first, and whether it has come again. Messages move without ids.
-    first_ids: LruCache<[u64; 2], (MessageId, bool)>,
+    /// By digest: the id under which a recent message came first. Messages move without ids.
+    first_ids: LruCache<[u64; 2], MessageId>,
     /// Its secret keys keep a publisher from making two messages with the same digest.
     hasher: RandomState,
 }
@@ -47,17 +24,9 @@ impl Arrivals {
     pub(crate) fn new(page_memory_bytes: usize) -> Self {
         let digests = NonZeroUsize::new(page_memory_bytes / MEMORY_BYTES_PER_DIGEST);
         Self {
-            queues: HashMap::default(),
-            total: Sizes::default(),
-            shared_bytes: 0,
             first_ids: LruCache::sparse(digests.unwrap_or(NonZeroUsize::MIN)),
             hasher: RandomState::new(),
         }
-    }
-
-    /// An estimate of what the queues that are still there have brought. A shared message counts twice at most.
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.total.new_bytes + self.shared_bytes
     }
 
     /// The id of an equal message that has arrived before, or else `id`. An id always stands for the same content, so it does
@@ -77,44 +46,13 @@ impl Arrivals {
         let first_half = hasher.finish();
         hasher.write_u8(0);
         let digest = [first_half, hasher.finish()];
-        let (first, is_shared) = self.first_ids.get_or_insert_mut(digest, || (id, false));
-        if *first != id && !std::mem::replace(is_shared, true) {
-            self.shared_bytes += message.size() as u64;
-        }
-        *first
+        *self.first_ids.get_or_insert(digest, || id)
     }
 
-    pub(crate) fn committed(&mut self, arrivals: &[Arrival]) {
-        for arrival in arrivals {
-            let before = self.queues.remove(&arrival.queue_id).unwrap_or_default();
-            self.total.new_bytes -= before.new_bytes;
-            self.total.repeated_bytes -= before.repeated_bytes;
-            if arrival.bytes > 0 {
-                let repeated_bytes = before.repeated_bytes + arrival.repeated_bytes;
-                let new_bytes = arrival.bytes.saturating_sub(repeated_bytes);
-                self.total.new_bytes += new_bytes;
-                self.total.repeated_bytes += repeated_bytes;
-                // the queues that shared these messages before may all be gone
-                self.shared_bytes = self.shared_bytes.max(repeated_bytes);
-                let sizes = Sizes {
-                    new_bytes,
-                    repeated_bytes,
-                };
-                self.queues.insert(arrival.queue_id, sizes);
-            }
-        }
-        self.shared_bytes = self.shared_bytes.min(self.total.repeated_bytes);
-        if self.queues.is_empty() && !self.first_ids.is_empty() {
+    /// Frees the digests' memory.
+    pub(crate) fn clear(&mut self) {
+        if !self.first_ids.is_empty() {
             self.first_ids = LruCache::sparse(self.first_ids.cap());
-        }
-    }
-}
-
-impl Arrival {
-    pub(super) fn gone(queue_id: u64) -> Self {
-        Self {
-            queue_id,
-            ..Self::default()
         }
     }
 }
@@ -153,27 +91,5 @@ mod tests {
                 assert_eq!(first, id(number));
             }
         }
-    }
-
-    #[test]
-    fn shared_messages_count_until_their_last_queue_is_gone() {
-        let message = Message {
-            payload: vec![0; 999].into(),
-            ..Message::placeholder()
-        };
-        let mut arrivals = Arrivals::new(1 << 20);
-        for queue_id in 1..=100 {
-            let is_repeated = arrivals.first_id(id(queue_id), &message) != id(queue_id);
-            arrivals.committed(&[Arrival {
-                queue_id,
-                bytes: 1010,
-                repeated_bytes: 1000 * u64::from(is_repeated),
-            }]);
-        }
-        assert_eq!(arrivals.bytes(), 2 * 1000 + 100 * 10);
-        arrivals.committed(&Vec::from_iter((0..100).map(Arrival::gone)));
-        assert_eq!(arrivals.bytes(), 1010);
-        arrivals.committed(&[Arrival::gone(100)]);
-        assert_eq!(arrivals.bytes(), 0);
     }
 }

@@ -38,10 +38,10 @@ pub(super) struct Changed {
     /// By ascending sequence number. Only an attached queue gets any below its committed ones. `None`: removed again.
     pub(super) appended: Vec<(u64, Option<Item>)>,
     pub(super) removed: Vec<u64>,
-    /// The appended items up to this sequence number came from another node.
+    /// The appended items up to this sequence number came from another node with their queue.
     pub(super) arrived_upto: u64,
-    /// See [`Arrival::repeated_bytes`](super::Arrival::repeated_bytes).
-    pub(super) repeated_bytes: u64,
+    /// The ascending sequence numbers of the appended items that came from other queues.
+    pub(super) transferred: Vec<u64>,
     /// The record's messages in flight, if they have changed.
     pub(super) flights: Option<VecDeque<Flight>>,
 }
@@ -219,6 +219,9 @@ impl QueueChanges {
             QueueOp::Arrived(client_id) => self
                 .queue(engine, client_id.as_bytes())
                 .map(Changed::has_arrived),
+            QueueOp::Transferred { client_id, seq } => self
+                .queue(engine, client_id.as_bytes())
+                .map(|queue| queue.transferred.push(*seq)),
             &QueueOp::Post {
                 shard,
                 seq,

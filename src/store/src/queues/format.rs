@@ -17,6 +17,9 @@ const ENDED: [u8; 2] = *b"\0e";
 const INCOMING: [u8; 2] = *b"\0i";
 const OUTBOX: [u8; 2] = *b"\0o";
 
+/// The most that a body's row has beyond the size of its message.
+pub(super) const BODY_OVERHEAD_BYTES: u64 = 24;
+
 /// A queue's key in the table of records.
 pub(crate) fn name_key(name: &QueueName) -> Cow<'_, [u8]> {
     Cow::Owned(match name {
@@ -113,6 +116,14 @@ impl QueueRecord {
             (range.first, range.lent_upto) = (self.first.max(rest.first), rest.lent_upto);
         }
         range
+    }
+
+    /// The most that the queue adds to the store's queued bytes. Its bodies count in full, although they may be shared.
+    pub(super) const fn stored_bytes_max(&self) -> u64 {
+        match self.has_bodies {
+            true => self.entry_bytes + self.bytes + self.messages * BODY_OVERHEAD_BYTES,
+            false => self.entry_bytes,
+        }
     }
 
     /// The row that has this queue's chunks deleted.

@@ -12,13 +12,15 @@
 //! A queue id is never used again, so a queue is renamed or discarded by changing its record alone. Nothing here keeps
 //! anything in memory for every message.
 
+mod allowance;
 mod arrivals;
 mod changes;
 mod format;
 mod load;
 mod seal;
 
-pub(crate) use arrivals::{Arrival, Arrivals};
+pub(crate) use allowance::{Allowance, Growth};
+pub(crate) use arrivals::Arrivals;
 pub(crate) use changes::{Item, QueueChanges};
 pub(crate) use format::{
     DiscardedRow, QueueRecord, Recount, ReferenceRow, entries, name_key, name_of, split_chunk_key,
@@ -68,7 +70,7 @@ impl QueueTotals {
         Ok(totals)
     }
 
-    /// What counts against `queued-bytes`.
+    /// What counts against `queued-bytes`, with the [`Allowance`].
     pub(crate) const fn bytes(&self) -> u64 {
         self.entry_bytes + self.body_bytes
     }

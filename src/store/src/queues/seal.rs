@@ -13,9 +13,10 @@ use corqtt_codec::{Message, MessageId};
 
 use super::changes::{Changed, Item, QueueChanges, Slot};
 use super::format::{
-    DiscardedRow, Entry, MessageItem, ReferenceRow, chunk_key, entries, span, split_chunk_key,
+    BODY_OVERHEAD_BYTES, DiscardedRow, Entry, MessageItem, ReferenceRow, chunk_key, entries, span,
+    split_chunk_key,
 };
-use super::{Arrival, Arrivals, BODY_BYTES, LAST_QUEUE_ID, QueueTotals, counted};
+use super::{Allowance, Arrivals, BODY_BYTES, Growth, LAST_QUEUE_ID, QueueTotals, counted};
 use crate::engine::{Engine, ROW_BYTES, Result, Span, Table, continue_if};
 use crate::peers;
 use crate::rows::{self, MessageRow, decode, encode, encode_into, encode_sized};
@@ -44,10 +45,19 @@ struct Sealing<'a> {
     /// A chunk ends with the entry that takes it to this size.
     chunk_bytes: usize,
     new_chunks: usize,
-    /// By body: the change of its count, and the message if this commit refers to it anew.
-    references: ByMessage<(i64, Option<Arc<Message>>)>,
+    references: ByMessage<Reference>,
     item: Vec<u8>,
-    arrivals: Vec<Arrival>,
+    allowance: &'a Allowance,
+    growth: Growth,
+}
+
+/// How a commit changes the entries that refer to a body.
+#[derive(Default)]
+struct Reference {
+    change: i64,
+    /// The message, if this commit refers to it anew.
+    body: Option<Arc<Message>>,
+    is_transfer: bool,
 }
 
 /// How far the removals from a queue have come.
@@ -76,23 +86,22 @@ impl QueueChanges {
                     let first = arrivals.first_id(*id, message);
                     if first != *id {
                         (*id, *has_body) = (first, true);
-                        queue.repeated_bytes += message.size() as u64;
                     }
                 }
             }
         }
     }
 
-    /// Writes the rows of all changes. Returns the store's new totals, and the queues that have arrived or are gone.
+    /// Writes the rows of all changes. Returns the store's new totals, and what the changes add.
     /// `has_intent` says whether a message has an intent record after this commit.
     pub(crate) fn seal(
         mut self,
         engine: &dyn Engine,
-        before: QueueTotals,
+        (before, allowance): (QueueTotals, &Allowance),
         chunk_bytes: usize,
         has_intent: &dyn Fn(MessageId) -> bool,
         write: Write<'_>,
-    ) -> Result<(QueueTotals, Vec<Arrival>)> {
+    ) -> Result<(QueueTotals, Growth)> {
         let mut sealing = Sealing {
             engine,
             write,
@@ -101,7 +110,8 @@ impl QueueChanges {
             new_chunks: 0,
             references: ByMessage::default(),
             item: Vec::new(),
-            arrivals: Vec::new(),
+            allowance,
+            growth: Growth::default(),
         };
         sealing.remove_entries(&mut self)?;
         let copies = self.copies();
@@ -109,7 +119,7 @@ impl QueueChanges {
             let queue = &mut slot.queue;
             let intents = &mut queue.record.intents;
             intents.retain(|&(id, _)| has_intent(id.into()));
-            sealing.append_entries(queue, &copies, has_intent)?;
+            let transferred = sealing.append_entries(queue, &copies, has_intent)?;
             let (messages, bytes) = slot.stored.unwrap_or_default();
             sealing.totals.messages -= messages;
             sealing.totals.entry_bytes -= bytes;
@@ -122,16 +132,10 @@ impl QueueChanges {
                 sealing.totals.messages += messages;
                 sealing.totals.entry_bytes += bytes;
                 (sealing.write)(Table::Queues, &slot.key, Some(encode(record)));
-                if queue.arrived_upto > 0 {
-                    let body_bytes = if record.has_bodies { record.bytes } else { 0 };
-                    sealing.arrivals.push(Arrival {
-                        queue_id: record.id,
-                        bytes: bytes + body_bytes,
-                        repeated_bytes: queue.repeated_bytes,
-                    });
-                }
+                let size = record.stored_bytes_max();
+                (sealing.growth).resize(allowance, record.id, size, transferred);
             } else {
-                sealing.arrivals.push(Arrival::gone(record.id));
+                sealing.growth.resize(allowance, record.id, 0, 0);
                 if slot.stored.is_some() {
                     (sealing.write)(Table::Queues, &slot.key, None);
                 }
@@ -139,6 +143,7 @@ impl QueueChanges {
         }
         sealing.delete_discarded(self.discarded)?;
         sealing.count_references()?;
+        sealing.growth.seal(allowance, sealing.write);
         let after = sealing.totals;
         for (name, before, after) in [
             (LAST_QUEUE_ID, before.last_id, after.last_id),
@@ -148,7 +153,7 @@ impl QueueChanges {
                 (sealing.write)(Table::Meta, name, Some(after.to_be_bytes().into()));
             }
         }
-        Ok((after, sealing.arrivals))
+        Ok((after, sealing.growth))
     }
 
     /// How many queues get each message of a size at which that decides whether it becomes a body.
@@ -166,12 +171,14 @@ impl QueueChanges {
 }
 
 impl Sealing<'_> {
+    /// Returns what the transfers among the new entries add to the queue's `stored_bytes_max`.
     fn append_entries(
         &mut self,
         queue: &mut Changed,
         copies: &ByMessage<u32>,
         has_intent: &dyn Fn(MessageId) -> bool,
-    ) -> Result<()> {
+    ) -> Result<u64> {
+        let mut transferred_bytes = 0;
         let record = &mut queue.record;
         let appended = queue.appended.iter();
         let mut items = appended
@@ -185,6 +192,8 @@ impl Sealing<'_> {
             }
             record.first = record.first.min(seq);
             self.item.clear();
+            let is_transfer =
+                seq <= queue.arrived_upto || queue.transferred.binary_search(&seq).is_ok();
             let (id, size, is_shared, has_body) = match item {
                 Item::Outbox(entry) => {
                     self.item = peers::outbox_row(entry);
@@ -201,9 +210,10 @@ impl Sealing<'_> {
                         || message.size() >= LARGE_BYTES
                         || message.size() >= SMALL_BYTES && is_in_several();
                     if has_body {
-                        let (change, body) = self.references.entry(*id).or_default();
-                        *change += 1;
-                        body.get_or_insert_with(|| message.clone());
+                        let reference = self.references.entry(*id).or_default();
+                        reference.change += 1;
+                        reference.body.get_or_insert_with(|| message.clone());
+                        reference.is_transfer |= is_transfer;
                     }
                     let inline = (!has_body).then_some(&**message);
                     encode_into(&MessageItem::new(delivery, inline), &mut self.item);
@@ -234,7 +244,15 @@ impl Sealing<'_> {
             encode_into(&entry, &mut chunk);
             record.messages += 1;
             record.bytes += size as u64;
-            record.entry_bytes += (chunk.len() - before) as u64;
+            let entry_bytes = (chunk.len() - before) as u64;
+            record.entry_bytes += entry_bytes;
+            if !matches!(item, Item::Outbox(_)) {
+                self.growth.add(entry_bytes, is_transfer);
+            }
+            if is_transfer {
+                transferred_bytes +=
+                    entry_bytes + u64::from(has_body) * (size as u64 + BODY_OVERHEAD_BYTES);
+            }
             record.shared += u64::from(is_shared);
             record.has_bodies |= has_body;
             if seq <= queue.stored_last {
@@ -245,7 +263,8 @@ impl Sealing<'_> {
                 (self.write)(Table::Chunks, &chunk_key(record.id, seq), Some(chunk));
             }
         }
-        self.insert_entries(record.id, inserted)
+        self.insert_entries(record.id, inserted)?;
+        Ok(transferred_bytes)
     }
 
     /// Puts encoded entries, by ascending sequence number, into the committed chunks of a queue that has had no removals.
@@ -390,7 +409,7 @@ impl Sealing<'_> {
 
     fn drop_reference(&mut self, entry: &Entry<'_>) {
         if let Some(id) = entry.body() {
-            self.references.entry(id).or_default().0 -= 1;
+            self.references.entry(id).or_default().change -= 1;
         }
     }
 
@@ -445,7 +464,9 @@ impl Sealing<'_> {
                 }
             }
             // a discarded queue's bodies count until here
-            self.arrivals.extend(is_gone.then(|| Arrival::gone(id)));
+            if is_gone {
+                self.growth.resize(self.allowance, id, 0, 0);
+            }
             if is_stored || !is_gone {
                 let value = (!is_gone).then(|| encode(&row));
                 (self.write)(Table::Discarded, &id.to_be_bytes(), value);
@@ -459,19 +480,21 @@ impl Sealing<'_> {
     /// Writes the new counts, each body with its first reference, and removes each body with its last.
     fn count_references(&mut self) -> Result<()> {
         let references = self.references.drain();
-        let mut changed: Vec<_> = references.filter(|(_, (change, _))| *change != 0).collect();
+        let mut changed: Vec<_> = references.filter(|(_, each)| each.change != 0).collect();
         changed.sort_unstable_by_key(|(id, _)| *id);
         let keys: Vec<_> = changed.iter().map(|(id, _)| id.to_bytes()).collect();
         let wanted: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         let stored = self.engine.get_all(Table::References, &wanted)?;
-        for (((_, (change, body)), key), stored) in changed.into_iter().zip(&keys).zip(stored) {
-            let mut row = match (stored.and_then(|row| decode(&row).ok()), body) {
+        for (((_, reference), key), stored) in changed.into_iter().zip(&keys).zip(stored) {
+            let change = reference.change;
+            let mut row = match (stored.and_then(|row| decode(&row).ok()), reference.body) {
                 (Some(row), _) => row,
                 (None, Some(message)) if change > 0 => {
                     let body = encode_sized(&MessageRow::new(&message), message.size());
                     let bytes = body.len() as u64;
                     (self.write)(Table::Bodies, key, Some(body));
                     self.totals.body_bytes += bytes;
+                    self.growth.add(bytes, reference.is_transfer);
                     ReferenceRow { entries: 0, bytes }
                 }
                 (None, _) => continue,

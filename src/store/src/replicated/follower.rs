@@ -154,7 +154,12 @@ impl ReplicaEngine for Follower {
         // The sessions share the engine's files, so deleting them one by one would rewrite each file several times.
         let free_bytes = Reserve::new(&self.directory, 0).free_bytes();
         let has_room = free_bytes.is_some_and(|free| free / DEFERRING_ROOM >= engine.bytes());
-        let store = AdoptedStore::open(Box::new(engine), node, paging::limits(self.memory_max));
+        let store = AdoptedStore::open(
+            Box::new(engine),
+            node,
+            paging::limits(self.memory_max),
+            Some(self.directory.clone()),
+        );
         let mut store = store.map_err(io::Error::other)?;
         store.defer_deletion(has_room)?;
         Ok(store)

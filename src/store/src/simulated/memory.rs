@@ -55,7 +55,7 @@ impl OrphanedStores for Disks {
         let mut disk = self.of(node);
         disk.take_over()?;
         let limits = disk.limits;
-        AdoptedStore::open(Box::new(disk), node, limits).map_err(io::Error::other)
+        AdoptedStore::open(Box::new(disk), node, limits, None).map_err(io::Error::other)
     }
 }
 

@@ -8,7 +8,7 @@ use corqtt_port::kernel::wall_ms;
 use corqtt_port::paging::{QueueOp, ToPager};
 use corqtt_settings::StorageSync;
 
-use super::{NotCommitted, QueueLimit, Waiting, Writer, defers_commits, operations};
+use super::{NotCommitted, Waiting, Writer, defers_commits, operations};
 use crate::calendar::{ALIVE, ALIVE_WALL};
 use crate::counters::PERSISTENT_COUNTERS;
 use crate::downtime::Reboot;
@@ -149,9 +149,6 @@ impl Writer {
                 writes.set_number(name.as_bytes(), value);
             }
         }
-        for (name, value) in self.queue_limit.iter().flat_map(QueueLimit::changed_rows) {
-            writes.set_number(name, value);
-        }
         let durable = self.sync == StorageSync::Always;
         let begun = Instant::now();
         let bytes = writes.bytes();
@@ -164,12 +161,12 @@ impl Writer {
         let counts = [batches.len(), operations(batches), writes.len()];
         self.metrics.committed(counts, bytes, now - begun);
         let was_discarding = self.has_discarded();
-        if let Some(limit) = &mut self.queue_limit {
-            limit.rows_are_stored();
-        }
-        self.arrivals.committed(writes.arrivals());
+        let published_bytes = writes.published_bytes();
         self.index.committed(writes);
-        self.report_queues();
+        if self.index.allowance.is_empty() {
+            self.arrivals.clear();
+        }
+        self.report_queues(published_bytes);
         if was_discarding {
             corqtt_shards::crash_point("discard");
         }

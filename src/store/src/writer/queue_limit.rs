@@ -1,135 +1,168 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The default of `queued-bytes`: a share of the disk's room, plus an allowance for the queues that came from other nodes.
-//!
-//! Neither a restart nor a session's move may drop acknowledged messages. The share thus never falls, and is stored.
+//! `queued-bytes` as it is in force. Only new messages can take the queues beyond it.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
+
+use corqtt_port::paging::{QueueUsage, ToPager};
 
 use super::Writer;
 use super::free_space::low_bytes;
-use crate::engine::Engine;
 use crate::reserve::Reserve;
-use crate::stored_number;
 
-/// Keys in [`Table::Meta`](crate::engine::Table::Meta) for the room and the allowance. A store may lack them.
-const ROWS: [&[u8]; 2] = [b"queue-room", b"queue-allowance"];
-
-/// `queued-bytes`, where it has its default.
-#[derive(Debug)]
+/// The limit of the queued bytes outside the [allowance](crate::queues::Allowance).
+#[derive(Debug, Default)]
 pub(crate) struct QueueLimit {
-    /// The number of stores that share the disk.
-    stores: u64,
-    /// The most space that those stores could have had. Their queues get half of it.
-    room_bytes: u64,
-    /// What was queued at the start, without the allowance.
-    least_bytes: u64,
-    allowance_bytes: u64,
-    /// The part of the allowance that is from before the start. Its queues are not known any more.
-    earlier_bytes: u64,
-    /// The values of [`ROWS`] that the store has.
-    stored: [u64; 2],
+    /// The setting, or its default; 0 for no limit.
+    bytes: u64,
+    /// The number of stores that share the disk, if the limit is derived from that disk's room.
+    stores: Option<u64>,
+    /// More than `bytes` while the queues are, without new messages being the cause. It then follows them down.
+    in_force: u64,
+    /// What new messages have added beyond `in_force`, and the shards have yet to trim.
+    excess_bytes: u64,
 }
 
 impl QueueLimit {
-    /// Called before `reserve` is allocated. A store without one is in Redis, and gets `memory_max`. Returns `None` if there
-    /// is nothing to derive a limit from.
-    pub(crate) fn at_start(
-        engine: &dyn Engine,
-        reserve: Option<&Reserve>,
-        stores: u8,
-        memory_max: u64,
-        queued_bytes: u64,
-    ) -> Option<Self> {
-        // the restore reports a store that cannot be read
-        let stored = ROWS.map(|name| stored_number(engine, name).ok().flatten().unwrap_or(0));
-        let stores = u64::from(stores);
-        let room_bytes = match (reserve, stored[0]) {
-            (None, _) => memory_max.saturating_mul(2),
-            (Some(reserve), 0) => first_room(reserve, stores * engine.bytes())?,
-            // the store may have been copied to a smaller disk
-            (Some(reserve), room) => reserve.disk().map_or(room, |(_, total)| room.min(total)),
+    pub(crate) fn fixed(bytes: u64) -> Self {
+        Self {
+            bytes,
+            ..Self::default()
+        }
+    }
+
+    /// The default for a store on a disk.
+    pub(crate) fn of_disk(reserve: &Reserve, stores: u8) -> Self {
+        let mut limit = Self {
+            stores: Some(stores.into()),
+            ..Self::default()
         };
-        (room_bytes > 0).then_some(Self {
-            stores,
-            room_bytes,
-            least_bytes: queued_bytes.saturating_sub(stored[1]),
-            allowance_bytes: stored[1],
-            earlier_bytes: stored[1],
-            stored,
-        })
+        limit.follow_room(room_at_start(reserve).unwrap_or(0));
+        limit
     }
 
-    /// The limit without the allowance.
-    pub(crate) fn share_bytes(&self) -> u64 {
-        (self.room_bytes / 2 / self.stores).max(self.least_bytes)
+    /// Begins `extra_bytes` above the setting, as far as the queues need that.
+    pub(crate) const fn starting_above(mut self, extra_bytes: u64) -> Self {
+        self.in_force = self.bytes.saturating_add(extra_bytes);
+        self
     }
 
-    /// The shares of the other stores on the disk, whose copies the arriving queues replace. Without copies, those of the two
-    /// other nodes of a usual cluster.
-    fn allowance_bytes_max(&self) -> u64 {
-        self.share_bytes().saturating_mul((self.stores - 1).max(2))
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
-    const fn values(&self) -> [u64; 2] {
-        [self.room_bytes, self.allowance_bytes]
+    /// The queues of all stores on a disk get half of its room.
+    fn follow_room(&mut self, room_bytes: u64) {
+        if let Some(stores) = self.stores {
+            self.bytes = self.bytes.max(room_bytes / 2 / stores);
+        }
     }
 
-    /// The rows that the next commit has to write.
-    pub(super) fn changed_rows(&self) -> impl Iterator<Item = (&'static [u8], u64)> {
-        let rows = ROWS.into_iter().zip(self.values()).zip(self.stored);
-        rows.filter_map(|((name, value), stored)| (value != stored).then_some((name, value)))
-    }
-
-    pub(super) const fn rows_are_stored(&mut self) {
-        self.stored = self.values();
+    /// Takes the bytes that count against the limit, and what new messages have added to them since the last call. Returns
+    /// how far the limit in force is above the setting.
+    fn update(&mut self, counted_bytes: u64, published_bytes: u64) -> u64 {
+        // the margin lets messages pass through to connected clients without displacing queued ones
+        let needed = counted_bytes + QueueUsage::margin(self.in_force);
+        let earlier = counted_bytes.saturating_sub(self.excess_bytes + published_bytes);
+        self.in_force = self.in_force.min(needed).max(earlier).max(self.bytes);
+        self.excess_bytes = counted_bytes.saturating_sub(self.in_force);
+        self.in_force - self.bytes
     }
 }
 
-/// The room of stores that take `used_bytes`, if no earlier start has measured it.
-fn first_room(reserve: &Reserve, used_bytes: u64) -> Option<u64> {
+/// The disk's free space, and what the stores have of it already.
+fn room_at_start(reserve: &Reserve) -> Option<u64> {
     match reserve.disk() {
         // a share of so little room would drop acknowledged messages, whereas a full disk refuses new ones
         Some((free, total)) if free < low_bytes(total) + reserve.bytes() => Some(total),
-        _ => Some(reserve.free_bytes()? + used_bytes),
+        Some((free, total)) => Some(total.min(free + disk_usage(reserve.directory()))),
+        None => reserve.free_bytes(),
     }
+}
+
+/// The space that the files below a directory take, as far as they can be read.
+fn disk_usage(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let usage = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    });
+    usage.sum()
 }
 
 impl Writer {
     /// Follows a disk that gains room. The store's own rows count as room, so writing them changes nothing.
     pub(super) fn raise_queue_limit_for_room(&mut self, free_bytes: u64) {
-        if let Some(limit) = &mut self.queue_limit {
-            let room = free_bytes + self.metrics.used_bytes.load(Relaxed);
-            limit.room_bytes = limit.room_bytes.max(room);
-        }
-        self.report_queue_limit();
+        let room_bytes = free_bytes + self.metrics.used_bytes.load(Relaxed);
+        self.queue_limit.follow_room(room_bytes);
     }
 
-    /// Brings the allowance up to date, and returns it. The shards get the queued bytes without it: one number cannot show
-    /// them an arrival before its allowance.
-    pub(super) fn update_allowance(&mut self, queued_bytes: u64) -> u64 {
-        let Some(limit) = &mut self.queue_limit else {
-            return 0;
-        };
-        limit.earlier_bytes = limit.earlier_bytes.min(queued_bytes);
-        let allowance = limit.earlier_bytes + self.arrivals.bytes();
-        let allowance = allowance.min(limit.allowance_bytes_max());
-        limit.allowance_bytes = allowance;
+    /// Tells the shards and the metrics how the queues stand to the limit, after new messages have added `published_bytes`.
+    pub(super) fn report_queue_limit(&mut self, published_bytes: u64) {
+        if self.queue_limit.bytes == 0 {
+            return;
+        }
+        let queued_bytes = self.index.queues.bytes();
+        let allowance = self.index.allowance.bytes().min(queued_bytes);
+        let counted_bytes = queued_bytes - allowance;
         // the shards trim what exceeds the limit, so that must first follow any space that has been freed
-        if queued_bytes.saturating_sub(allowance) > limit.share_bytes() {
+        if self.queue_limit.stores.is_some() && counted_bytes > self.queue_limit.in_force {
             self.measure_free_space();
         }
-        self.report_queue_limit();
-        allowance
+        let exempt_bytes = allowance + self.queue_limit.update(counted_bytes, published_bytes);
+        let limit = self.queue_limit.bytes;
+        let metric = &self.metrics.queued_bytes_max;
+        metric.store(limit.saturating_add(exempt_bytes), Relaxed);
+        let was_near = self.usage.is_near(limit);
+        self.usage.raise_limit(limit);
+        // one number, so that no shard sees a transfer before its allowance
+        self.usage
+            .set_queued_bytes(queued_bytes.saturating_sub(exempt_bytes));
+        if self.usage.is_near(limit) && !was_near {
+            for pager in &self.pagers {
+                pager.push(ToPager::NearLimit);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_messages_do_not_raise_the_limit() {
+        let mut limit = QueueLimit::fixed(1600);
+        assert_eq!(limit.update(1500, 1500), 0);
+        assert_eq!(limit.update(2000, 500), 0);
+        assert_eq!(limit.update(2000, 0), 0);
+        assert_eq!(limit.excess_bytes, 400);
     }
 
-    fn report_queue_limit(&self) {
-        if let Some(limit) = &self.queue_limit {
-            let (share, allowance) = (limit.share_bytes(), limit.allowance_bytes);
-            let in_force = share.saturating_add(allowance);
-            self.metrics.queued_bytes_max.store(in_force, Relaxed);
-            self.usage.raise_limit(share);
-            self.usage
-                .set_has_allowance(allowance < limit.allowance_bytes_max());
-        }
+    #[test]
+    fn queues_above_a_lowered_limit_lose_only_what_new_messages_add() {
+        let mut limit = QueueLimit::fixed(1600);
+        assert_eq!(limit.update(3200, 0), 1600);
+        assert_eq!(limit.update(3300, 100), 1600);
+        assert_eq!(limit.excess_bytes, 100);
+    }
+
+    #[test]
+    fn the_limit_follows_the_queues_down_to_the_setting_and_not_up_again() {
+        let mut limit = QueueLimit::fixed(1600);
+        limit.update(3200, 0);
+        assert_eq!(limit.update(2000, 0), 2000 + 3200 / 16 - 1600);
+        assert_eq!(limit.update(1000, 0), 0);
+        assert_eq!(limit.update(3200, 2200), 0);
+    }
+
+    #[test]
+    fn an_allowance_that_ends_before_its_bytes_are_gone_causes_no_excess() {
+        let mut limit = QueueLimit::fixed(1600);
+        limit.update(1000, 1000);
+        limit.update(2500, 0);
+        assert_eq!(limit.excess_bytes, 0);
     }
 }

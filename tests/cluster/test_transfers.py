@@ -1,0 +1,225 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A queued message that only changes its place costs no other message, whatever `queued-bytes` is, while publishers go on."""
+
+import contextlib
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from cluster.losses import fill, small_disks
+from cluster.sessions import HASTY, admitted, await_adoption
+from crash.backlog import QUEUED_BYTES, QUEUED_MESSAGES, Consumer, Producer, await_fact, dropped
+from harness import V5
+from harness.cluster import get
+
+LIMIT, SIZE = 1 << 20, 1000
+LIMIT_METRIC = "corqtt_store_queued_max_bytes"
+# so many messages fill 60 % of the limit
+COUNT = 600
+GROUP = "$share/workers/jobs"
+full = pytest.mark.full
+
+
+def limited(policy="drop-oldest", **limits):
+    return {"store": "fjall", "mqtt": {"limits": {"queued-bytes": LIMIT, "queue-full": policy} | limits}}
+
+
+def backlog(node, topic, count=COUNT, size=SIZE):
+    consumer = Consumer().begin(node, topic).leave()
+    Producer(node).fill(topic, range(count), qos=2, sizes=[size])
+    return consumer
+
+
+@contextlib.contextmanager
+def publishing(node, topics, first):
+    """Publishes small messages to each topic from the number `first` on, and ten more after the block. Yields all numbers."""
+    numbers, done, producer = list(range(first)), threading.Event(), Producer(node)
+
+    def publish():
+        for topic in topics:
+            producer.fill(topic, [len(numbers)], qos=2, sizes=[20])
+        numbers.append(len(numbers))
+
+    def run():
+        while not done.wait(0.02):
+            publish()
+        for _ in range(10):
+            publish()
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run)
+        try:
+            yield numbers
+        finally:
+            done.set()
+        running.result()
+
+
+def move(consumer, node):
+    """Takes the session to this node, and reads nothing of its queue."""
+    consumer.resume(node).leave()
+
+
+def end(consumer, node):
+    admitted(node, V5, consumer.name, clean=True)[0].close()
+
+
+def assert_whole(consumers, node, numbers, nodes):
+    for consumer in consumers:
+        assert consumer.resume(node).drain(node) == numbers
+    assert sum(dropped(each, "queue-full-[a-z]+") for each in nodes) == 0
+
+
+@pytest.mark.parametrize("policy", ["drop-oldest", *(pytest.param(each, marks=full) for each in ("reject", "drop-new", "disconnect"))])
+def test_queues_of_several_times_the_limit_move_to_one_node(own_cluster, policy):
+    cluster = own_cluster(**limited(policy))
+    target, *others = cluster.nodes
+    topics = [f"t/{number}" for number in range(5)]
+    consumers = [backlog(target, topics[0])]
+    with publishing(target, topics[:1], COUNT) as numbers:
+        for topic, node in zip(topics[1:], others * 2, strict=True):
+            consumers.append(backlog(node, topic))
+            move(consumers[-1], target)
+        await_fact(lambda: target.metric(QUEUED_BYTES) > 2.9 * LIMIT, "the node has all queues")
+    assert_whole(consumers[:1], target, numbers, cluster.nodes)
+    assert_whole(consumers[1:], target, list(range(COUNT)), cluster.nodes)
+    await_fact(lambda: target.metric(LIMIT_METRIC) == LIMIT, "the limit is the setting again")
+
+
+@full
+def test_moved_queues_cost_nothing_after_a_crash(own_cluster):
+    cluster = own_cluster(**limited())
+    first, second, third = cluster.nodes
+    consumers = [backlog(first, "a"), backlog(second, "b")]
+    with publishing(third, "ab", COUNT) as numbers:
+        move(consumers[1], first)
+        first.kill()
+        cluster.bring_back(0)
+        cluster.await_ready()
+    Producer(third).fill("a", range(len(numbers), len(numbers) + 200), qos=2, sizes=[SIZE])
+    assert_whole(consumers[:1], cluster.nodes[0], list(range(len(numbers) + 200)), cluster.nodes)
+    assert_whole(consumers[1:], cluster.nodes[0], numbers, cluster.nodes)
+
+
+@full
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+def test_an_abandoned_queue_is_trimmed_and_a_longer_one_that_has_moved_is_not(own_cluster, restarts):
+    cluster = own_cluster(**limited())
+    node, old, _ = cluster.nodes
+    moved, abandoned = backlog(old, "moved", 900), Consumer().begin(node, "abandoned").leave()
+    # each of these would add to the limit for good, if the allowance outlived its queue
+    for number in range(3):
+        visitor = backlog(cluster.nodes[2], f"visitor/{number}")
+        assert visitor.resume(node).drain(node) == list(range(COUNT))
+    move(moved, node)
+    if restarts:
+        node.kill()
+        cluster.bring_back(0)
+        cluster.await_ready()
+        node = cluster.nodes[0]
+    Producer(node).fill("abandoned", range(3000), sizes=[SIZE])
+    await_fact(lambda: node.metric(QUEUED_BYTES) <= node.metric(LIMIT_METRIC) < 1.95 * LIMIT, "the abandoned queue is trimmed")
+    assert moved.resume(node).drain(node) == list(range(900))
+    kept = abandoned.resume(node).drain(node)
+    assert kept == list(range(3000 - len(kept), 3000))
+    assert 0.8 * LIMIT < len(kept) * SIZE < LIMIT
+
+
+@full
+def test_a_moved_queue_that_is_read_as_fast_as_it_grows_costs_nothing(own_cluster):
+    cluster = own_cluster(**limited())
+    node, old, _ = cluster.nodes
+    bystander, reader, producer = backlog(node, "a"), backlog(old, "b"), Producer(node)
+    reader.resume(node)
+    for first in range(COUNT, 3 * COUNT, 50):
+        producer.fill("b", range(first, first + 50), qos=2, sizes=[SIZE])
+        reader.take(first + 50 - COUNT)
+    assert reader.drain(node) == list(range(3 * COUNT))
+    assert_whole([bystander], node, list(range(COUNT)), cluster.nodes)
+
+
+@full
+def test_queues_that_lose_their_sharing_in_a_move_cost_nothing(own_cluster):
+    """With the least memory for pages, the new node remembers 4,096 messages."""
+    count, limit = 5000, 2 << 20
+    cluster = own_cluster(shards=1, **limited(**{"queued-bytes": limit, "memory-max": "32MiB"}))
+    node, old, third = cluster.nodes
+    consumers = [Consumer(receive_maximum=500).begin(old, "all").leave() for _ in range(4)]
+    Producer(old).fill("all", range(count), qos=2, sizes=[150])
+    with publishing(third, ["all"], count) as numbers:
+        for consumer in consumers:
+            move(consumer, node)
+        await_fact(lambda: node.metric(QUEUED_BYTES) > 1.3 * limit, "the messages are stored several times")
+    assert_whole(consumers, node, numbers, cluster.nodes)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [limited(), pytest.param(limited("drop-new"), marks=full), pytest.param(limited(**{"queue-messages": 900}), marks=full)],
+    ids=["drop-oldest", "drop-new", "queue-messages"],
+)
+def test_the_backlogs_of_ended_members_pass_to_a_new_one(own_cluster, settings):
+    cluster = own_cluster(**settings)
+    node = cluster.nodes[0]
+    gone = [Consumer().begin(each, GROUP).leave() for each in cluster.nodes]
+    Producer(node).fill("jobs", range(3 * COUNT), qos=2, sizes=[SIZE])
+    bystander, heir = backlog(node, "other", 100), Consumer().begin(node, GROUP)
+    with publishing(cluster.nodes[1], ["other"], 100) as numbers:
+        for member, holder in zip(gone, cluster.nodes, strict=True):
+            end(member, holder)
+        await_fact(lambda: node.metric(QUEUED_MESSAGES) >= 3 * COUNT + 100, "the node has all jobs")
+    assert sorted(heir.take(3 * COUNT).numbers) == list(range(3 * COUNT))
+    assert_whole([bystander], node, numbers, cluster.nodes)
+
+
+@full
+def test_adopted_queues_cost_nothing(own_cluster):
+    cluster = own_cluster(cluster=dict(HASTY), **limited())
+    *survivors, dead = cluster.nodes
+    consumers = [backlog(node, "abc"[place]) for place, node in enumerate(cluster.nodes)]
+    with publishing(survivors[0], "abc", COUNT) as numbers:
+        dead.kill()
+        await_adoption(cluster, 2)
+    assert_whole(consumers, survivors[0], numbers, survivors)
+
+
+@full
+def test_an_adoption_on_small_disks_locks_nobody_out(tmp_path):
+    with small_disks(tmp_path, range(3), size="300m", store="fjall", cluster=dict(HASTY)) as cluster:
+        *survivors, dead = cluster.nodes
+        count = int(0.82 * dead.metric(LIMIT_METRIC) / 50_000)
+        consumers = [backlog(node, "abc"[place], count, 50_000) for place, node in enumerate(cluster.nodes)]
+        with publishing(survivors[0], "abc", count) as numbers:
+            dead.kill()
+            consumers[2].resume(survivors[0]).take(count)
+        assert consumers[2].drain(survivors[0]) == numbers
+        for consumer, node in zip(consumers, survivors, strict=False):
+            assert_whole([consumer], node, numbers, survivors)
+
+
+@full
+def test_a_queue_that_the_disk_has_no_room_for_stays_and_the_others_are_adopted(tmp_path):
+    def is_reported():
+        return any("no room to adopt all sessions of node3" in str(get(node, "/api/v1/mqtt/stat/history?seconds=0")) for node in survivors)
+
+    with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY), mqtt={"limits": {"queued-bytes": 0}}) as cluster:
+        *survivors, dead = cluster.nodes
+        short, long = backlog(dead, "short", 20, 50_000), backlog(dead, "long", 800, 50_000)
+        bystander = Consumer().begin(survivors[0], "other").leave()
+        cluster.await_copies()
+        fillers = [fill(cluster.directory / str(place) / "store") for place in range(2)]
+        for filler in fillers:
+            os.truncate(filler, filler.stat().st_size - (95 << 20))
+        with publishing(survivors[0], ["other"], 0) as others:
+            dead.kill()
+            await_fact(is_reported, "status names the lack of room")
+            assert short.resume(survivors[1]).drain(survivors[1]) == list(range(20))
+        assert bystander.resume(survivors[0]).drain(survivors[0]) == others
+        with publishing(survivors[0], ["long"], 800) as numbers:
+            for filler in fillers:
+                filler.unlink()
+            await_adoption(cluster, 2)
+        assert_whole([long], survivors[0], numbers, survivors)
+        assert not is_reported()
