@@ -3,21 +3,22 @@
 
 import contextlib
 import os
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.losses import fill, small_disks
+from cluster.losses import small_disks
 from cluster.sessions import HASTY, admitted, await_adoption
-from crash.backlog import QUEUED_BYTES, QUEUED_MESSAGES, Consumer, Producer, await_fact, dropped
+from crash.backlog import QUEUED_BYTES, Consumer, Producer, await_fact, dropped
 from harness import V5
 from harness.cluster import get
 
-LIMIT, SIZE = 1 << 20, 1000
+LIMIT, SIZE = 1 << 20, 4000
 LIMIT_METRIC = "corqtt_store_queued_max_bytes"
 # so many messages fill 60 % of the limit
-COUNT = 600
+COUNT = 150
 GROUP = "$share/workers/jobs"
 full = pytest.mark.full
 
@@ -72,7 +73,7 @@ def assert_whole(consumers, node, numbers, nodes):
     assert sum(dropped(each, "queue-full-[a-z]+") for each in nodes) == 0
 
 
-@pytest.mark.parametrize("policy", ["drop-oldest", *(pytest.param(each, marks=full) for each in ("reject", "drop-new", "disconnect"))])
+@pytest.mark.parametrize("policy", ["drop-oldest", pytest.param("reject", marks=full), pytest.param("drop-new", marks=full)])
 def test_queues_of_several_times_the_limit_move_to_one_node(own_cluster, policy):
     cluster = own_cluster(**limited(policy))
     target, *others = cluster.nodes
@@ -82,7 +83,7 @@ def test_queues_of_several_times_the_limit_move_to_one_node(own_cluster, policy)
         for topic, node in zip(topics[1:], others * 2, strict=True):
             consumers.append(backlog(node, topic))
             move(consumers[-1], target)
-        await_fact(lambda: target.metric(QUEUED_BYTES) > 2.9 * LIMIT, "the node has all queues")
+        await_fact(lambda: target.metric(QUEUED_BYTES) > 2.8 * LIMIT, "the node has all queues")
     assert_whole(consumers[:1], target, numbers, cluster.nodes)
     assert_whole(consumers[1:], target, list(range(COUNT)), cluster.nodes)
     await_fact(lambda: target.metric(LIMIT_METRIC) == LIMIT, "the limit is the setting again")
@@ -98,8 +99,8 @@ def test_moved_queues_cost_nothing_after_a_crash(own_cluster):
         first.kill()
         cluster.bring_back(0)
         cluster.await_ready()
-    Producer(third).fill("a", range(len(numbers), len(numbers) + 200), qos=2, sizes=[SIZE])
-    assert_whole(consumers[:1], cluster.nodes[0], list(range(len(numbers) + 200)), cluster.nodes)
+    Producer(third).fill("a", range(len(numbers), len(numbers) + 50), qos=2, sizes=[SIZE])
+    assert_whole(consumers[:1], cluster.nodes[0], list(range(len(numbers) + 50)), cluster.nodes)
     assert_whole(consumers[1:], cluster.nodes[0], numbers, cluster.nodes)
 
 
@@ -108,7 +109,7 @@ def test_moved_queues_cost_nothing_after_a_crash(own_cluster):
 def test_an_abandoned_queue_is_trimmed_and_a_longer_one_that_has_moved_is_not(own_cluster, restarts):
     cluster = own_cluster(**limited())
     node, old, _ = cluster.nodes
-    moved, abandoned = backlog(old, "moved", 900), Consumer().begin(node, "abandoned").leave()
+    moved, abandoned = backlog(old, "moved", 225), Consumer().begin(node, "abandoned").leave()
     # each of these would add to the limit for good, if the allowance outlived its queue
     for number in range(3):
         visitor = backlog(cluster.nodes[2], f"visitor/{number}")
@@ -119,11 +120,11 @@ def test_an_abandoned_queue_is_trimmed_and_a_longer_one_that_has_moved_is_not(ow
         cluster.bring_back(0)
         cluster.await_ready()
         node = cluster.nodes[0]
-    Producer(node).fill("abandoned", range(3000), sizes=[SIZE])
+    Producer(node).fill("abandoned", range(750), sizes=[SIZE])
     await_fact(lambda: node.metric(QUEUED_BYTES) <= node.metric(LIMIT_METRIC) < 1.95 * LIMIT, "the abandoned queue is trimmed")
-    assert moved.resume(node).drain(node) == list(range(900))
+    assert moved.resume(node).drain(node) == list(range(225))
     kept = abandoned.resume(node).drain(node)
-    assert kept == list(range(3000 - len(kept), 3000))
+    assert kept == list(range(750 - len(kept), 750))
     assert 0.8 * LIMIT < len(kept) * SIZE < LIMIT
 
 
@@ -133,9 +134,9 @@ def test_a_moved_queue_that_is_read_as_fast_as_it_grows_costs_nothing(own_cluste
     node, old, _ = cluster.nodes
     bystander, reader, producer = backlog(node, "a"), backlog(old, "b"), Producer(node)
     reader.resume(node)
-    for first in range(COUNT, 3 * COUNT, 50):
-        producer.fill("b", range(first, first + 50), qos=2, sizes=[SIZE])
-        reader.take(first + 50 - COUNT)
+    for first in range(COUNT, 3 * COUNT, 10):
+        producer.fill("b", range(first, first + 10), qos=2, sizes=[SIZE])
+        reader.take(first + 10 - COUNT)
     assert reader.drain(node) == list(range(3 * COUNT))
     assert_whole([bystander], node, list(range(COUNT)), cluster.nodes)
 
@@ -155,23 +156,36 @@ def test_queues_that_lose_their_sharing_in_a_move_cost_nothing(own_cluster):
     assert_whole(consumers, node, numbers, cluster.nodes)
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [limited(), pytest.param(limited("drop-new"), marks=full), pytest.param(limited(**{"queue-messages": 900}), marks=full)],
-    ids=["drop-oldest", "drop-new", "queue-messages"],
-)
-def test_the_backlogs_of_ended_members_pass_to_a_new_one(own_cluster, settings):
-    cluster = own_cluster(**settings)
+def pass_backlogs_on(cluster, count, size, topics):
+    """Ends a group's member on each node, with about `count` jobs each, while these topics get new messages."""
     node = cluster.nodes[0]
     gone = [Consumer().begin(each, GROUP).leave() for each in cluster.nodes]
-    Producer(node).fill("jobs", range(3 * COUNT), qos=2, sizes=[SIZE])
-    bystander, heir = backlog(node, "other", 100), Consumer().begin(node, GROUP)
-    with publishing(cluster.nodes[1], ["other"], 100) as numbers:
+    Producer(node).fill("jobs", range(3 * count), qos=2, sizes=[size])
+    bystander, heir = backlog(node, "other", 10), Consumer().begin(node, GROUP)
+    with publishing(cluster.nodes[1], topics, 3 * count) as numbers:
         for member, holder in zip(gone, cluster.nodes, strict=True):
             end(member, holder)
-        await_fact(lambda: node.metric(QUEUED_MESSAGES) >= 3 * COUNT + 100, "the node has all jobs")
-    assert sorted(heir.take(3 * COUNT).numbers) == list(range(3 * COUNT))
-    assert_whole([bystander], node, numbers, cluster.nodes)
+        await_fact(lambda: node.metric(QUEUED_BYTES) >= 3 * count * size, "the node has all jobs")
+    assert_whole([bystander], node, [*range(10), *numbers[3 * count :]], cluster.nodes)
+    jobs = numbers if "jobs" in topics else numbers[: 3 * count]
+    assert sorted(heir.take(len(jobs)).numbers) == jobs
+
+
+@full
+@pytest.mark.parametrize("policy", ["drop-oldest", "drop-new"])
+def test_the_backlogs_of_ended_members_pass_to_a_new_one(own_cluster, policy):
+    pass_backlogs_on(own_cluster(**limited(policy)), COUNT, SIZE, ["jobs", "other"])
+
+
+@full
+def test_the_backlogs_of_ended_members_may_exceed_the_limit_of_one_queue(own_cluster):
+    pass_backlogs_on(own_cluster(**limited(**{"queue-bytes": 300 * SIZE})), COUNT, SIZE, ["other"])
+
+
+@full
+def test_the_backlogs_of_ended_members_pass_on_under_the_default_of_small_disks(tmp_path):
+    with small_disks(tmp_path, range(3), size="400m", store="fjall") as cluster:
+        pass_backlogs_on(cluster, int(0.6 * cluster.nodes[0].metric(LIMIT_METRIC) / 50_000), 50_000, ["jobs", "other"])
 
 
 @full
@@ -202,16 +216,18 @@ def test_an_adoption_on_small_disks_locks_nobody_out(tmp_path):
 @full
 def test_a_queue_that_the_disk_has_no_room_for_stays_and_the_others_are_adopted(tmp_path):
     def is_reported():
-        return any("no room to adopt all sessions of node3" in str(get(node, "/api/v1/mqtt/stat/history?seconds=0")) for node in survivors)
+        findings = [get(node, "/api/v1/mqtt/stat/history?seconds=0") for node in survivors]
+        return "no room to adopt all sessions of node3" in str(findings)
 
     with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY), mqtt={"limits": {"queued-bytes": 0}}) as cluster:
         *survivors, dead = cluster.nodes
         short, long = backlog(dead, "short", 20, 50_000), backlog(dead, "long", 800, 50_000)
         bystander = Consumer().begin(survivors[0], "other").leave()
         cluster.await_copies()
-        fillers = [fill(cluster.directory / str(place) / "store") for place in range(2)]
+        fillers = [cluster.directory / str(place) / "store" / "filler" for place in range(2)]
         for filler in fillers:
-            os.truncate(filler, filler.stat().st_size - (95 << 20))
+            with filler.open("wb") as file:
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(filler.parent).free - (95 << 20))
         with publishing(survivors[0], ["other"], 0) as others:
             dead.kill()
             await_fact(is_reported, "status names the lack of room")

@@ -200,6 +200,22 @@ def test_queues_above_a_lowered_limit_lose_only_what_new_messages_add(store):
     await_fact(lambda: broker.metric("corqtt_store_queued_max_bytes") == MIB // 4, "the setting is in force")
 
 
+@stores("fjall", "redis")
+def test_a_backlog_that_a_member_has_left_keeps_its_allowance_across_a_crash(store):
+    limits, count, size = {"queued-bytes": MIB}, 150, 4000
+    broker = store.start(limits)
+    gone = Consumer().begin(broker, "$share/workers/jobs").leave()
+    Producer(broker).fill("jobs", range(count), sizes=[size])
+    heir, other = Consumer().begin(broker, "$share/workers/jobs").leave(), Consumer().begin(broker, "other").leave()
+    gone.begin(broker)
+    await_fact(lambda: broker.metric("corqtt_store_queued_max_bytes") > MIB + count * size, "the jobs have passed on")
+    broker.kill()
+    broker = store.start(limits)
+    Producer(broker).fill("other", range(count), sizes=[size])
+    assert other.resume(broker).drain(broker) == list(range(count))
+    assert heir.resume(broker).drain(broker) == list(range(count))
+
+
 @stores("redb")
 def test_queued_bytes_rejects_for_the_longest_queue_first(store):
     broker, size = store.start({"queued-bytes": MIB, "queue-full": "reject"}), 4000
