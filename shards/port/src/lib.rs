@@ -44,6 +44,8 @@ pub mod isolation;
 pub mod kernel;
 #[doc(hidden)]
 pub mod locks;
+#[doc(hidden)]
+pub mod longest_queues;
 pub mod mailbox;
 pub mod orphan;
 pub mod outbox;

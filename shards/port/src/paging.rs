@@ -12,6 +12,7 @@ use corqtt_codec::{Message, MessageId};
 use corqtt_session::{Delivery, TransferredMessage};
 pub use corqtt_session::{PAGED_ENTRY_BYTES, StoredRange};
 
+use crate::longest_queues::LongestQueues;
 use crate::mailbox::{Receiver, Sender};
 use crate::outbox::OutboxEntry;
 
@@ -186,6 +187,9 @@ pub enum ToPager {
     /// From the store, which from now on ages the queued messages that it reads.
     #[doc(hidden)]
     Downtime(Downtime),
+    /// From the store, which has one such request open at most: send the shard's longest queues, and drop the sender.
+    #[doc(hidden)]
+    FindLongest(std::sync::mpsc::Sender<LongestQueues>),
     /// From the cluster thread. `began` is the Raft log index of the hand-over's first entry.
     Move {
         client_id: Arc<str>,

@@ -4,8 +4,10 @@
 //! Jobs take turns, one step each. A job that is not done puts itself back.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::mpsc;
 
 use corqtt_port::ConnectionKey;
+use corqtt_port::longest_queues::LongestQueues;
 use corqtt_port::paging::Downtime;
 use corqtt_port::replica::Difference;
 use corqtt_session::Leftover;
@@ -58,6 +60,8 @@ pub(crate) enum Job {
     AgeSessions(Downtime, usize),
     /// The same for the retained messages, from this topic on.
     AgeRetained(Downtime, Box<str>),
+    /// Looks for the longest stored queues from this session slot on, and sends them to the store.
+    LongestQueues(usize, LongestQueues, mpsc::Sender<LongestQueues>),
     /// Cuts or frees the next messages of the overflow queues.
     Overflows,
     /// Sends a peer the retained messages that it may lack.

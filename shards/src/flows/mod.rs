@@ -30,6 +30,7 @@ pub(crate) mod event_loop {
 pub(crate) mod hooks;
 pub(crate) mod limits {
     pub(crate) mod backpressure;
+    pub(crate) mod longest_queues;
     pub(crate) mod memory_max;
     pub(crate) mod queued_bytes;
     pub(crate) mod reload;

@@ -8,8 +8,6 @@ const PAUSE_MS: u64 = 20;
 /// A pass trims nothing until the store's total has changed since the last trimming, for at most this long (ms). The
 /// removals may not be committed yet, or may have freed nothing because other queues share the messages.
 const SETTLE_MS: u64 = 500;
-/// The least time between two warnings (ms).
-const WARNING_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct QueueScan {
@@ -23,7 +21,6 @@ pub(crate) struct QueueScan {
     excess_bytes: u64,
     /// The store's total at the last pass that could trim, and when that pass began.
     trimmed: (u64, u64),
-    warned_ms: Option<u64>,
 }
 
 impl QueueScan {
@@ -39,14 +36,6 @@ impl QueueScan {
 
     pub(crate) const fn stop(&mut self) {
         (self.is_active, self.next) = (false, None);
-    }
-
-    pub(crate) fn should_warn(&mut self, now_ms: u64) -> bool {
-        let warns = self.warned_ms.is_none_or(|at| at + WARNING_MS <= now_ms);
-        if warns {
-            self.warned_ms = Some(now_ms);
-        }
-        warns
     }
 
     /// Whether a pass runs. Begins one if it is due, which may trim `excess_bytes`. `queued_bytes` is the store's total.

@@ -8,12 +8,15 @@ use std::time::Duration;
 use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::boottime_ns;
 use corqtt_port::locks::lock;
+use corqtt_port::longest_queues::LongestQueues;
 
 use crate::damage::Scrubber;
 
 /// The store counts as unreadable for this long after a failed read, although other queues may be read meanwhile. A shard
 /// repeats a failed read every second, for as long as it needs the page.
 const UNREADABLE_NS: u64 = 3_000_000_000;
+/// The share of `queued-bytes`, in per cent, from which the log and the status warn.
+const NEAR_PERCENT: u64 = 85;
 
 /// The store's metrics since start, without the restore's commits. Only the store's threads write them.
 #[derive(Debug, Default)]
@@ -66,6 +69,7 @@ pub struct StoreMetrics {
     #[doc(hidden)]
     pub unwritable: AtomicU64,
     failure: Mutex<Option<String>>,
+    longest_queues: Mutex<LongestQueues>,
     scrubber: Option<Scrubber>,
     /// Until when the store counts as unreadable (ns since boot).
     unreadable_until_ns: AtomicU64,
@@ -109,6 +113,18 @@ impl StoreMetrics {
     #[doc(hidden)]
     pub fn failure(&self) -> MutexGuard<'_, Option<String>> {
         lock(&self.failure)
+    }
+
+    #[doc(hidden)]
+    pub fn is_near_queued_bytes(&self) -> bool {
+        let limit = self.queued_bytes_max.load(Relaxed);
+        limit > 0 && self.queued_bytes.load(Relaxed) > limit / 100 * NEAR_PERCENT
+    }
+
+    /// The node's longest queues, as of a few seconds ago. Known only [near the limit](Self::is_near_queued_bytes).
+    #[doc(hidden)]
+    pub fn longest_queues(&self) -> MutexGuard<'_, LongestQueues> {
+        lock(&self.longest_queues)
     }
 
     pub(crate) fn set_failure(&self, why: Option<String>) {

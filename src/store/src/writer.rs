@@ -18,6 +18,7 @@ mod free_space;
 mod full;
 mod outage;
 pub(crate) mod queue_limit;
+mod queue_warning;
 mod size;
 mod unawaited;
 
@@ -50,6 +51,7 @@ use failure::Failure;
 use full::Full;
 use outage::{OUTAGE_PATIENCE, Outage};
 use queue_limit::QueueLimit;
+use queue_warning::QueueWarning;
 use size::SIZE_CHECK_INTERVAL;
 use unawaited::Unawaited;
 
@@ -149,6 +151,7 @@ pub(crate) struct Writer {
     queue_limit: Option<QueueLimit>,
     arrivals: Arrivals,
     outage: Option<Outage>,
+    queue_warning: QueueWarning,
     /// Size checks since the store reached `store-bytes`; `None` before that, and once it is well below the limit.
     checks_above: Option<u32>,
     /// `None` before the first size check.
@@ -209,6 +212,7 @@ impl Writer {
             lag_ms: store.calendar.lag_ms(),
             is_of_cluster: store.is_of_cluster,
             outage: None,
+            queue_warning: QueueWarning::default(),
             checks_above: None,
             size_checked_at: None,
             is_size_current: false,
@@ -524,6 +528,7 @@ impl Writer {
             log::error!(store = self.place, operations = backlog; "the store accepts no commit at shutdown: the waiting operations are lost");
         }
         self.report_full();
+        self.queue_warning.poll(&self.metrics, &self.pagers, now);
         self.check_size(now)
     }
 

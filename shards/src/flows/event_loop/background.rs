@@ -41,6 +41,9 @@ impl Shard {
                 }
                 Job::AgeSessions(downtime, from) => self.age_sessions(downtime, from),
                 Job::AgeRetained(downtime, from) => self.age_retained(downtime, &from),
+                Job::LongestQueues(from, longest, reply_to) => {
+                    self.find_longest_queues(from, longest, reply_to)
+                }
                 Job::Overflows => self.tend_overflows(),
                 Job::Repair(repair) => self.continue_repair(repair),
             }

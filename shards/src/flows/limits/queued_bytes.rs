@@ -40,9 +40,6 @@ impl Shard {
 
     #[cold]
     fn enforce_queued_bytes(&mut self, queued: u64, limit: u64, longest: Option<u64>) {
-        if self.limits.queue_scan_mut().should_warn(self.now.mono_ms) {
-            log::warn!(queued_bytes = queued, limit = limit; "the stored queues are near queued-bytes: queue-full applies to the longest; raise the limit, or end abandoned sessions");
-        }
         if self.limits.session().queue_full == QueueFull::DropOldest {
             let excess = longest.map_or(0, |_| queued.saturating_sub(limit));
             return self.scan_queues(excess, queued, longest.unwrap_or(u64::MAX));

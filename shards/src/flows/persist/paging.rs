@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
+use corqtt_port::longest_queues::LongestQueues;
 use corqtt_port::paging::{PAGED_ENTRY_BYTES, Page, QueueName, Read, ToPager};
 use corqtt_session::{Delivery, Held, WantedPage};
 
@@ -127,6 +128,9 @@ impl Shard {
             // each turn looks at the limit
             ToPager::NearLimit => {}
             ToPager::Downtime(downtime) => self.jobs.push(Job::AgeSessions(downtime, 0)),
+            ToPager::FindLongest(reply_to) => {
+                self.find_longest_queues(0, LongestQueues::default(), reply_to)
+            }
             other => debug_assert!(false, "no handler for {other:?}"),
         }
     }

@@ -34,11 +34,19 @@ const BACKLOG_OLD_SECS: u64 = 300;
 /// Later than the warning in the log, because ACME clients renew only when 30 days are left.
 const CERTIFICATE_WARNING_SECS: u64 = 14 * 86_400;
 
-/// The problems and notes of this node. `recent` is its last minute.
-pub(crate) async fn collect(sources: &Sources, recent: Recent) -> Vec<NodeProblem> {
+/// The problems and notes of this node. `recent` is its last minute. Only with `names_clients` do they have client ids.
+pub(crate) async fn collect(
+    sources: &Sources,
+    recent: Recent,
+    names_clients: bool,
+) -> Vec<NodeProblem> {
     let (setup, clients) = tokio::join!(Setup::of(sources), Clients::of(sources, recent));
     let mut problems = of_services(sources).await;
-    let parts: [&dyn Part; 2] = [&setup, &(&clients, &Quotas::of(sources))];
+    let queues = sources.store.as_deref().map(|store| StoredQueues {
+        store,
+        names_clients,
+    });
+    let parts: [&dyn Part; 3] = [&queues, &setup, &(&clients, &Quotas::of(sources))];
     problems.extend(Report::of(&parts, &sources.losses));
     problems
 }
@@ -238,10 +246,24 @@ impl Part for StoreMetrics {
             self.state() == "unreadable",
             "its store cannot be read, so stored queues wait",
         );
-        let limit = self.queued_bytes_max.load(Relaxed);
+    }
+}
+
+struct StoredQueues<'a> {
+    store: &'a StoreMetrics,
+    names_clients: bool,
+}
+
+impl Part for StoredQueues<'_> {
+    fn report(&self, to: &mut Report<'_>) {
+        let longest = self.store.longest_queues();
+        let clients = match self.names_clients && !longest.is_empty() {
+            true => format!("; the longest are those of {longest}"),
+            false => String::new(),
+        };
         to.warning(
-            limit > 0 && self.queued_bytes.load(Relaxed) > limit / 100 * 85,
-            "its stored queues are near queued-bytes; raise it, or end abandoned sessions",
+            self.store.is_near_queued_bytes(),
+            &format!("its stored queues are near queued-bytes; raise it, or end abandoned sessions{clients}"),
         );
     }
 }

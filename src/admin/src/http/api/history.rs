@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metric history of this node or of all nodes, and what is wrong with each now.
 
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -11,12 +11,14 @@ use super::request::NodeRequest;
 use crate::http::error::{Answer, Failure};
 use crate::http::extract::Params;
 use crate::http::history::{Reading, SPAN_SECS, Sample};
+use crate::http::login::Identity;
+use crate::http::permissions::Need;
 use crate::http::problems::{self, LOSS_SHOWN, NodeProblem};
 use crate::http::sources::{Shared, Sources};
 
-pub(crate) const HISTORY: NodeRequest<HistoryQuery, NodeHistory> =
-    NodeRequest::quick("History", |sources, query| {
-        Box::pin(report(sources, *query))
+pub(crate) const HISTORY: NodeRequest<HistoryRequest, NodeHistory> =
+    NodeRequest::quick("History", |sources, request| {
+        Box::pin(report(sources, *request))
     });
 
 /// This node's metrics of the last 15 minutes.
@@ -24,9 +26,11 @@ pub(crate) const HISTORY: NodeRequest<HistoryQuery, NodeHistory> =
     responses((status = OK, body = NodeHistory)))]
 pub(super) async fn of_node(
     State(sources): Shared,
+    caller: Option<Extension<Identity>>,
     Params(query): Params<HistoryQuery>,
 ) -> Answer<NodeHistory> {
-    Ok(Json(report(&sources, query).await?))
+    let request = HistoryRequest::new(query, caller.as_deref());
+    Ok(Json(report(&sources, request).await?))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -41,14 +45,16 @@ pub(super) struct Only {
     responses((status = OK, body = Vec<Envelope>)))]
 pub(super) async fn of_cluster(
     State(sources): Shared,
+    caller: Option<Extension<Identity>>,
     Params(query): Params<HistoryQuery>,
     Params(only): Params<Only>,
 ) -> Answer<Vec<Envelope>> {
+    let request = HistoryRequest::new(query, caller.as_deref());
     let Some(node) = only.node else {
-        return HISTORY.envelopes(&sources, &query, "/stat/history").await;
+        return HISTORY.envelopes(&sources, &request, "/stat/history").await;
     };
     let member = member_named(&sources, &node)?;
-    let envelope = HISTORY.envelope(&sources, member, &query, "/stat/history");
+    let envelope = HISTORY.envelope(&sources, member, &request, "/stat/history");
     Ok(Json(vec![envelope.await]))
 }
 
@@ -59,6 +65,24 @@ pub(crate) struct HistoryQuery {
     seconds: Option<u64>,
     /// Adds the values of each shard.
     shards: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct HistoryRequest {
+    #[serde(flatten)]
+    query: HistoryQuery,
+    /// The caller may list the clients, which the role `metrics` may not. A node of 0.5.0 neither sends nor reads this.
+    #[serde(default)]
+    names_clients: bool,
+}
+
+impl HistoryRequest {
+    fn new(query: HistoryQuery, caller: Option<&Identity>) -> Self {
+        Self {
+            query,
+            names_clients: caller.is_none_or(|caller| Need::Read.check(caller).is_ok()),
+        }
+    }
 }
 
 /// A node's recent metrics.
@@ -84,7 +108,11 @@ pub(crate) struct NodeHistory {
     samples: Vec<Sample>,
 }
 
-async fn report(sources: &Sources, query: HistoryQuery) -> Result<NodeHistory, Failure> {
+async fn report(sources: &Sources, request: HistoryRequest) -> Result<NodeHistory, Failure> {
+    let HistoryRequest {
+        query,
+        names_clients,
+    } = request;
     let snapshot = sources.queries.snapshot().await?;
     let now = Reading::now(snapshot.clone(), sources.store.as_deref());
     let overall = &snapshot.overall;
@@ -95,7 +123,9 @@ async fn report(sources: &Sources, query: HistoryQuery) -> Result<NodeHistory, F
     let current = sources.history.current(&now, with_shards);
     let recent = sources.history.recent(&current, LOSS_SHOWN);
     let samples = sources.history.since(from, with_shards);
-    let all = problems::collect(sources, recent).await.into_iter();
+    let all = problems::collect(sources, recent, names_clients)
+        .await
+        .into_iter();
     let (notes, findings): (Vec<_>, Vec<_>) = all.partition(NodeProblem::is_note);
     Ok(NodeHistory {
         time: overall.time,
