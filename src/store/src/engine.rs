@@ -464,6 +464,11 @@ pub(crate) trait Engine: Rows + Send {
         Ok(())
     }
 
+    /// Frees the space of deleted rows now, and waits a few seconds for that at most. For a commit that would not fit otherwise.
+    fn make_room(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// A value that changes with each commit, for an engine without a lock file. An offline tool, or a node that is about to
     /// adopt the store, detects a running broker by it.
     fn version(&self) -> Result<Option<(u64, u64)>> {

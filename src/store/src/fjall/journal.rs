@@ -68,13 +68,14 @@ pub(super) fn all(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     numbered(database, ".jnl")
 }
 
-/// Whether the journals take too much of a small disk, which still has room to flush the memtables.
-pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64) -> bool {
+/// Whether the journals take too much of a small disk, which still has room to flush the memtables. While the disk `lacks_room`,
+/// all but the shortest do.
+pub(super) fn is_too_long(database: &Path, unflushed_bytes: u64, lacks_room: bool) -> bool {
     let journals = all(database).unwrap_or_default();
     // a new journal is sparse
     let bytes = |(_, path): &(u64, PathBuf)| path.metadata().map_or(0, |file| file.blocks() * 512);
     let bytes: u64 = journals.iter().map(bytes).sum();
-    let is_scarce = |free| (unflushed_bytes..bytes * FREE_PART).contains(&free);
+    let is_scarce = |free| free >= unflushed_bytes && (lacks_room || free < bytes * FREE_PART);
     bytes >= LONG_BYTES_MIN && files().free_bytes(database).is_some_and(is_scarce)
 }
 

@@ -5,6 +5,7 @@
 mod files;
 mod journal;
 mod names;
+mod pressure;
 mod reclaim;
 mod salvage;
 
@@ -32,6 +33,7 @@ use super::engine::{
 };
 pub(crate) use files::verify;
 pub(crate) use names::DIRECTORY;
+use pressure::Pressure;
 use reclaim::{BULK_TABLES, Reclaimer, are_flushed};
 pub(crate) use salvage::salvage;
 
@@ -58,10 +60,12 @@ const BLOB_FILE_BYTES: u64 = 16 << 20;
 const BULK_FILE_BYTES: u64 = 1 << 20;
 /// fjall does not say which journal it writes.
 const JOURNALS_LISTED_EVERY: Duration = Duration::from_millis(100);
-/// The journals are measured after commits of so many bytes.
+/// The journals and the free space are measured after commits of so many bytes.
 const MEASURED_EVERY_BYTES: usize = 256 << 10;
 /// How long the flushes before a new journal may take. The old journal goes on if they take longer.
 const NEW_JOURNAL_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a commit waits for compactions that free room. They go on in the background if they take longer.
+const ROOM_PATIENCE: Duration = Duration::from_secs(3);
 /// Table files are verified before each open up to this size, and beyond it after crashes.
 const VERIFIED_AHEAD_BYTES: u64 = 64 << 20;
 
@@ -280,6 +284,7 @@ pub(crate) struct Fjall {
     /// What was committed since the journals were last measured.
     unmeasured_bytes: usize,
     reclaimer: Reclaimer,
+    pressure: Pressure,
     budget: Budget,
 }
 
@@ -322,6 +327,7 @@ impl Fjall {
             checks: false,
             unmeasured_bytes: MEASURED_EVERY_BYTES,
             reclaimer: Reclaimer::new(directory, flag),
+            pressure: Pressure::default(),
         })
     }
 
@@ -355,13 +361,13 @@ impl Fjall {
     }
 
     /// Begins an empty journal if the disk is too small for fjall's, which grow to 64 MB. Only a closed database can do that.
-    fn limit_journal(&mut self) -> Result<()> {
+    fn limit_journal(&mut self, lacks_room: bool) -> Result<()> {
         let directory = self.directory.join(DIRECTORY);
         let unflushed_bytes = self.opened()?.database.write_buffer_size();
         // a compaction or a backup would keep the database open
         if self.reclaimer.is_running()
             || self.revoker.is_in_use()
-            || !journal::is_too_long(&directory, unflushed_bytes)
+            || !journal::is_too_long(&directory, unflushed_bytes, lacks_room)
             || !self.opened()?.flush().map_err(|error| self.failed(error))?
         {
             return Ok(());
@@ -376,6 +382,11 @@ impl Fjall {
         keyspaces.clone_from(&self.open.insert(open).keyspaces);
         self.reclaimer.forget_progress();
         Ok(())
+    }
+
+    fn disk_free_bytes(&self) -> u64 {
+        let free_bytes = corqtt_port::files::files().free_bytes(&self.directory);
+        free_bytes.unwrap_or(u64::MAX)
     }
 
     fn verify(&self) -> Result<()> {
@@ -544,7 +555,10 @@ impl Engine for Fjall {
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
         if self.unmeasured_bytes >= MEASURED_EVERY_BYTES {
             self.unmeasured_bytes = 0;
-            self.limit_journal()?;
+            self.limit_journal(false)?;
+            if self.pressure.is_high(self.disk_free_bytes()) {
+                self.make_room()?;
+            }
         }
         self.opened()?.await_flushes(self.budget.memtable_bytes());
         let Open {
@@ -681,13 +695,32 @@ impl Engine for Fjall {
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
-        self.limit_journal()?;
+        self.limit_journal(false)?;
         let open = self.open.as_ref().ok_or_else(closed)?;
         match self.reclaimer.step(&open.database, &open.keyspaces) {
             // the next commit fails too, and finds out why
             Err(fjall::Error::Poisoned) => Ok(()),
             stepped => Ok(stepped?),
         }
+    }
+
+    fn make_room(&mut self) -> Result<()> {
+        let deadline = Instant::now() + ROOM_PATIENCE;
+        let unflushed_bytes = self.opened()?.database.write_buffer_size();
+        // a backup keeps the replaced files, and a flush that does not fit closes the database
+        if !self.revoker.is_in_use()
+            && self.disk_free_bytes() > unflushed_bytes
+            && self.reclaimer.await_compaction(deadline)
+        {
+            self.limit_journal(true)?;
+            let open = self.open.as_ref().ok_or_else(closed)?;
+            let cycle = self
+                .reclaimer
+                .run_cycle(&open.database, &open.keyspaces, deadline);
+            cycle.map_err(|error| self.failed(error))?;
+        }
+        self.pressure.reset(self.disk_free_bytes());
+        Ok(())
     }
 
     fn compact(&mut self) -> Result<()> {

@@ -3,13 +3,14 @@
 //!
 //! A cycle flushes all tables, and then gives each a major compaction in the background. The first compaction only counts the
 //! deleted blobs. Each further one rewrites a part of the stale blob files, so it is repeated while that frees something.
+//! On a disk that is running out of room, commits wait for a whole cycle, which then takes no pauses.
 
 use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corqtt_port::integrity::{DamageFlag, Scan};
-use fjall::{AbstractTree, Database, Keyspace};
+use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 
 use crate::engine::{Row, Table};
 use crate::idle::{self, Idleness};
@@ -33,6 +34,7 @@ const QUIET: Duration = Duration::from_millis(250);
 const MEMTABLE_ROW_BYTES: usize = 64;
 /// A key of the meta table that never has a row.
 const RELEASED: &[u8] = b"released";
+const POLL: Duration = Duration::from_micros(200);
 
 pub(super) struct Reclaimer {
     reserve: Reserve,
@@ -132,53 +134,98 @@ impl Reclaimer {
         if self.is_running() {
             return Ok(());
         }
-        let now = Instant::now();
-        if let Some(Ok((took, again))) = self.thread.take().map(JoinHandle::join) {
-            let is_busy = self.busy_at.elapsed() < took;
-            self.rests_until = now + took * if is_busy { BUSY_PAUSES } else { 1 };
-            self.has_warned &= again.is_none();
-            self.left.extend(again);
-            if self.left.is_empty() && self.idleness.is_idle() {
-                corqtt_platform::memory::trim();
-            }
-            return release_files(database, keyspaces);
+        if self.thread.is_some() {
+            return self.end_compaction(database, keyspaces);
         }
         let next = self.left.last().map(|table| &keyspaces[*table as usize]);
         let keys = next.map_or(0, Keyspace::approximate_len);
-        if now < self.rests_until
+        if Instant::now() < self.rests_until
             || !are_flushed(keyspaces)
             || self.busy_at.elapsed() < QUIET * (keys / QUICK_COMPACTION_KEYS) as u32
         {
             return Ok(());
         }
         if let Some(table) = self.left.pop() {
-            self.start_compaction(table, keyspaces[table as usize].clone());
+            // the commits that go on meanwhile need room too
+            self.start_compaction(table, keyspaces[table as usize].clone(), RESERVE_BYTES);
         } else if self.is_behind {
-            for keyspace in keyspaces {
-                keyspace.rotate_memtable()?;
-            }
-            // until a rotation, a database that was just opened takes every old version for needed
-            release_files(database, keyspaces)?;
-            self.left = Table::ALL.to_vec();
-            self.left.retain(|table| {
-                let keyspace = &keyspaces[*table as usize];
-                keyspace.approximate_len() > 0 || keyspace.disk_space() > 0
-            });
-            (self.left).sort_by_key(|table| keyspaces[*table as usize].disk_space());
-            (self.is_behind, self.is_new) = (false, false);
-            self.removed_rows.fill(0);
+            self.begin_cycle(database, keyspaces)?;
         }
         Ok(())
     }
 
-    fn start_compaction(&mut self, table: Table, keyspace: Keyspace) {
-        // of blob files, only the live part of a third of the stale ones is copied
-        let stale = keyspace.tree.stale_blob_bytes();
-        let copied = match keyspace.is_kv_separated() {
-            true => stale.min(live_bytes(&keyspace) / 3),
-            false => keyspace.disk_space(),
+    /// Waits until no compaction runs, or until `deadline`. Returns whether none does.
+    pub(super) fn await_compaction(&self, deadline: Instant) -> bool {
+        while self.is_running() && Instant::now() < deadline {
+            std::thread::sleep(POLL);
+        }
+        !self.is_running()
+    }
+
+    /// Runs a new cycle without pauses; no compaction may be running. What is left of it at `deadline` is for [`Self::step`].
+    pub(super) fn run_cycle(
+        &mut self,
+        database: &Database,
+        keyspaces: &[Keyspace],
+        deadline: Instant,
+    ) -> fjall::Result<()> {
+        self.end_compaction(database, keyspaces)?;
+        self.begin_cycle(database, keyspaces)?;
+        while !are_flushed(keyspaces) && Instant::now() < deadline {
+            // this fails if a flush has
+            database.persist(PersistMode::Buffer)?;
+            std::thread::sleep(POLL);
+        }
+        while Instant::now() < deadline
+            && let Some(table) = self.left.pop()
+        {
+            self.start_compaction(table, keyspaces[table as usize].clone(), 0);
+            if self.await_compaction(deadline) {
+                self.end_compaction(database, keyspaces)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_cycle(&mut self, database: &Database, keyspaces: &[Keyspace]) -> fjall::Result<()> {
+        for keyspace in keyspaces {
+            keyspace.rotate_memtable()?;
+        }
+        // until a rotation, a database that was just opened takes every old version for needed
+        release_files(database, keyspaces)?;
+        self.left = Table::ALL.to_vec();
+        self.left.retain(|table| {
+            let keyspace = &keyspaces[*table as usize];
+            keyspace.approximate_len() > 0 || keyspace.disk_space() > 0
+        });
+        (self.left).sort_by_key(|table| keyspaces[*table as usize].disk_space());
+        (self.is_behind, self.is_new) = (false, false);
+        self.removed_rows.fill(0);
+        Ok(())
+    }
+
+    /// Takes the result of a compaction that has ended, if there is one.
+    fn end_compaction(&mut self, database: &Database, keyspaces: &[Keyspace]) -> fjall::Result<()> {
+        let Some(Ok((took, again))) = self.thread.take().map(JoinHandle::join) else {
+            return Ok(());
         };
-        if self.reserve.disk_lacks(copied + copied.min(RESERVE_BYTES)) {
+        let is_busy = self.busy_at.elapsed() < took;
+        self.rests_until = Instant::now() + took * if is_busy { BUSY_PAUSES } else { 1 };
+        self.has_warned &= again.is_none();
+        self.left.extend(again);
+        if self.left.is_empty() && self.idleness.is_idle() {
+            corqtt_platform::memory::trim();
+        }
+        release_files(database, keyspaces)
+    }
+
+    /// Skips the table unless the disk has room for its copy, and for as much again up to `spare_bytes_max`.
+    fn start_compaction(&mut self, table: Table, keyspace: Keyspace, spare_bytes_max: u64) {
+        let copied = copied_bytes(&keyspace);
+        if self
+            .reserve
+            .disk_lacks(copied + copied.min(spare_bytes_max))
+        {
             if !std::mem::replace(&mut self.has_warned, true) {
                 log::warn!(table = table.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
             }
@@ -210,15 +257,27 @@ pub(super) fn are_flushed(keyspaces: &[Keyspace]) -> bool {
         .all(|keyspace| keyspace.sealed_memtable_count() == 0)
 }
 
-/// An estimate. Only a compaction finds that a blob is stale, so the rows with tombstones are subtracted too.
-fn live_bytes(keyspace: &Keyspace) -> u64 {
-    let (tree, keys) = (&keyspace.tree, keyspace.approximate_len() as u64);
-    let rows = keys.saturating_sub(tree.tombstone_count());
-    let row_bytes = keyspace
-        .disk_space()
-        .saturating_sub(tree.stale_blob_bytes())
-        / rows.max(1);
-    row_bytes * rows.saturating_sub(tree.tombstone_count())
+/// An estimate of what a major compaction writes.
+fn copied_bytes(keyspace: &Keyspace) -> u64 {
+    if !keyspace.is_kv_separated() {
+        return keyspace.disk_space();
+    }
+    let (tree, version) = (&keyspace.tree, keyspace.tree.current_version());
+    let (blob_bytes, stale) = (version.blob_files.on_disk_size(), tree.stale_blob_bytes());
+    // only a compaction finds that a blob is stale, so the rows with tombstones are subtracted too
+    let rows = (keyspace.approximate_len() as u64).saturating_sub(tree.tombstone_count());
+    let live = |bytes: u64| bytes / rows.max(1) * rows.saturating_sub(tree.tombstone_count());
+    // A queue loses its oldest messages, so most files with stale blobs have no others, and are deleted without a copy.
+    let files = version.blob_files.iter();
+    let touched = files.filter(|file| version.gc_stats().contains_key(&file.id()));
+    let touched_bytes: u64 = touched
+        .filter_map(|file| Some(file.path().metadata().ok()?.len()))
+        .sum();
+    // of the other stale files, only the live part of a third is copied
+    let blobs = (touched_bytes.saturating_sub(stale))
+        .min(stale)
+        .min(live(blob_bytes.saturating_sub(stale)) / 3);
+    blobs + live(keyspace.disk_space().saturating_sub(blob_bytes))
 }
 
 /// Whether an idle engine begins a cycle. That frees the memtables too, but compacts all tables, however large.
@@ -261,8 +320,6 @@ pub(super) fn compact_all(database: &Database, keyspaces: &[Keyspace]) -> fjall:
 
 #[cfg(test)]
 mod tests {
-    use fjall::PersistMode;
-
     use super::*;
     use crate::budget::Budget;
     use crate::engine::{Engine, EngineError};

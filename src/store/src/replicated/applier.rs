@@ -81,9 +81,19 @@ impl Applier {
         })
     }
 
-    /// Reclaiming flushes the engine, which closes it if the disk is full.
     pub(super) fn reclaim_space(&mut self) -> Result<()> {
-        self.engine.reclaim_space().inspect_err(|error| {
+        let outcome = self.engine.reclaim_space();
+        self.after_reclaiming(outcome)
+    }
+
+    pub(super) fn make_room(&mut self) -> Result<()> {
+        let outcome = self.engine.make_room();
+        self.after_reclaiming(outcome)
+    }
+
+    /// Reclaiming flushes the engine, which closes it if the disk is full.
+    fn after_reclaiming(&mut self, outcome: Result<()>) -> Result<()> {
+        outcome.inspect_err(|error| {
             if matches!(error, EngineError::Broken(_) | EngineError::Full(_)) {
                 self.return_to_checkpoint();
             }

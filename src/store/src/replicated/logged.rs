@@ -285,6 +285,10 @@ impl Engine for Logged {
         self.applier().reclaim_space()
     }
 
+    fn make_room(&mut self) -> Result<()> {
+        self.applier().make_room()
+    }
+
     fn compact(&mut self) -> Result<()> {
         self.applier().engine.compact()
     }

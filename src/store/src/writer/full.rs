@@ -78,10 +78,15 @@ impl Writer {
                     .iter()
                     .all(|waiting| only_free_space(&waiting.batch.ops))
         };
-        if reserve.disk_lacks(needed)
-            && (self.full.is_none() && reserve.is_allocated() || would_block())
-            && reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes()))
-        {
+        let refuses = || self.full.is_none() && reserve.is_allocated() || would_block();
+        if !reserve.disk_lacks(needed) || !refuses() {
+            return Ok(());
+        }
+        if self.full.is_none() {
+            // nobody is refused for room that only deleted rows take
+            self.engine.make_room()?;
+        }
+        if reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes())) {
             self.headroom_bytes = needed.min(reserve.bytes());
             return Err(EngineError::Full("the disk is nearly full".to_owned()));
         }
