@@ -14,6 +14,7 @@ use crate::limits::paced_windows::PacedWindows;
 use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
 use crate::limits::queue_scan::QueueScan;
+use crate::limits::trim_lag::TrimLag;
 use crate::node::state::NodeState;
 
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub(crate) struct Limiters {
     announcements: Announcements,
     packet_bytes_max_before_login: u32,
     queue_scan: QueueScan,
+    trim_lag: TrimLag,
     rates: PublishRates,
     paths: Paths,
     windows: PacedWindows,
@@ -49,6 +51,7 @@ impl Limiters {
             },
             level: None,
             queue_scan: QueueScan::default(),
+            trim_lag: TrimLag::default(),
             rates: PublishRates::new(config.limits.publishes_per_sec),
             paths: Paths::default(),
             windows: PacedWindows::default(),
@@ -172,6 +175,10 @@ impl Limiters {
 
     pub(crate) const fn queue_scan_mut(&mut self) -> &mut QueueScan {
         &mut self.queue_scan
+    }
+
+    pub(crate) const fn trim_lag_mut(&mut self) -> &mut TrimLag {
+        &mut self.trim_lag
     }
 
     /// The limits of every session. For the queue of a paged one, see [`Self::of_queue`].

@@ -9,3 +9,4 @@ pub(crate) mod paced_windows;
 pub(crate) mod paths;
 pub(crate) mod publish_rates;
 pub(crate) mod queue_scan;
+pub(crate) mod trim_lag;

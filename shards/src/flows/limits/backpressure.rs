@@ -14,6 +14,7 @@ use bytes::Bytes;
 use corqtt_codec::{Publish, QoS, ReasonCode, TopicName};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Verdict;
+use corqtt_session::QueueFull;
 use corqtt_topics::ShardId;
 use corqtt_transport::LARGE_PACKET_BYTES_MIN;
 
@@ -225,12 +226,35 @@ impl Shard {
         if unwritten > 0 && !holds_nobody {
             batch.queued = batch.queued.max(unwritten * batch.limit / unwritten_max);
         }
+        if self.limits.queue_scan().is_active()
+            && !holds_nobody
+            && self.awaits_trimming(unwritten_max)
+        {
+            batch.queued = batch.queued.max(batch.limit);
+        }
         self.limits.paths_mut().observe(Destination::Store, batch);
         let backlog = self.persistence.backlog();
         let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());
         self.limits
             .paths_mut()
             .observe(Destination::Broadcasts, broadcasts);
+    }
+
+    /// Whether publishers wait until `drop-oldest` has taken the queues to less than `bytes_max` above `queued-bytes`. The
+    /// shard's passes over its sessions wake it meanwhile.
+    #[cold]
+    fn awaits_trimming(&mut self, bytes_max: u64) -> bool {
+        let pager = self.persistence.pager();
+        let excess = pager.usage().map_or(0, |usage| {
+            usage
+                .queued_bytes()
+                .saturating_sub(usage.limit(pager.limits()))
+        });
+        self.limits.session().queue_full == QueueFull::DropOldest
+            && self
+                .limits
+                .trim_lag_mut()
+                .holds(excess, bytes_max, self.now.mono_ms)
     }
 
     /// When held publishers may go on because another shard's batch has left, which wakes nobody (monotonic ms).
