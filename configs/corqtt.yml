@@ -306,8 +306,8 @@ mqtt:
     #queue-bytes: 64MiB
     # bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0
     # = no limit
-    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: half of the disk space that the
-    # broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later
+    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: up to half of the disk space
+    # that the broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later
     #queued-bytes:
     # what happens to a message for a full queue
     # takes drop-oldest, drop-new, reject, disconnect

@@ -106,17 +106,17 @@ def test_queues_get_the_room_that_is_freed_after_the_start(spawn, small_disk, st
     filler = fill(small_disk)
     os.truncate(filler, filler.stat().st_size - 110 * MIB)
     broker = spawn(arguments=store_flags(store, small_disk / "store"))
-    assert broker.metric("corqtt_store_queued_max_bytes") < 56 * MIB
+    assert broker.metric("corqtt_store_queued_max_bytes") < 28 * MIB
     client_id, (publisher, _) = sleeper(broker, "large"), opened(broker)
     filler.unlink()
     deadline = Deadline("the default of queued-bytes rises")
-    while broker.metric("corqtt_store_queued_max_bytes") < 100 * MIB:
+    while broker.metric("corqtt_store_queued_max_bytes") < 40 * MIB:
         deadline.pause()
 
-    count = 64 * MIB // len(BODY)
+    count = 32 * MIB // len(BODY)
     for number in range(count):
         assert publisher.publish("large", b"%04d" % number + BODY, qos=1).reason == 0
-    assert broker.metric("corqtt_store_queued_max_bytes") < 140 * MIB
+    assert broker.metric("corqtt_store_queued_max_bytes") < 70 * MIB
     wire = resumed(broker, V5, client_id)
     assert [int(wire.expect_message().payload[:4]) for _ in range(count)] == list(range(count))
 
@@ -185,7 +185,7 @@ def test_a_start_on_a_disk_without_any_room_drops_nothing_before_or_after_space_
 @pytest.mark.parametrize(("queued", "free"), [(0, 20 * MIB), (0, 50 * MIB), (1600, MIB)], ids=["low", "barely-low", "no-reserve"])
 def test_after_a_restart_on_a_nearly_full_disk_messages_are_refused_and_none_is_dropped(spawn, small_disk, store, queued, free):
     flags, body = store_flags(store, small_disk / "store"), BODY[: len(BODY) - 1000 * (queued > 0)]
-    broker = spawn(arguments=flags)
+    broker = spawn(arguments=flags, conf="mqtt: {limits: {queued-bytes: 0}}")
     client_id, (publisher, _) = sleeper(broker, "t"), opened(broker)
     for number in range(queued):
         assert publisher.publish("t", b"%04d" % number + body, qos=1).reason == 0

@@ -418,7 +418,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT"),
     key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; unless this key is set, a stored session has no limit; 0 = no limit").reloads().compared(true),
     key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; unless this key is set, the limit of a stored session is 1GiB; 0 = no limit").reloads().compared(true),
-    key("mqtt.limits.queued-bytes", SIZE, Derived("half of the disk space that the broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later"),
+    key("mqtt.limits.queued-bytes", SIZE, Derived("up to half of the disk space that the broker can use, divided by cluster.replicas; with redis, memory-max; it can rise later"),
         "bytes in the queues of all stored sessions of a node; at it, queue-full applies to the longest queues; 0 = no limit"),
     key("mqtt.limits.queue-full", Kind::Choice(QueueFull::CHOICES), Is("drop-oldest"),
         "what happens to a message for a full queue").reloads().compared(true),

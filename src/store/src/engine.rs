@@ -454,6 +454,11 @@ pub(crate) trait Engine: Rows + Send {
         0
     }
 
+    /// The disk space to plan for each queued byte. It covers the rows, the deleted ones that wait, and a compaction's copy.
+    fn room_per_queued_byte(&self) -> u64 {
+        2
+    }
+
     /// Whether deleted queues take so much room that [`Engine::reclaim_space`] is worth its cost, or is under way.
     fn has_garbage(&self) -> bool {
         false

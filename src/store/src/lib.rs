@@ -59,6 +59,7 @@ mod replicated;
 mod reserve;
 mod restore;
 mod restore_queues;
+mod room;
 mod row_list;
 mod row_scope;
 mod rows;

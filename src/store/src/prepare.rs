@@ -12,6 +12,7 @@ use super::Opened;
 use super::restore::{EachOp, IdleStore, Replayer, RestoreCounts};
 use super::restore_queues::QueueRestore;
 use crate::index::intent_op;
+use crate::room::{self, DiskShare};
 use crate::writer::queue_limit::QueueLimit;
 
 impl Opened {
@@ -45,7 +46,13 @@ impl Opened {
         self.limits.bytes_max = size(limits.bytes);
         let limit = match (limits.node_bytes, &self.reserve) {
             (Limit::Max(bytes), _) => QueueLimit::fixed(bytes),
-            (Limit::Derived, Some(reserve)) => QueueLimit::of_disk(reserve, stores),
+            (Limit::Derived, Some(reserve)) => {
+                let share = DiskShare::new(stores, self.engine.room_per_queued_byte());
+                let limit = QueueLimit::of_disk(reserve, share);
+                let unwritten = &mut self.limits.unwritten_bytes_max;
+                *unwritten = room::commit_bytes(limit.bytes()).min(*unwritten);
+                limit
+            }
             // a store without a reserve is in Redis
             (Limit::Derived, None) => QueueLimit::fixed(self.memory_max / u64::from(stores)),
             (Limit::None, _) => QueueLimit::fixed(0),

@@ -450,6 +450,11 @@ impl Engine for Redb {
         self.bytes().saturating_sub(taken)
     }
 
+    /// The rows alone take up to [`ROW_PERCENT_MAX`].
+    fn room_per_queued_byte(&self) -> u64 {
+        ROW_PERCENT_MAX.div_ceil(100)
+    }
+
     fn has_garbage(&self) -> bool {
         let least = match self.idleness.is_idle() {
             true => idle::GARBAGE_BYTES_MIN,

@@ -277,6 +277,10 @@ impl Engine for Logged {
         self.engine().free_bytes()
     }
 
+    fn room_per_queued_byte(&self) -> u64 {
+        self.engine().room_per_queued_byte()
+    }
+
     fn has_garbage(&self) -> bool {
         self.engine().has_garbage()
     }

@@ -10,14 +10,15 @@ use corqtt_port::paging::{QueueUsage, ToPager};
 use super::Writer;
 use super::free_space::low_bytes;
 use crate::reserve::Reserve;
+use crate::room::DiskShare;
 
 /// The limit of the queued bytes outside the [allowance](crate::queues::Allowance).
 #[derive(Debug, Default)]
 pub(crate) struct QueueLimit {
     /// The setting, or its default; 0 for no limit.
     bytes: u64,
-    /// The number of stores that share the disk, if the limit is derived from that disk's room.
-    stores: Option<u64>,
+    /// `None` unless the limit is derived from a disk's room.
+    share: Option<DiskShare>,
     /// More than `bytes` while the queues are, without new messages being the cause. It then follows them down.
     in_force: u64,
     /// What new messages have added beyond `in_force`, and the shards have yet to trim.
@@ -33,9 +34,9 @@ impl QueueLimit {
     }
 
     /// The default for a store on a disk.
-    pub(crate) fn of_disk(reserve: &Reserve, stores: u8) -> Self {
+    pub(crate) fn of_disk(reserve: &Reserve, share: DiskShare) -> Self {
         let mut limit = Self {
-            stores: Some(stores.into()),
+            share: Some(share),
             ..Self::default()
         };
         limit.follow_room(room_at_start(reserve).unwrap_or(0));
@@ -52,10 +53,9 @@ impl QueueLimit {
         self.bytes
     }
 
-    /// The queues of all stores on a disk get half of its room.
     fn follow_room(&mut self, room_bytes: u64) {
-        if let Some(stores) = self.stores {
-            self.bytes = self.bytes.max(room_bytes / 2 / stores);
+        if let Some(share) = self.share {
+            self.bytes = self.bytes.max(share.queue_bytes(room_bytes));
         }
     }
 
@@ -108,7 +108,7 @@ impl Writer {
         let allowance = self.index.allowance.bytes().min(queued_bytes);
         let counted_bytes = queued_bytes - allowance;
         // the shards trim what exceeds the limit, so that must first follow any space that has been freed
-        if self.queue_limit.stores.is_some() && counted_bytes > self.queue_limit.in_force {
+        if self.queue_limit.share.is_some() && counted_bytes > self.queue_limit.in_force {
             self.measure_free_space();
         }
         let exempt_bytes = allowance + self.queue_limit.update(counted_bytes, published_bytes);
