@@ -22,6 +22,7 @@ mod compat;
 mod config;
 mod event_loop;
 mod flows;
+mod groups;
 #[doc(hidden)]
 pub mod hooks;
 mod limited;
@@ -60,6 +61,8 @@ pub use config::{
 };
 #[doc(hidden)]
 pub use config::{Options, Overlapping};
+#[doc(hidden)]
+pub use groups::settings::{DeclaredGroup, GroupSettings};
 pub use limited::Limited;
 pub use limits::memory::RESIDENT_CODE_BYTES;
 pub use mqtt::sessions::NameHasher;

@@ -32,6 +32,8 @@ pub(crate) enum Waiter {
         generation: u32,
         seq: u64,
     },
+    /// The message of a backlog that was lent under this ticket, and is then removed from its segment.
+    Lent(u32),
     /// A shared group's message came with an intent record. When the wait ends without a refusal, this shard is taken off
     /// that record.
     IntentDone(MessageId),

@@ -25,14 +25,21 @@ const fn millis(span: Duration) -> u64 {
 }
 
 impl Member {
-    /// Lets wills yield as soon as the cluster's protocol level allows.
+    /// Lets wills yield, and shared groups have backlogs, as soon as the cluster's protocol level allows.
     pub(super) fn watch_protocol_level(&self) {
         let held_wills = self.replica.held_wills();
-        if held_wills.since_ms().is_none()
-            && let Some(proposer) = self.proposer.get()
-            && proposer.protocol_level() >= ProtocolLevel::DATED_WILLS
-        {
+        if held_wills.since_ms().is_some() && self.replica.has_group_backlogs() {
+            return;
+        }
+        let level = self
+            .proposer
+            .get()
+            .map(|proposer| proposer.protocol_level());
+        if level >= Some(ProtocolLevel::DATED_WILLS) {
             held_wills.enable();
+        }
+        if level >= Some(ProtocolLevel::GROUP_BACKLOGS) {
+            self.replica.allow_group_backlogs();
         }
     }
 

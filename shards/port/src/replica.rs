@@ -3,7 +3,7 @@
 //! that get copies of retained messages, the peers' outbox backlogs, and the route index.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use corqtt_topics::{Digests, Nodes, Parts, RouteIndex, ShardId, Stamp, StreamSet};
 
@@ -31,6 +31,7 @@ pub struct ReplicaState {
     backlogs: Backlogs,
     superseded_wills: SupersededWills,
     held_wills: HeldWills,
+    has_group_backlogs: AtomicBool,
 }
 
 /// A [`StreamSet`] that threads share. Its streams change independently, so its two words need not be read at one instant.
@@ -201,6 +202,18 @@ impl ReplicaState {
     #[must_use]
     pub const fn held_wills(&self) -> &HeldWills {
         &self.held_wills
+    }
+
+    /// Whether the cluster's protocol level lets shared groups have backlogs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_group_backlogs(&self) -> bool {
+        self.has_group_backlogs.load(Ordering::Acquire)
+    }
+
+    #[doc(hidden)]
+    pub fn allow_group_backlogs(&self) {
+        self.has_group_backlogs.store(true, Ordering::Release);
     }
 
     /// The digests of all shards' retained messages; `None` outside a cluster.

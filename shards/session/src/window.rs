@@ -47,8 +47,8 @@ struct Burst {
 impl Burst {
     /// Three quarters count as all, since a few messages may have come after the member had closed its batch.
     const fn messages(&self) -> u32 {
-        let is_whole = self.acknowledged >= MESSAGES_MIN
-            && self.acknowledged >= self.held - self.held / 4;
+        let is_whole =
+            self.acknowledged >= MESSAGES_MIN && self.acknowledged >= self.held - self.held / 4;
         if is_whole {
             self.acknowledged.saturating_mul(BURST_GROWTH)
         } else {

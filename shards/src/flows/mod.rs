@@ -27,9 +27,21 @@ pub(crate) mod event_loop {
     pub(crate) mod timeouts;
     pub(crate) mod turn;
 }
+pub(crate) mod groups {
+    pub(crate) mod admit;
+    pub(crate) mod dispatch;
+    pub(crate) mod lend;
+    pub(crate) mod members;
+    pub(crate) mod ordered;
+    pub(crate) mod reports;
+    pub(crate) mod returns;
+    pub(crate) mod segments;
+    pub(crate) mod serve;
+}
 pub(crate) mod hooks;
 pub(crate) mod limits {
     pub(crate) mod backpressure;
+    pub(crate) mod longest_queues;
     pub(crate) mod memory_max;
     pub(crate) mod queued_bytes;
     pub(crate) mod reload;
@@ -100,6 +112,7 @@ pub(crate) mod route {
     pub(crate) mod matching;
     pub(crate) mod outbound;
     pub(crate) mod own_routes;
+    pub(crate) mod redispatch;
     pub(crate) mod run;
 }
 pub(crate) mod sinks;

@@ -13,6 +13,10 @@ use super::remotes::Remotes;
 use super::segments::Segments;
 use crate::slot::SessionSlot;
 
+/// Declined messages are served again after this long, since rules may have changed. A new member shortens that to the pause.
+const RETRY_MS: u64 = 600_000;
+const RETRY_PAUSE_MS: u64 = 2000;
+
 /// A connected member on this shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member {
@@ -36,13 +40,21 @@ pub(crate) struct Members {
     pub(crate) count: u32,
     /// One of those has subscribed at QoS 1 or 2.
     pub(crate) acknowledges: bool,
-    /// The sessions that are not in `online` and have messages in flight, each with its generation.
-    pub(crate) absent: Vec<(SessionSlot, u32)>,
+    /// The sessions that are not in `online` and have messages in flight.
+    pub(crate) absent: Vec<SessionSlot>,
     /// The other shards and nodes, each with the number of its connected members and of all.
     pub(crate) remotes: SmallVec<[(ShardId, u32, u32); 4]>,
+    /// One of those has reported a member since.
+    pub(crate) has_others: bool,
 }
 
 impl Members {
+    /// The sessions of this shard that may have messages of the group in flight.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = SessionSlot> {
+        let online = self.online.iter().map(|member| member.session);
+        online.chain(self.absent.iter().copied())
+    }
+
     /// The connected members on all shards and nodes.
     pub(crate) fn online_total(&self) -> u32 {
         let remotes = self.remotes.iter().map(|(_, online, _)| online);
@@ -61,6 +73,15 @@ pub(crate) struct Order {
     pub(crate) left_at: BTreeMap<u16, u64>,
 }
 
+impl Order {
+    pub(crate) const fn owners(&mut self, is_everywhere: bool) -> &mut Owners {
+        match is_everywhere {
+            true => &mut self.everywhere,
+            false => &mut self.here,
+        }
+    }
+}
+
 /// When things have happened or are due, in monotonic milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
@@ -72,9 +93,27 @@ pub(crate) struct Times {
     pub(crate) incomplete_ms: Option<u64>,
     /// Since when the group is known to have no member.
     pub(crate) memberless_ms: Option<u64>,
-    /// When the declined messages were last served again, and when they are next.
-    pub(crate) retried_ms: u64,
-    pub(crate) retry_ms: Option<u64>,
+    /// When the declined messages were last served again, and whether a member has connected since.
+    retried_ms: u64,
+    has_new_member: bool,
+}
+
+impl Times {
+    pub(crate) const fn retry_declined_soon(&mut self) {
+        self.has_new_member = true;
+    }
+
+    pub(crate) const fn handle_retried(&mut self, now_ms: u64) {
+        (self.retried_ms, self.has_new_member) = (now_ms, false);
+    }
+
+    /// When the declined messages are served again.
+    pub(crate) const fn retry_ms(&self) -> u64 {
+        match self.has_new_member {
+            true => self.retried_ms + RETRY_PAUSE_MS,
+            false => self.retried_ms + RETRY_MS,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -91,8 +130,9 @@ pub(crate) struct Group {
     /// The id of the remote that this shard asks for messages.
     pub(crate) source: Option<u64>,
     pub(crate) order: Order,
-    /// The round-robin counter.
+    /// The round-robin counters among the members and among the remotes.
     pub(crate) turn: usize,
+    pub(crate) remote_turn: usize,
     pub(crate) times: Times,
 }
 
@@ -108,6 +148,7 @@ impl Group {
             source: None,
             order: Order::default(),
             turn: 0,
+            remote_turn: 0,
             times: Times::default(),
         }
     }

@@ -33,7 +33,10 @@ impl Kind {
     /// The client id for a new segment of the group `filter`. The ids of one kind sort by age.
     pub(crate) fn segment_id(self, filter: &str, now: Now, random: u64) -> String {
         let (_, letter) = Self::LETTERS[self as usize];
-        let id = format!("{SEGMENT_ID_PREFIX}{letter}-{:012x}-{random:016x}", now.wall_ms);
+        let id = format!(
+            "{SEGMENT_ID_PREFIX}{letter}-{:012x}-{random:016x}",
+            now.wall_ms
+        );
         match namespace::of_subject(filter) {
             Some(own) => namespace::qualify_id(own, &id),
             None => id,
@@ -111,9 +114,13 @@ pub(crate) struct Segment {
 pub(crate) struct Segments(Vec<Segment>);
 
 impl Segments {
-    pub(crate) fn insert(&mut self, segment: Segment) {
+    /// Returns the segment's index.
+    pub(crate) fn insert(&mut self, segment: Segment) -> usize {
+        let session = segment.session;
         self.0.push(segment);
         self.sort();
+        let mut all = self.0.iter();
+        all.position(|each| each.session == session).unwrap_or(0)
     }
 
     fn sort(&mut self) {

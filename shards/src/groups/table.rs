@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use compact_str::CompactString;
 use corqtt_session::Unsent;
+use corqtt_topics::{Interest, Want};
 use foldhash::HashMap;
 
 use super::group::Group;
@@ -208,10 +209,20 @@ impl Groups {
         }
     }
 
+    #[inline]
+    pub(crate) fn handle_interest(&mut self, interest: &Interest) {
+        if matches!(interest.want, Want::Group { .. }) {
+            self.handle_changed(&interest.filter);
+        }
+    }
+
     /// Notes that a group's members have changed, on any shard or node.
     pub(crate) fn handle_changed(&mut self, filter: &str) {
         if let Some(group) = self.entries.get_mut(filter) {
-            group.group.iter_mut().for_each(|group| group.is_stale = true);
+            group
+                .group
+                .iter_mut()
+                .for_each(|group| group.is_stale = true);
         }
         self.changed.insert(filter.into());
     }
@@ -223,7 +234,10 @@ impl Groups {
     /// Makes the groups due whose time has come, and returns the number of due ones. Each call lets another go first, since
     /// groups may compete for a member.
     pub(crate) fn begin_round(&mut self, now_ms: u64, random: u64) -> usize {
-        while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+        while self
+            .timers
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= now_ms)
             && let Some((_, filter)) = self.timers.pop_first()
         {
             if let Some(entry) = self.entries.get_mut(&filter) {
@@ -242,6 +256,12 @@ impl Groups {
         let entry = self.entries.get_mut(&self.due.pop_front()?)?;
         entry.is_due = false;
         entry.group.take()
+    }
+
+    /// Whether a turn has nothing to look at.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_on && !self.has_work() && self.timers.is_empty()
     }
 
     #[inline]

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use corqtt_transport::websocket::ReverseProxies;
 
 use crate::config::{Config, Network, Options};
+use crate::groups::settings::GroupSettings;
 use crate::limited::Limited;
 use crate::node::admission::ConnectionLimits;
 use crate::node::ban_table::BanTable;
@@ -37,6 +38,7 @@ pub struct NodeState {
     /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) sinks: Vec<Capture>,
+    pub(crate) groups: GroupSettings,
 }
 
 #[derive(Debug)]
@@ -66,6 +68,7 @@ impl NodeState {
             options: Options::default(),
             reverse_proxies: Vec::new(),
             sinks: Vec::new(),
+            groups: GroupSettings::default(),
         }
     }
 
@@ -111,6 +114,12 @@ impl NodeState {
     #[must_use]
     pub fn with_sinks(self, sinks: Vec<Capture>) -> Self {
         Self { sinks, ..self }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_groups(self, groups: GroupSettings) -> Self {
+        Self { groups, ..self }
     }
 
     /// This node's position among the members of its cluster, below 32.

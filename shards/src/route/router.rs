@@ -171,6 +171,12 @@ impl Router {
             .remove_client_step(session.key(), count_max, &mut self.changes)
     }
 
+    /// The changes that [`Self::spread_changes`] has yet to make known.
+    #[inline]
+    pub(crate) fn changes(&self) -> &[Interest] {
+        &self.changes
+    }
+
     /// Makes the changes of this shard's interest known: through the route index where that covers the filter, or else
     /// through the stream to every other shard. The cluster's routes get all changes.
     pub(crate) fn spread_changes(&mut self, me: ShardId, outbound: &mut OutboundStreams) {

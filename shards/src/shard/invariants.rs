@@ -38,6 +38,7 @@ impl Shard {
         self.router.assert_invariants();
         self.route_waits.assert_invariants();
         self.fan_outs.assert_invariants();
+        self.groups.assert_invariants();
         self.outbound.assert_invariants();
         self.inbound.assert_invariants();
         self.pages.assert_invariants();

@@ -13,7 +13,7 @@ use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Store;
 use corqtt_session::Now;
-use corqtt_topics::{Partition, Retained, RouteReader, ShardId};
+use corqtt_topics::{Partition, Retained, RouteReader, ShardId, scatter};
 
 use crate::access::table::Access;
 use crate::cluster::fence::Fence;
@@ -31,6 +31,8 @@ use crate::event_loop::message::ToShard;
 use crate::event_loop::poller::Poller;
 use crate::event_loop::timers::{SWEEP_MS, Timers};
 use crate::event_loop::wheel::Timer;
+use crate::groups::buckets::is_ordered;
+use crate::groups::table::Groups;
 use crate::limits::limiters::Limiters;
 use crate::mqtt::held_wills::HeldWills;
 use crate::mqtt::pending_wills::Wills;
@@ -110,6 +112,7 @@ pub struct Shard {
     pub(crate) router: Router,
     pub(crate) route_waits: RouteWaits,
     pub(crate) fan_outs: FanOuts,
+    pub(crate) groups: Groups,
     pub(crate) outbound: OutboundStreams,
     pub(crate) inbound: InboundStreams,
     pub(crate) retained: Retained,
@@ -150,6 +153,11 @@ impl Shard {
         for (group, strategy) in &config.group_strategies {
             topics.set_group_strategy(group, *strategy);
         }
+        let of_groups = config
+            .group_strategies
+            .iter()
+            .map(|(_, strategy)| *strategy);
+        let mut strategies = of_groups.chain([config.strategy]);
         topics.set_nodes(ports.copies.nodes().clone());
         let routes = ports.copies.route_index();
         let routes = routes.map(|index| RouteReader::new(index.clone(), me));
@@ -184,6 +192,7 @@ impl Shard {
             router: Router::new(topics, routes, seed),
             route_waits: RouteWaits::default(),
             fan_outs: FanOuts::default(),
+            groups: Groups::new(scatter(seed), strategies.any(is_ordered)),
             outbound: OutboundStreams::new(me, ports.shards, &config, node.flush_locks.clone()),
             inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),
             retained,

@@ -350,7 +350,8 @@ impl Group {
 
     /// The other shards and nodes with members, each with the number of its connected members and of all.
     pub(crate) fn remote_counts(&self) -> impl Iterator<Item = (ShardId, u32, u32)> {
-        let counts = |remote: &Remote| (remote.shard, remote.online, remote.online + remote.offline);
+        let counts =
+            |remote: &Remote| (remote.shard, remote.online, remote.online + remote.offline);
         self.remotes.iter().map(counts)
     }
 

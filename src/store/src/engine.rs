@@ -454,6 +454,11 @@ pub(crate) trait Engine: Rows + Send {
         0
     }
 
+    /// The disk space to plan for each queued byte. It covers the rows, the deleted ones that wait, and a compaction's copy.
+    fn room_per_queued_byte(&self) -> u64 {
+        2
+    }
+
     /// Whether deleted queues take so much room that [`Engine::reclaim_space`] is worth its cost, or is under way.
     fn has_garbage(&self) -> bool {
         false
@@ -461,6 +466,11 @@ pub(crate) trait Engine: Rows + Send {
 
     /// Takes one step towards freeing the space of deleted rows, for an engine that would not do so unasked. Does not wait.
     fn reclaim_space(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Frees the space of deleted rows now, and waits a few seconds for that at most. For a commit that would not fit otherwise.
+    fn make_room(&mut self) -> Result<()> {
         Ok(())
     }
 

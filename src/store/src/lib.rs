@@ -59,6 +59,7 @@ mod replicated;
 mod reserve;
 mod restore;
 mod restore_queues;
+mod room;
 mod row_list;
 mod row_scope;
 mod rows;
@@ -468,8 +469,7 @@ pub struct Opened {
     /// `memory-max` in bytes; 0 for no limit.
     memory_max: u64,
     limits: PagingLimits,
-    /// `None` unless `queued-bytes` has its default.
-    queue_limit: Option<QueueLimit>,
+    queue_limit: QueueLimit,
     /// The queues that the restore has left in the store.
     left: Vec<LeftQueue>,
     /// `None` unless this is the embedded store of a cluster node.
@@ -734,7 +734,7 @@ fn begin(
         hash_seed,
         memory_max: 0,
         limits,
-        queue_limit: None,
+        queue_limit: QueueLimit::default(),
         left: Vec::new(),
         #[cfg(feature = "full")]
         local: None,

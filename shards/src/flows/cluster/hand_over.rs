@@ -60,6 +60,7 @@ impl Shard {
                     until: self.forwarding.until(),
                     may_send: !self.outboxes.is_empty()
                         || !self.persistence.ended_queues().is_empty()
+                        || self.has_unclaimed_segment()
                         || self.takes_publishes(),
                     is_full: self.persistence.is_full(),
                 })
@@ -170,6 +171,10 @@ impl Shard {
         let Some(session) = self.sessions.find(client_id) else {
             return Reply::Missing;
         };
+        if self.groups.is_segment(session) {
+            self.sessions[session].session.set_served(false);
+            self.page_all_out(session);
+        }
         let pages = self.pages.parked(session);
         let filters =
             self.router
@@ -224,6 +229,7 @@ impl Shard {
             || publishes
             || has_earlier_fan_out
             || self.jobs.is_redispatching(member)
+            || self.groups.lent_count(session) > 0
         {
             return Reply::NotYet;
         }
@@ -286,6 +292,7 @@ impl Shard {
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
         self.restore_copied(session, began, copy.messages);
+        self.sessions[session].session.set_transferred();
         for message_copy in own {
             self.append_transferred(session, message_copy);
         }
@@ -310,6 +317,7 @@ impl Shard {
         self.spread_interest();
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
+        self.join_groups(session);
         self.metrics.count_adopted();
         self.meter_as(session, Role::Session);
         let inflight = self.sessions[session].session.inflight_len();

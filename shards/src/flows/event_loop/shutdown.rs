@@ -19,6 +19,7 @@ impl Shard {
             .begin_drain_step(step, reply, self.now.mono_ms);
         if step == DrainStep::Wills {
             self.poller.close_listeners();
+            self.dissolve_unstored_segments();
             self.publish_wills(0);
         }
     }

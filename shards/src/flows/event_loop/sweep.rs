@@ -38,6 +38,7 @@ impl Shard {
         self.operators.tick(self.now.mono_ms);
         self.enforce_new_bans();
         self.watch_tenants();
+        self.declare_groups();
         self.outbound.shrink();
         self.check_memory();
         self.log_limits();
@@ -68,6 +69,7 @@ impl Shard {
             self.ask_for_page(session);
             self.meter(session);
             self.watch_back_end(session);
+            self.inherit_queue(session);
             left -= dropped;
             if left == 0 {
                 break;

@@ -29,6 +29,7 @@ impl Shard {
             let deadlines = [
                 self.timers.next_ms(),
                 self.persistence.deadline_ms(),
+                self.groups.deadline_ms(),
                 self.store_path_deadline_ms(),
                 self.limits.queue_scan().deadline_ms(),
                 self.access
@@ -57,6 +58,7 @@ impl Shard {
             || self.inbound.has_runnable()
             || self.connections.has_dirty()
             || self.fan_outs.has_work()
+            || self.groups.has_work()
             || !self.jobs.is_empty()
             || self.timers.has_due()
             || self.connections.has_closing()
@@ -128,6 +130,7 @@ impl Shard {
         }
         self.serve_ready();
         self.with_work(SERVED_WORK, Self::continue_paging);
+        self.continue_groups();
         self.watch_queued_bytes();
         if !self.persistence.pager().is_idle() {
             self.with_work(SERVED_WORK, Self::continue_reads);

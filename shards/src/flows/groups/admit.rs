@@ -30,7 +30,7 @@ impl Shard {
     /// Whether this shard adds to backlogs. If it is about to go, it leaves messages to the members' own queues and to other
     /// nodes, unless its store keeps them for the next start.
     #[inline]
-    pub(super) fn keeps_backlog(&self, is_persistent: bool) -> bool {
+    pub(crate) fn keeps_backlog(&self, is_persistent: bool) -> bool {
         self.groups.is_on()
             && !self.cluster.redirects().is_leaving()
             && (!self.lifecycle.is_draining() || is_persistent && self.persistence.has_store())
@@ -175,7 +175,10 @@ impl Shard {
         let home = home(self);
         if home == self.me {
             let topic = outgoing.message().topic.as_str();
-            let tag = Tag::new(self.now, bucket_of(strategy, topic, publisher.client_id_hash));
+            let tag = Tag::new(
+                self.now,
+                bucket_of(strategy, topic, publisher.client_id_hash),
+            );
             self.enqueue(filter, (Kind::Main, is_persistent), tag, outgoing, routed);
         } else {
             self.send_to_group(home, is_persistent, filter, outgoing, publisher, routed);
@@ -227,9 +230,11 @@ impl Shard {
         let is_persistent = transfer.is_persistent;
         let view = self.router.topics().group(filter);
         let unordered = view.filter(|view| !is_ordered(view.strategy()));
-        let is_delivered = unordered.map(|view| view.filter().clone()).is_some_and(|filter| {
-            self.deliver_at_once(None, &filter, is_persistent, outgoing, routed)
-        });
+        let is_delivered = unordered
+            .map(|view| view.filter().clone())
+            .is_some_and(|filter| {
+                self.deliver_at_once(None, &filter, is_persistent, outgoing, routed)
+            });
         let mut group = self.groups.take(filter);
         group
             .remotes

@@ -38,7 +38,11 @@ impl Shard {
                     || self.may_change_backlog() && !self.persistence.batch().is_overfull())
         };
         let segments = group.segments.all().iter();
-        Vec::from_iter(segments.map(|each| (each.session, each.kind)).filter(may_go))
+        Vec::from_iter(
+            segments
+                .map(|each| (each.session, each.kind))
+                .filter(may_go),
+        )
     }
 
     pub(super) fn dispatch_freely(&mut self, group: &mut Group) -> Pass {
@@ -104,7 +108,12 @@ impl Shard {
         true
     }
 
-    fn dispatch_to_remote(&mut self, group: &mut Group, waiting: Waiting, gives_ahead: bool) -> bool {
+    fn dispatch_to_remote(
+        &mut self,
+        group: &mut Group,
+        waiting: Waiting,
+        gives_ahead: bool,
+    ) -> bool {
         if !is_for_any_shard(group, waiting.tag.declines) {
             return false;
         }

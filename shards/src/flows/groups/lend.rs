@@ -50,7 +50,10 @@ impl Shard {
             let peeked = state.peek(position)?;
             let (message, tenants) = (peeked.message, self.node.tenants());
             let topic = message.topic.as_str();
-            let reason = if message.expires_at_ms.is_some_and(|ms| ms <= self.now.wall_ms) {
+            let reason = if message
+                .expires_at_ms
+                .is_some_and(|ms| ms <= self.now.wall_ms)
+            {
                 DropReason::Expired
             } else if topic.starts_with('$')
                 && tenants.deletions() > 0
@@ -74,7 +77,9 @@ impl Shard {
     }
 
     pub(super) fn topic_of(&self, waiting: Waiting) -> &str {
-        let peeked = self.sessions[waiting.segment].session.peek(waiting.position);
+        let peeked = self.sessions[waiting.segment]
+            .session
+            .peek(waiting.position);
         peeked.map_or("", |peeked| peeked.message.topic.as_str())
     }
 
@@ -157,7 +162,12 @@ impl Shard {
 
     /// Sends a QoS 2 message to a clean session once its removal from its segment is durable. Another member would otherwise
     /// get it again after a crash.
-    fn send_after_commit(&mut self, member: Member, filter: &Arc<str>, outgoing: &mut Outgoing<'_>) {
+    fn send_after_commit(
+        &mut self,
+        member: Member,
+        filter: &Arc<str>,
+        outgoing: &mut Outgoing<'_>,
+    ) {
         let id = member.subscription.id.map(std::num::NonZeroU32::get);
         let grant = member_grant(member.subscription, id.as_slice(), filter, outgoing);
         let entry = &mut self.sessions[member.session];

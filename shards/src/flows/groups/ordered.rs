@@ -179,7 +179,8 @@ impl Shard {
         is_everywhere: bool,
     ) -> bool {
         let (strategy, bucket) = (group.members.strategy, waiting.tag.bucket);
-        let may_read = |at: &usize| self.may_read(plan.members[*at].session, self.topic_of(waiting));
+        let may_read =
+            |at: &usize| self.may_read(plan.members[*at].session, self.topic_of(waiting));
         let rank = |at: &usize| {
             let candidate = self.candidate_of(plan.members[*at], &group.filter);
             candidate.rank(strategy, bucket)
@@ -210,7 +211,8 @@ impl Shard {
     /// Sends a message back to the home, once no session here has an earlier one of its bucket.
     fn send_home(&mut self, group: &mut Group, plan: &mut Plan, waiting: Waiting) -> bool {
         let mut remotes = group.remotes.all().iter();
-        let home = remotes.position(|remote| remote.report().is_home && remote.has_room_on_the_way());
+        let home =
+            remotes.position(|remote| remote.report().is_home && remote.has_room_on_the_way());
         let home = home.filter(|_| !self.is_held(group, plan, waiting.tag.bucket, None, |_| false));
         if let Some(home) = home {
             self.send_to_remote(group, waiting, (home, Reason::Return));

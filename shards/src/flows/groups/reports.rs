@@ -70,7 +70,8 @@ impl Shard {
         let now_ms = self.now.mono_ms;
         let last_ms = group.times.broadcast_ms;
         let mut streams = StreamSet::EMPTY;
-        if last_ms.is_none_or(|at_ms| at_ms + BROADCAST_MS <= now_ms) && self.asks_for_reports(group)
+        if last_ms.is_none_or(|at_ms| at_ms + BROADCAST_MS <= now_ms)
+            && self.asks_for_reports(group)
         {
             streams = group.members.remotes.iter().map(|each| each.0).collect();
             if is_ordered(group.members.strategy) {
@@ -103,7 +104,11 @@ impl Shard {
             let asks = is_ordered || group.source == Some(remote.id());
             let demand = Demand {
                 arrived: remote.arrived(),
-                ..if asks { demand.clone() } else { Demand::default() }
+                ..if asks {
+                    demand.clone()
+                } else {
+                    Demand::default()
+                }
             };
             if remote.tell(&envelope.report, &demand) {
                 envelope.to = Some((remote.shard(), demand));
@@ -129,7 +134,12 @@ impl Shard {
         }
     }
 
-    fn make_report(&mut self, group: &mut Group, takers: &[Member], pass: Pass) -> (Report, Demand) {
+    fn make_report(
+        &mut self,
+        group: &mut Group,
+        takers: &[Member],
+        pass: Pass,
+    ) -> (Report, Demand) {
         let members = &group.members;
         let mut report = Report {
             segments: group.segments.all().len() as u32,
@@ -162,7 +172,8 @@ impl Shard {
             let first = self.sessions[segment.session].session.peek(0);
             counts(segment.kind)
                 && served.contains(&(segment.session, segment.kind))
-                && first.is_none_or(|first| is_for_any_shard(group, Tag::of_ids(first.ids).declines))
+                && first
+                    .is_none_or(|first| is_for_any_shard(group, Tag::of_ids(first.ids).declines))
         });
         segments.filter_map(|each| self.waited_secs(each)).max()
     }
@@ -187,7 +198,9 @@ impl Shard {
         }
         let own_secs = self.longest_wait_secs(group, |kind| kind != Kind::Head);
         let is_older = |own_secs| oldest.is_some_and(|oldest| oldest.0 >= own_secs + OLDER_SECS);
-        if !own_secs.is_none_or(is_older) || self.persistence.is_full() || self.limits.is_memory_full()
+        if !own_secs.is_none_or(is_older)
+            || self.persistence.is_full()
+            || self.limits.is_memory_full()
         {
             ahead = 0;
         }
@@ -200,7 +213,12 @@ impl Shard {
     }
 
     /// Adds an ordered group's candidates and buckets to the report, and returns the candidates' credits.
-    fn report_order(&mut self, group: &mut Group, takers: &[Member], report: &mut Report) -> Demand {
+    fn report_order(
+        &mut self,
+        group: &mut Group,
+        takers: &[Member],
+        report: &mut Report,
+    ) -> Demand {
         let (strategy, now_ms) = (group.members.strategy, self.now.mono_ms);
         report.is_home = self.home_of(&group.filter) == self.me;
         let fixed = self.node.groups.window(&group.filter);
@@ -265,7 +283,11 @@ impl Shard {
                 Some((shard, _)) => StreamSet::of(ShardId(shard % self.config.shards)),
                 None => {
                     let others = view.into_iter().flat_map(|view| view.remotes());
-                    others.map(|each| each.0).chain(home).chain([self.me]).collect()
+                    others
+                        .map(|each| each.0)
+                        .chain(home)
+                        .chain([self.me])
+                        .collect()
                 }
             };
             is_for_me &= shards.contains(self.me);

@@ -86,7 +86,10 @@ impl Shard {
         for message in messages {
             let mut outgoing = self.outgoing_of(&message, &mut frame);
             let topic = outgoing.message().topic.as_str();
-            let tag = Tag::new(self.now, known_bucket(strategy, message.bucket(), Some(topic)));
+            let tag = Tag::new(
+                self.now,
+                known_bucket(strategy, message.bucket(), Some(topic)),
+            );
             let mut routed = self.routed_as_transfer();
             if let Some(head) = self.enqueue_in(group, place, tag, &mut outgoing, &mut routed) {
                 self.sessions[head].session.move_last_to(position);
@@ -94,11 +97,6 @@ impl Shard {
             }
             self.receipt_done(message.receipt);
         }
-    }
-
-    /// Whether a group's messages in the queue of a member that is leaving have a better place.
-    pub(crate) fn has_place_for(&self, filter: &str) -> bool {
-        self.keeps_backlog(false) || self.router.topics().is_group_online(filter)
     }
 
     /// Moves the groups' messages out of a member's own queue, where an earlier release or a node that stopped has put them.
@@ -115,7 +113,12 @@ impl Shard {
     }
 
     /// Adds a message from the queue of `from` to its group's backlog. Returns false if this shard keeps none for the message.
-    pub(crate) fn inherit(&mut self, unsent: &Unsent, from: FormerOwner, frame: &mut Frame) -> bool {
+    pub(crate) fn inherit(
+        &mut self,
+        unsent: &Unsent,
+        from: FormerOwner,
+        frame: &mut Frame,
+    ) -> bool {
         let Some(filter) = &unsent.group else {
             return false;
         };
@@ -127,7 +130,8 @@ impl Shard {
             return false;
         };
         let bucket = known_bucket(strategy, unsent.bucket(), Some(message.topic.as_str()));
-        let (mut outgoing, mut routed) = (self.outgoing_of(unsent, frame), self.routed_as_transfer());
+        let (mut outgoing, mut routed) =
+            (self.outgoing_of(unsent, frame), self.routed_as_transfer());
         let (place, tag) = ((Kind::Inherited, is_persistent), Tag::new(self.now, bucket));
         self.enqueue(filter, place, tag, &mut outgoing, &mut routed);
         if let FormerOwner::Member {

@@ -268,7 +268,8 @@ impl Shard {
         let mut due_by = |at_ms: u64| due_ms = Some(due_ms.map_or(at_ms, |ms| ms.min(at_ms)));
         for (at, segment) in group.segments.all_mut().iter_mut().enumerate() {
             let session = segment.session;
-            segment.claimed_ms = (segment.claimed_ms).filter(|_| self.sessions[session].number == 0);
+            segment.claimed_ms =
+                (segment.claimed_ms).filter(|_| self.sessions[session].number == 0);
             if self.hand_overs.is_moving(session) {
                 due_by(now_ms + CLAIM_MS);
                 continue;

@@ -7,7 +7,7 @@ use corqtt_codec::namespace;
 use corqtt_topics::GroupView;
 
 use super::dispatch::Pass;
-use crate::event_loop::budget::SERVED_WORK;
+use crate::event_loop::budget::WORK_MAX;
 use crate::groups::buckets::is_ordered;
 use crate::groups::group::Group;
 use crate::groups::segments::Kind;
@@ -28,7 +28,8 @@ impl Shard {
     #[inline]
     pub(crate) fn continue_groups(&mut self) {
         if !self.groups.is_idle() {
-            self.with_work(4 * SERVED_WORK, Self::serve_groups);
+            // as much as the publishers have had, or a saturated shard would only add to its backlogs
+            self.with_work(WORK_MAX, Self::serve_groups);
         }
     }
 
@@ -112,7 +113,10 @@ impl Shard {
             self.refresh_members(&mut group);
         }
         group.remotes.expire(self.reachable(), now_ms);
-        if group.remotes.any(|report| report.members > 0 || report.is_declared) {
+        if group
+            .remotes
+            .any(|report| report.members > 0 || report.is_declared)
+        {
             (group.members.has_others, group.has_had_member) = (true, true);
         }
         let awaits_absent = self.return_from_absent(&mut group);
@@ -134,7 +138,10 @@ impl Shard {
             || !group.remotes.all().is_empty()
             || self.asks_for_reports(&group);
         let tick_ms = ticks.then_some(now_ms + TICK_MS);
-        let wake_ms = [tick_ms, retry_ms, tend_ms, report_ms].into_iter().flatten().min();
+        let wake_ms = [tick_ms, retry_ms, tend_ms, report_ms]
+            .into_iter()
+            .flatten()
+            .min();
         if pass == Pass::Interrupted {
             self.groups.put(group);
         } else if wake_ms.is_some() || !group.segments.all().is_empty() {
@@ -175,7 +182,9 @@ impl Shard {
             && members.remotes.iter().all(has_only_segments);
         let may_end = self.groups.is_on()
             && self.may_change_backlog()
-            && !segments.iter().any(|each| self.hand_overs.is_moving(each.session));
+            && !segments
+                .iter()
+                .any(|each| self.hand_overs.is_moving(each.session));
         if !is_memberless || !may_end {
             group.times.memberless_ms = None;
             return is_memberless;

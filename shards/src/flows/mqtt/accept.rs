@@ -650,6 +650,7 @@ impl Shard {
         if terms.session_present && has_no_window {
             self.begin_slow_start(slot);
         }
+        self.inherit_queue(session);
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] retransmissions go out at once, before a commit can release newer packets
         self.send_queued(session);
         self.take_up_pages(slot, session);

@@ -18,7 +18,9 @@ impl Shard {
     /// that it has used. The rest is for [`Self::handle_packet`].
     pub(crate) fn handle_pubacks(&mut self, slot: ConnectionSlot, bytes: &[u8]) -> usize {
         let session = self.connections[slot].session;
-        let before = self.sessions[session].session.inflight_len();
+        let state = &mut self.sessions[session].session;
+        let before = state.inflight_len();
+        state.set_ack_time(self.now);
         let mut count = 0;
         let (packets, _) = bytes.as_chunks::<4>();
         for packet in &packets[..packets.len().min(PUBACKS_MAX)] {
@@ -91,6 +93,7 @@ impl Shard {
             self.pump(session);
         }
         self.wake_pages(slot);
+        self.wake_groups_of(session);
     }
 
     #[inline]
@@ -104,6 +107,7 @@ impl Shard {
         let session = self.connections[slot].session;
         let state = &mut self.sessions[session].session;
         let before = state.inflight_len();
+        state.set_ack_time(self.now);
         crate::crash_point(match kind {
             PUBACK | PUBREC => "publish-sent",
             PUBREL => "pubrec-sent",

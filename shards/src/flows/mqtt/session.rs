@@ -2,6 +2,7 @@
 //! What happens to a session when its connection closes, its will is due or it expires.
 
 use corqtt_port::claims::ToCluster;
+use corqtt_port::handover::is_segment_id;
 use corqtt_port::store::Op;
 use corqtt_session::Deadline;
 
@@ -79,19 +80,7 @@ impl Shard {
             self.spread_interest();
             self.record_changes(session);
             self.sessions[session].free_name();
-            if !self.cannot_redispatch() && !self.hand_overs.is_moving(session) {
-                let slot = &mut self.sessions[session];
-                let has_other = |group: &str| self.router.topics().is_group_online(group);
-                let unsent = slot.session.take_unsent_shared(has_other);
-                if !unsent.is_empty() {
-                    self.redispatch(unsent, self.former_owner(session));
-                }
-                self.page_all_out(session);
-                self.start_lending(session);
-            } else {
-                self.page_all_out(session);
-            }
-            self.ask_for_page(session);
+            self.pass_queue_on(session);
         }
         if let Some((will, owner)) = will {
             self.send_will(*will, owner);
@@ -129,12 +118,15 @@ impl Shard {
         self.trace_decision(session, "session-ended", "", |shard| {
             format!("queued={}", shard.sessions[session].session.queue_len())
         });
-        self.report_session_ended(session);
+        if !is_segment_id(self.sessions[session].session.client_id()) {
+            self.report_session_ended(session);
+        }
         self.remove_session(session);
     }
 
     /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
     pub(crate) fn remove_session(&mut self, session: SessionSlot) {
+        self.detach_segment(session);
         self.end_range(session);
         let slot = &mut self.sessions[session];
         let will = slot.session.take_will();
@@ -159,7 +151,8 @@ impl Shard {
         self.limits
             .rates_mut()
             .end(session, slot.hash, self.now.mono_ms);
-        let unsent = slot.session.into_unsent();
+        let returning = self.take_returning(session);
+        let unsent = self.sessions[session].session.into_unsent();
         let is_one_commit = is_stored && unsent.is_shared();
         if is_one_commit {
             self.persistence.batch_mut().begin_atomic();
@@ -176,6 +169,7 @@ impl Shard {
             .insert(slot.hash, std::mem::take(&mut slot.activity));
         self.sessions.retire(session);
         self.end_subscriptions(session);
+        self.return_from_ended(returning);
         self.redispatch(unsent, FormerOwner::Ended { is_one_commit });
         if let Some((will, owner)) = will {
             self.send_will(*will, owner);

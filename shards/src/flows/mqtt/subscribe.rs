@@ -336,6 +336,10 @@ impl Shard {
             id: under_way.subscription_id.and_then(NonZeroU32::new),
         };
         let is_new = self.router.subscribe(session, filter, sub);
+        if filter.is_shared() {
+            // the options may be new although the routes are the same
+            self.groups.handle_changed(filter.full());
+        }
         under_way.has_new_routes |= !self.is_announced_ahead(slot, filter, sub.qos);
         self.trace_allowed(session, "subscribed", Judged::Subscribe, filter.full());
         let wants_retained = match options.retain_handling {
@@ -407,7 +411,10 @@ impl Shard {
         filter: TopicFilter<'_>,
     ) -> bool {
         let existed = self.router.unsubscribe(session, filter);
-        let state = &self.sessions[session].session;
+        let (topics, state) = (self.router.topics(), &mut self.sessions[session].session);
+        state.prune_windows(|group| {
+            topics.is_subscribed(session.key(), TopicFilter::trusted(group))
+        });
         if existed && state.is_durable() {
             self.persistence.push(Op::Unsubscribed {
                 client_id: state.client_id().into(),

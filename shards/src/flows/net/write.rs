@@ -68,6 +68,7 @@ impl Shard {
                 if self.connections[slot].paging {
                     self.wake_pages(slot);
                 }
+                self.wake_groups_of(self.connections[slot].session);
                 let connection = &self.connections[slot];
                 if connection.overflows {
                     self.refill_from_overflow(slot);

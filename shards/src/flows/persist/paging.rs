@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId};
+use corqtt_port::longest_queues::LongestQueues;
 use corqtt_port::paging::{PAGED_ENTRY_BYTES, Page, QueueName, Read, ToPager};
 use corqtt_session::{Delivery, Held, WantedPage};
 
@@ -35,7 +36,7 @@ impl Shard {
     pub(crate) fn page_out(&mut self, session: SessionSlot, id: Option<MessageId>, bytes: usize) {
         let state = &mut self.sessions[session].session;
         let pager = self.persistence.pager_mut();
-        if state.page_out(pager.window_bytes(state.is_connected())) {
+        if state.page_out(pager.window_bytes(state.is_served())) {
             pager.count_unwritten(id, bytes + PAGED_ENTRY_BYTES);
             self.ask_for_page(session);
         }
@@ -127,6 +128,9 @@ impl Shard {
             // each turn looks at the limit
             ToPager::NearLimit => {}
             ToPager::Downtime(downtime) => self.jobs.push(Job::AgeSessions(downtime, 0)),
+            ToPager::FindLongest(reply_to) => {
+                self.find_longest_queues(0, LongestQueues::default(), reply_to)
+            }
             other => debug_assert!(false, "no handler for {other:?}"),
         }
     }
@@ -177,7 +181,7 @@ impl Shard {
         let pager = self.persistence.pager();
         let is_memory_full = self.limits.is_memory_full();
         let in_flight_max = if is_memory_full { 0 } else { FEW_IN_FLIGHT };
-        if state.is_connected()
+        if state.is_served()
             && !wanted.makes_room
             && (is_memory_full || pager.is_short_of_memory())
             && (!state.is_head_empty() || state.inflight_len() > in_flight_max)
@@ -187,7 +191,7 @@ impl Shard {
         // a page that is read only to drop its oldest messages starts as small as possible
         let least = if wanted.is_for_scan {
             SCAN_PAGE_BYTES / 2
-        } else if state.is_connected() {
+        } else if state.is_served() {
             FIRST_PAGE_BYTES / 2
         } else {
             0
@@ -199,7 +203,8 @@ impl Shard {
             generation,
             wanted: Some(wanted),
         };
-        if wanted.is_for_groups && !self.may_lend(session) {
+        let is_passing_on = || self.jobs.is_redispatching(self.former_owner(session));
+        if wanted.is_for_groups && !self.may_lend(session) || range.shared > 0 && is_passing_on() {
             // the end of a running redistribution asks again, and so does the sweep
             return self.sessions[session].session.cancel_page();
         }
@@ -243,6 +248,8 @@ impl Shard {
                 self.scan_head(session, 0, usize::MAX);
             }
             self.count_session_drops(session, "");
+            self.handle_segment_page(session);
+            self.inherit_queue(session);
         }
         self.continue_after_page(session);
     }

@@ -19,13 +19,14 @@ const ENDED_PAGE_BYTES: usize = 256 << 10;
 
 /// A group member that has left.
 impl Shard {
-    /// Offers the shared messages in a session's stored range to other members, if a group of the session has any online.
+    /// Offers the shared messages in a session's stored range to their backlogs, or to connected members.
     pub(crate) fn start_lending(&mut self, session: SessionSlot) {
+        let has_backlogs = self.keeps_backlog(false);
         let state = &mut self.sessions[session].session;
         let topics = self.router.topics();
         if state.stored_range().is_some()
             && topics.subscriptions(session.key()).any(|(filter, _)| {
-                filter.starts_with(SHARE_PREFIX) && topics.is_group_online(filter)
+                filter.starts_with(SHARE_PREFIX) && (has_backlogs || topics.is_group_online(filter))
             })
         {
             state.start_lending();
@@ -54,7 +55,8 @@ impl Shard {
         upto: u64,
         messages: Vec<(u64, Held, Delivery)>,
     ) {
-        let has_other = |group: &str| self.router.topics().is_group_online(group);
+        let has_backlogs = self.keeps_backlog(false);
+        let has_other = |group: &str| has_backlogs || self.router.topics().is_group_online(group);
         let state = &mut self.sessions[session].session;
         let lent = state.lend_page(wanted, upto, messages.into_iter(), has_other);
         if !lent.is_empty() {

@@ -32,6 +32,7 @@ impl Shard {
                 }
             }
             Waiter::Operator(ticket) => self.operators.expect(ticket, count.into()),
+            Waiter::Lent(ticket) => self.groups.expect(ticket, count),
             _ => unreachable!("{waiter:?} takes one answer"),
         }
     }
@@ -157,6 +158,7 @@ impl Shard {
                         self.commit_group_move(session, generation, seq);
                     }
                 }
+                Waiter::Lent(ticket) => self.confirm_lent(ticket, refused),
                 Waiter::IntentDone(id) => {
                     if !refused {
                         self.complete_intent(id);

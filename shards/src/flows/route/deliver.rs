@@ -9,6 +9,7 @@ use corqtt_session::{Delivered, DropReason, Drops, Grant, Outgoing, Receipt};
 use corqtt_topics::{ClientKey, Hit, Matches, Publisher, Subscription};
 
 use crate::access::table::Reading;
+use crate::groups::group::Member;
 use crate::net::connection::Stage;
 use crate::net::reason::Close;
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
@@ -29,6 +30,25 @@ pub(crate) fn plain_grant<'a>(matches: &'a Matches, hit: &Hit, retain: bool) -> 
         retain: retain && hit.retain_as_published,
         ids: matches.subscription_ids(hit),
         group: None,
+    }
+}
+
+/// How a member of the shared group `filter` gets a message. `ids` has the identifier of its `subscription`.
+#[inline]
+pub(crate) fn member_grant<'a>(
+    subscription: Subscription,
+    ids: &'a [u32],
+    filter: &'a Arc<str>,
+    outgoing: &Outgoing<'_>,
+) -> Grant<'a> {
+    Grant {
+        // [MQTT5-4.8.2-3]
+        qos: subscription.qos,
+        // [MQTT-3.3.1-9] [MQTT5-3.3.1-12] [MQTT5-3.3.1-13]
+        retain: subscription.retain_as_published && outgoing.message().retain,
+        // [MQTT5-3.3.4-5] a copy of its own, with its own identifier
+        ids,
+        group: Some(filter),
     }
 }
 
@@ -76,26 +96,35 @@ impl Shard {
         }
     }
 
-    /// Gives the message to the chosen member of the shared group `filter`.
+    /// Takes a message of the shared group `filter`, for which routing has chosen a member of this shard.
     pub(super) fn deliver_to_member(
         &mut self,
         client: ClientKey,
-        sub: Subscription,
+        subscription: Subscription,
         filter: &Arc<str>,
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) {
-        let id = sub.id.map(NonZeroU32::get);
-        let grant = Grant {
-            // [MQTT5-4.8.2-3]
-            qos: sub.qos,
-            // [MQTT-3.3.1-9] [MQTT5-3.3.1-12] [MQTT5-3.3.1-13]
-            retain: sub.retain_as_published && outgoing.message().retain,
-            // [MQTT5-3.3.4-5] a copy of its own, with its own identifier
-            ids: id.as_slice(),
-            group: Some(filter),
+        let member = Member {
+            session: SessionSlot::of(client),
+            subscription,
         };
-        self.deliver(client, outgoing, grant, routed);
+        if !self.admit_to_group(member, filter, outgoing, routed) {
+            self.deliver_to_own_queue(member, filter, outgoing, routed);
+        }
+    }
+
+    /// Gives a message of the shared group `filter` to a member, whether or not that has room.
+    pub(crate) fn deliver_to_own_queue(
+        &mut self,
+        member: Member,
+        filter: &Arc<str>,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) {
+        let id = member.subscription.id.map(NonZeroU32::get);
+        let grant = member_grant(member.subscription, id.as_slice(), filter, outgoing);
+        self.deliver(member.session.key(), outgoing, grant, routed);
     }
 
     /// Gives the message to one session.
@@ -262,7 +291,8 @@ impl Shard {
                 self.flush(connection);
             }
         } else if let Some(limit) = slot.session.has_filled() {
-            let client = slot.session.client_id();
+            let group = self.groups.filter_of(session);
+            let client = group.map_or_else(|| slot.session.client_id(), |group| group);
             let is_level = self.limits.is_level(limits);
             let limit = if is_level { "queued-bytes" } else { limit };
             log::warn!(client = client, limit = limit; "its queue is full: from now on messages go as queue-full says, and are counted");
@@ -346,6 +376,9 @@ impl Shard {
         if to.is_stored {
             if delivered == Delivered::Queued && self.sessions[to.session].session.is_paged() {
                 self.page_out(to.session, outgoing.id(), outgoing.message().size());
+            }
+            if outgoing.is_transfer() {
+                self.store_as_transfer(to.session);
             }
             routed.stored = true;
             match routed.receipt {

@@ -283,6 +283,7 @@ impl Shard {
         for group in &matches.groups {
             if let Choice::Local { client, .. } = group.choice
                 && self.has_ended(client)
+                && !elsewhere.contains(&&*group.filter)
                 && !self.deliver_to_group(
                     &group.filter,
                     outgoing,
@@ -305,6 +306,9 @@ impl Shard {
         publisher: Publisher,
         routed: &mut Routed,
     ) -> GroupRoute {
+        if self.route_to_home(&group.filter, outgoing, publisher, routed) {
+            return GroupRoute::Diverted;
+        }
         let shard = match group.choice {
             Choice::Shard { shard, .. } => shard,
             Choice::Local { client, sub, .. } => {

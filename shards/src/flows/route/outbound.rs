@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
-use corqtt_port::routes::Label;
+use corqtt_port::routes::{Label, TRANSFER};
 use corqtt_port::store::IntentRecord;
 use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp, StreamSet};
@@ -18,6 +18,9 @@ use crate::waiter::Waiter;
 impl Shard {
     /// Tells the other shards and the cluster what changed in the interest of this shard.
     pub(crate) fn spread_interest(&mut self) {
+        for change in self.router.changes() {
+            self.groups.handle_interest(change);
+        }
         self.router.spread_changes(self.me, &mut self.outbound);
     }
 
@@ -218,7 +221,9 @@ impl Shard {
                 .persistence
                 .next_message_id(self.me)
                 .unwrap_or(intent.id);
-            intent.publisher = 0;
+            if intent.publisher != TRANSFER {
+                intent.publisher = 0;
+            }
             self.forward_with_intent(*intent, routed.retained, None);
             routed.add_write();
         }

@@ -129,6 +129,9 @@ impl Shard {
         let ends = is_deleted && !is_connecting && !must_wait && self.sessions[session].used;
         if ends {
             self.sessions[session].session.take_will();
+            if self.groups.is_segment(session) {
+                self.empty_segment(session);
+            }
             self.end_session(session);
         }
         ends || connection != ConnectionSlot::NONE

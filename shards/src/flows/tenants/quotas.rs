@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{TopicFilter, namespace};
+use corqtt_port::handover::is_segment_id;
 use corqtt_session::{Outgoing, View};
 
 use crate::event_loop::job::Job;
@@ -75,8 +76,9 @@ impl Shard {
                 Quota::Connections,
                 (entry.connection != ConnectionSlot::NONE).into(),
             );
-            member.set(Quota::Sessions, 1);
-            member.set(Quota::Subscriptions, subscriptions as u64);
+            let is_client = u64::from(!is_segment_id(entry.session.client_id()));
+            member.set(Quota::Sessions, is_client);
+            member.set(Quota::Subscriptions, is_client * subscriptions as u64);
             self.meter_queue(session);
         }
     }
@@ -208,7 +210,8 @@ impl Shard {
         let fits = match outgoing.is_accepted() {
             // the old holder decides: it has the message too, so a refusal here would have it delivered twice
             _ if self.hand_overs.is_shadow(session) => true,
-            // it may have been acknowledged in a group's other member, or be a will
+            true if outgoing.is_transfer() => true,
+            // it may be a will
             true if is_for_group => tenant.used(quota) + bytes <= 2 * limit,
             // it was acknowledged in an outbox, which `outbox-bytes` bounds, or in a session that has moved
             true if routed
