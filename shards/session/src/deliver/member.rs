@@ -147,19 +147,18 @@ impl Session {
         id
     }
 
-    /// The messages of `group` in flight: each one's bucket if that is known, its topic unless PUBREC has come, and whether
-    /// it may go to another member.
+    /// The messages of `group` in flight: each one's bucket if that is known, and its topic unless PUBREC has come.
     pub fn flights_of<'a>(
         &'a self,
         group: &'a str,
-    ) -> impl Iterator<Item = (Option<u16>, Option<&'a str>, bool)> {
+    ) -> impl Iterator<Item = (Option<u16>, Option<&'a str>)> {
         let flights = self.outbound.iter().map(|(_, flight)| flight);
         flights
             .filter(move |flight| flight.extra.group.as_deref() == Some(group))
             .map(|flight| {
                 let message = flight.message.as_ref();
                 let topic = message.map(|message| message.as_ref().topic.as_str());
-                (flight.bucket, topic, flight.may_return())
+                (flight.bucket, topic)
             })
     }
 

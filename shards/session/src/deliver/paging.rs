@@ -288,10 +288,11 @@ impl Session {
     }
 
     fn page_newest_out(&mut self, window_bytes: usize) -> bool {
+        let is_served = self.is_served();
         if let Some(paged) = &mut self.queue.paged {
             let tail_bytes = paged.tail_bytes + paged.tail.len() * PAGED_ENTRY_BYTES;
-            let stays = (self.connected || self.queue.is_served)
-                && paged.range.memory_bytes() as usize + tail_bytes <= window_bytes;
+            let stays =
+                is_served && paged.range.memory_bytes() as usize + tail_bytes <= window_bytes;
             if !stays {
                 paged.page_tail_out();
             }

@@ -150,7 +150,7 @@ impl Shard {
                 }
                 self.send_to_remote(group, waiting, (next, Reason::Declined));
             }
-            _ => self.set_aside(group, waiting),
+            _ => self.move_to_declined(group, waiting),
         }
         true
     }

@@ -285,7 +285,7 @@ impl Shard {
     }
 
     /// Moves a waiting message to a declined segment.
-    pub(super) fn set_aside(&mut self, group: &mut Group, waiting: Waiting) {
+    pub(super) fn move_to_declined(&mut self, group: &mut Group, waiting: Waiting) {
         let Some(lent) = self.take_waiting(waiting) else {
             return;
         };
