@@ -27,7 +27,7 @@ pub trait Peers: Debug + Send + Sync {
     fn find_client(&self, client_id: &str) -> (bool, bool);
 }
 
-/// Empty until the admin thread runs.
+/// Empty until the cluster thread runs the rounds.
 pub(super) type SharedPeers = Arc<OnceLock<Box<dyn Peers>>>;
 
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use axum::Extension;
 use corqtt_bridges::MqttBridges;
-use corqtt_cluster::Proposer;
+use corqtt_cluster::{AdminRequest, Proposer};
 use corqtt_events::backlogs::Backlogs;
 use corqtt_events::dead_letters::DeadLetters;
 use corqtt_events::kafka;
@@ -40,7 +40,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::guard::Guard;
 use crate::http::api::local::totals;
-use crate::http::api::{REQUESTS, backlogs, comparison, peers, quota_rounds, traces};
+use crate::http::api::{REQUESTS, backlogs, comparison, peers, traces};
 use crate::http::{Access, Login, LoginTask, Maxima, NodeSources, Sources, problems};
 use crate::http::{Agreement, ApiState, Files};
 use crate::metrics::Node;
@@ -78,6 +78,8 @@ pub struct Parts {
     pub phase: Phase,
     /// The handle to the cluster; `None` on a single node.
     pub cluster: Option<Proposer>,
+    /// The peers' requests to the admin API; `None` on a single node.
+    pub peer_requests: Option<tokio::sync::mpsc::Receiver<AdminRequest>>,
     /// The store's metrics; `None` with `storage-way: memory`.
     pub store: Option<Arc<StoreMetrics>>,
     /// `None` with `storage-way: memory`.
@@ -433,15 +435,10 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     tokio::spawn(totals::keep_storing(sources.clone()));
     tokio::spawn(traces::maintain(sources.clone()));
     // Peers forward admin API requests to this node even if it has no HTTP listener.
-    if let Some(cluster) = &sources.cluster {
-        tokio::spawn(peers::serve(
-            sources.clone(),
-            REQUESTS,
-            cluster.admin_requests(),
-        ));
+    if let Some(requests) = parts.peer_requests {
+        tokio::spawn(peers::serve(sources.clone(), REQUESTS, requests));
         tokio::spawn(comparison::keep_comparing(sources.clone()));
         tokio::spawn(backlogs::run(sources.clone()));
-        quota_rounds::start(&sources, cluster);
     }
     if let Some(Http {
         listeners,

@@ -32,10 +32,6 @@ impl ShardProbes {
         }
     }
 
-    pub(crate) fn tell_each(&self, probe: impl Fn() -> Probe) {
-        self.0.iter().for_each(|mailbox| mailbox.push(probe()));
-    }
-
     /// Returns the channel of the answer, for a caller with a deadline of its own.
     pub(crate) fn send<T>(
         &self,

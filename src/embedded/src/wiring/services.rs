@@ -15,7 +15,7 @@ use corqtt_cluster::{forget_if_removed, set_raft_files_aside, verify_raft_direct
 use corqtt_events::Events;
 use corqtt_events::kafka::KafkaSink;
 use corqtt_node::cluster::attempt::Attempt;
-use corqtt_node::cluster::{self, Cluster, ClusterMailboxes, Starting};
+use corqtt_node::cluster::{self, Cluster, ClusterMailboxes, Starting, quota_rounds};
 use corqtt_node::{distinct, owner, spare_cpu};
 use corqtt_platform::logging::LogHandle;
 use corqtt_platform::notify::Notifier;
@@ -187,7 +187,7 @@ impl Node<'_> {
         Ok(Some(cluster))
     }
 
-    /// Starts the admin thread, which serves HTTP from now on.
+    /// Starts the admin thread, which serves HTTP from now on, and the quotas' rounds, which share its requests to peers.
     pub(super) fn start_admin(
         &self,
         events: &Events,
@@ -219,6 +219,10 @@ impl Node<'_> {
             .flat_map(Http::addresses)
             .map(|address| ListenerInfo::new("http", scheme, &address));
         let listeners = mqtt.chain(api).collect();
+        let proposer = cluster.as_ref().map(Cluster::proposer);
+        let peer_requests = proposer
+            .as_ref()
+            .map(|proposer| quota_rounds::start(proposer, node_state.clone(), self.probes.clone()));
         AdminThread::start(admin::Parts {
             probes: self.probes.clone(),
             metric_probes: self.edges.delayed(self.probes.clone()),
@@ -243,7 +247,8 @@ impl Node<'_> {
             auth_admin: authority.as_ref().map(Authority::admin),
             notifier: notifier.clone(),
             log: log.cloned(),
-            cluster: cluster.as_ref().map(Cluster::proposer),
+            cluster: proposer,
+            peer_requests,
             phase: match cluster {
                 Some(_) => Phase::Joining,
                 None => Phase::Serving,

@@ -7,6 +7,7 @@
 //! ```
 
 pub mod attempt;
+pub mod quota_rounds;
 pub mod roster;
 pub mod secrets;
 #[cfg(test)]

@@ -28,7 +28,6 @@ mod paging;
 pub(crate) mod peers;
 mod publish;
 mod publishers;
-pub(crate) mod quota_rounds;
 mod rebalance;
 mod reload;
 mod request;
@@ -192,8 +191,6 @@ pub(crate) const REQUESTS: &[&dyn peers::Served] = &[
     &local::rebalance::SEND_AWAY,
     &local::retained::RETAINED,
     &local::tenants::CONFIRM_TENANT,
-    &local::tenants::FREED,
-    &local::tenants::QUOTAS,
     &local::tenants::TENANTS_OF,
     &local::tenants::TENANTS_OF_USER,
     &local::tenants::USAGE,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use corqtt_codec::namespace;
 use corqtt_port::inspect::{Scan, Search};
 use corqtt_shards::Probe;
-use corqtt_shards::tenants::{Holding, Quota, Record, Tenant, TenantRecord, TenantState, Wants};
+use corqtt_shards::tenants::{Quota, Record, Tenant, TenantRecord, TenantState};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,17 +37,6 @@ pub(crate) const USAGE: NodeRequest<Option<String>, BTreeMap<Box<str>, Usage>> =
 pub(crate) const CONFIRM_TENANT: NodeRequest<String, ()> =
     NodeRequest::quick("ConfirmTenant", |sources, entry| {
         Box::pin(confirm(sources, entry))
-    });
-type WantsByNamespace = Vec<(String, Wants)>;
-/// What the node with this Raft id wants in its round.
-pub(crate) const QUOTAS: NodeRequest<(u64, WantsByNamespace), Vec<Holding>> =
-    NodeRequest::quick("Quotas", |sources, (node, wants)| {
-        Box::pin(async move { give_way(sources, *node, wants) })
-    });
-/// Queued bytes that a peer has freed, by namespace. It only saves a round, so a node need not understand it.
-pub(crate) const FREED: NodeRequest<Vec<(String, u64)>, ()> =
-    NodeRequest::quick("Freed", |sources, freed| {
-        Box::pin(take_freed(sources, freed))
     });
 pub(crate) const TENANTS_OF: NodeRequest<String, BTreeSet<String>> =
     NodeRequest::quick("TenantsOf", |sources, id| Box::pin(of_client(sources, id)));
@@ -154,15 +143,6 @@ async fn of_user(sources: &Sources, name: &str) -> Result<BTreeSet<Option<String
     Ok(found)
 }
 
-async fn take_freed(sources: &Sources, freed: &[(String, u64)]) -> Result<(), Failure> {
-    if let Some(tenants) = sources.api.tenants() {
-        for (namespace, bytes) in freed {
-            tenants.of_namespace(namespace).handle_freed(*bytes);
-        }
-    }
-    Ok(())
-}
-
 async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {
     let record = TenantRecord::of_entry(entry)
         .ok_or_else(|| Failure::bad_request("this is no tenant's record"))?;
@@ -179,20 +159,4 @@ async fn confirm(sources: &Sources, entry: &str) -> Result<(), Failure> {
         removed.map_err(super::dead_letters::unreadable)?;
     }
     Ok(())
-}
-
-/// Answers the round of the node with the Raft id `node`. The higher id goes first.
-fn give_way(
-    sources: &Sources,
-    node: u64,
-    wants: &[(String, Wants)],
-) -> Result<Vec<Holding>, Failure> {
-    let is_outranked = node > sources.proposer()?.me().0.get();
-    let answer = |(namespace, wants): &(String, Wants)| {
-        let tenants = sources.api.tenants();
-        tenants.map_or_else(Holding::default, |all| {
-            all.of_namespace(namespace).give_way(*wants, is_outranked)
-        })
-    };
-    Ok(wants.iter().map(answer).collect())
 }
