@@ -302,14 +302,16 @@ def simulation(full: bool) -> Iterator[Job]:
         yield simulate(f"simulation-broken-link{''.join(flags)[1:]}", 100 if full else 2, "--broken-link", *flags)
     yield replay(446, "--keeping")
     yield from (replay(seed, "--copies") for seed in FOUND_WITH_COPIES)
-    yield simulate("simulation-absence", 200 if full else 12, "--absence")
+    yield simulate("simulation-room", 300 if full else 6, "--room")
+    yield simulate("simulation-absence", 200 if full else 8, "--absence")
     yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-held-wills", 200 if full else 12, "--held-wills")
-    yield simulate("simulation-starts", 500 if full else 12, "--starts")
+    yield simulate("simulation-starts", 500 if full else 8, "--starts")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
     # with 62 shards, the streams to the two peers are numbered 63 and 64
     yield simulate("simulation-62-shards", 20 if full else 4, "--keeping", "--shards", "62")
     if full:
+        yield simulate("simulation-room-copies", 60, "--room", "--copies")
         yield simulate("simulation-32-nodes", 4, "--nodes", "32")
         yield simulate("simulation-32-nodes-keeping", 4, "--keeping", "--nodes", "32")
 

@@ -77,6 +77,9 @@ pub use event_loop::message::{DrainStep, HandOff, Relayed, ToShard};
 pub use flows::event_loop::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start, start_with_probes,
 };
+#[cfg(feature = "doubles")]
+#[doc(hidden)]
+pub use flows::observe::census::{Census, SessionUse};
 pub use flows::observe::probing::*;
 pub use mqtt::problems::{Problem, ProblemKind};
 #[doc(hidden)]

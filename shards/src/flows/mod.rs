@@ -66,6 +66,8 @@ pub(crate) mod net {
 pub(crate) mod observe {
     pub(crate) mod accounting;
     pub(crate) mod admin;
+    #[cfg(feature = "doubles")]
+    pub(crate) mod census;
     pub(crate) mod clients;
     pub(crate) mod events;
     pub(crate) mod inspect;

@@ -100,13 +100,25 @@ impl Wire {
     }
 
     pub(super) fn connect(&mut self, connect: &Connect<'_>) {
+        self.connect_with(connect, &[]);
+    }
+
+    /// Connects with a Receive Maximum.
+    pub(super) fn connect_receiving(&mut self, connect: &Connect<'_>, receive_maximum: u16) {
+        let [high, low] = receive_maximum.to_be_bytes();
+        self.connect_with(connect, &[0x21, high, low]);
+    }
+
+    /// `properties` come in addition to the Session Expiry Interval.
+    fn connect_with(&mut self, connect: &Connect<'_>, properties: &[u8]) {
         let mut flags = u8::from(connect.clean_start) << 1;
         let mut body = text("MQTT");
         if let Some((_, _, qos)) = connect.will {
             flags |= 0b0000_0100 | qos << 3 | u8::from(connect.retains_will) << 5;
         }
-        body.extend([5, flags, 0, 0, 5, 0x11]);
+        body.extend([5, flags, 0, 0, 5 + properties.len() as u8, 0x11]);
         body.extend(connect.expiry_secs.to_be_bytes());
+        body.extend(properties);
         body.extend(text(connect.client_id));
         if let Some((topic, payload, _)) = connect.will {
             body.push(0);

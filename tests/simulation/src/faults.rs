@@ -150,6 +150,11 @@ impl Faults {
         if let Some(neighbours) = &mut self.neighbours {
             neighbours.turn(world)?;
         }
+        self.inject_due(world, since_ms)
+    }
+
+    /// Injects the faults that have become due after `since_ms`, and restarts the nodes that have ended by themselves.
+    pub(super) fn inject_due(&mut self, world: &mut World, since_ms: u64) -> anyhow::Result<()> {
         let now_ms = world.now_ms;
         for node in 0..world.nodes.len() {
             let gone_ms = if world.nodes[node].has_crashed() {

@@ -14,7 +14,8 @@
 //! run with the nodes' logs.
 //!
 //! With `--keeping`, stores outlive their nodes and clients have persistent sessions: see `durability/`. With `--copies`, those
-//! stores are replicated by the shipped code, on the disks of `disk.rs`.
+//! stores are replicated by the shipped code, on the disks of `disk.rs`. With `--room`, queues and tenants have small limits: see
+//! `room/`.
 #![cfg(feature = "doubles")]
 
 mod absence;
@@ -42,6 +43,7 @@ mod paths;
 mod placement;
 mod presence;
 mod process;
+mod room;
 mod script;
 mod starts;
 mod surroundings;
@@ -113,6 +115,9 @@ struct Options {
     /// as --keeping, with three copies of each store on disks that fail
     #[argh(switch)]
     copies: bool,
+    /// queues have small limits and tenants small quotas, while sessions move and nodes fail; alone, or with --copies
+    #[argh(switch)]
+    room: bool,
     /// the clients are in a tenant, and clients of another use the same ids and topics; alone, or with --keeping or --copies
     #[argh(switch)]
     tenants: bool,
@@ -194,6 +199,7 @@ impl Options {
         words.extend(self.held_wills.then(|| "--held-wills".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         words.extend(self.copies.then(|| "--copies".to_owned()));
+        words.extend(self.room.then(|| "--room".to_owned()));
         words.extend(self.tenants.then(|| "--tenants".to_owned()));
         words.extend(self.broken_link.then(|| "--broken-link".to_owned()));
         if let Some(nodes) = self.nodes {
@@ -243,6 +249,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
     if options.copies && options.nodes.is_none() {
         size.nodes = copies::draw_nodes(seed);
     }
+    size.has_tenants |= options.room && room::has_tenants(seed);
     // Tokio would catch the panic of a task, where the broker's own hook ends the process
     let report_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -271,6 +278,7 @@ fn one(seed: u64, mut size: Size, options: &Options) -> ExitCode {
         false if options.overtaking => overtaking::run(world),
         false if options.starts => starts::run(world),
         false if options.held_wills => held_wills::run(world),
+        false if options.room => room::run(world, options.copies),
         false if options.keeping || options.copies => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });
@@ -341,7 +349,7 @@ fn all(options: &Options) -> ExitCode {
     // placement has no faults, and checks the delivery of each message itself
     if !options.placement {
         gap = covered.gap(options.expects_faults()).map(str::to_owned);
-        if options.copies {
+        if options.copies && !options.room {
             let reached = lock(&reached);
             print!("{}, ", reached.report());
             let thin = covered

@@ -12,7 +12,10 @@ use corqtt_cluster::{NodeId, Proposer};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated::{self, Clocks};
 use corqtt_port::simulation;
-use corqtt_settings::{ExtendedSettings, ListenerSettings, ListenerSocket, StorageWay};
+use corqtt_settings::{
+    ExtendedSettings, ListenerSettings, ListenerSocket, QueueFull, StorageWay, StoredQueueLimits,
+};
+use corqtt_shards::Census;
 use corqtt_store::simulated::{Disk, Disks};
 
 use super::consensus::Reach;
@@ -130,6 +133,20 @@ impl Node {
         if let Some(cluster) = &mut settings.cluster {
             (cluster.holder_timeout, cluster.replace_dead) = (holder_timeout, true);
         }
+    }
+
+    /// Sets the limits of the queues, from the next start on.
+    pub(super) const fn limit_queues(&mut self, limits: StoredQueueLimits, queue_full: QueueFull) {
+        self.shared.stored_queues = Some(limits);
+        self.shared.settings.limits.queue_full = queue_full;
+        if limits.messages.is_some() {
+            self.shared.settings.limits.queue_messages = limits.messages;
+        }
+    }
+
+    /// What the node's shards hold and have dropped; `None` without a process.
+    pub(super) fn census(&self) -> Option<Census> {
+        self.process.as_ref().map(Process::census)
     }
 
     pub(super) const fn storage_way(&self) -> StorageWay {

@@ -9,7 +9,7 @@ use anyhow::Context;
 use corqtt_cluster::{
     Bootstrap, CoreExtensions, CoreSettings, Credentials, JoinPolicy, Proposer, StopMode,
 };
-use corqtt_node::cluster::{self, ClusterMailboxes};
+use corqtt_node::cluster::{self, ClusterMailboxes, quota_rounds};
 use corqtt_port::admin::{Ask, Query};
 use corqtt_port::auth::Anonymous;
 use corqtt_port::claims::LeaseGrant;
@@ -18,7 +18,7 @@ use corqtt_port::mailbox::{self, Sender};
 use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::{Answer, Batch, Memory, Store, Token};
 use corqtt_settings::ExtendedSettings;
-use corqtt_shards::{NodeState, Ports, Shard, ToShard};
+use corqtt_shards::{Census, NodeState, Ports, Probes, Shard, ToShard};
 use corqtt_store::simulated::{Disk, Disks, SimulatedStore, SteppedWriter};
 use corqtt_topics::ShardId;
 use tokio::runtime::Runtime;
@@ -95,7 +95,7 @@ pub(super) struct Process {
     /// The process's start on the runtime's clock.
     began: Instant,
     pub(super) surroundings: Arc<SimulatedSurroundings>,
-    shards: Vec<Shard>,
+    shards: Vec<(Shard, Probes)>,
     inboxes: Vec<Sender<ToShard>>,
     slow_stores: Vec<Arc<Mutex<PendingBatch>>>,
     /// Replaces `slow_stores`. Either `writer` or one of `threads` commits to it.
@@ -127,6 +127,9 @@ impl Process {
         let mut newest = 0;
         if let Some(opened) = &mut opened {
             opened.serve(&mut config);
+            if let Some(limits) = start.shared.stored_queues {
+                opened.limit_queues(limits, settings.replicas);
+            }
             newest = opened.newest_stamp();
         }
         let config = Arc::new(config);
@@ -171,7 +174,7 @@ impl Process {
         };
         let node_state = Arc::new(tenants.fold(NodeState::new(&config), with_tenant));
         let clients = Arc::default();
-        let mut shards = Vec::new();
+        let (mut shards, mut to_probes) = (Vec::new(), Vec::new());
         for (number, inbox) in (0..).zip(receivers) {
             let slow = slow_stores[usize::from(number)].clone();
             let to_all = inboxes.iter().chain(&mailboxes.senders);
@@ -193,7 +196,11 @@ impl Process {
                 clients: Arc::clone(&clients),
                 restored: Some(restored.next().unwrap_or_else(corqtt_node::nothing)),
             };
-            shards.push(Shard::new(ShardId(number), config.clone(), ports)?);
+            let mut shard = Shard::new(ShardId(number), config.clone(), ports)?;
+            let (sender, receiver) = mailbox::polled()?;
+            let probes = shard.take_probes_from(receiver)?;
+            shards.push((shard, probes));
+            to_probes.push(sender);
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -230,6 +237,8 @@ impl Process {
             let opened = begin.await?;
             let proposer = opened.proposer();
             cluster::attend(&member, &proposer, mailboxes, config.shards.into());
+            // there is no admin API to take the other requests
+            drop(quota_rounds::start(&proposer, node_state, to_probes));
             tokio::spawn(opened.run(stopped));
             anyhow::Ok((began, proposer))
         })?;
@@ -287,6 +296,14 @@ impl Process {
         }
     }
 
+    pub(super) fn census(&self) -> Census {
+        let mut census = Census::default();
+        for (shard, _) in &self.shards {
+            shard.add_to_census(&mut census);
+        }
+        census
+    }
+
     /// Whether clients can connect.
     pub(super) const fn is_open(&self) -> bool {
         matches!(self.opening, Opening::Open)
@@ -308,7 +325,7 @@ impl Process {
         let first = dice.roll() as usize % count;
         for thread in (0..count).map(|offset| (first + offset) % count) {
             match self.shards.get_mut(thread) {
-                Some(shard) => turn_shard(shard),
+                Some((shard, probes)) => turn_shard(shard, probes),
                 None => self.turn_cluster(first_age, reaches),
             }
         }
@@ -371,12 +388,12 @@ impl Process {
     }
 }
 
-fn turn_shard(shard: &mut Shard) {
+fn turn_shard(shard: &mut Shard, probes: &mut Probes) {
     for _ in 0..TURNS_MAX {
         let waits = shard.arm();
         let polled = shard.poll_kernel(Some(Duration::ZERO));
         polled.expect("its epoll descriptor is open");
-        shard.turn();
+        shard.turn_with(probes);
         if waits && !shard.has_events() {
             return;
         }

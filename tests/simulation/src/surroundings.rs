@@ -12,7 +12,7 @@ use corqtt_cluster::{
 use corqtt_port::doubles::Dice;
 use corqtt_quic::Endpoint;
 use corqtt_quic::doubles::Socket;
-use corqtt_settings::Settings;
+use corqtt_settings::{Settings, StoredQueueLimits};
 
 use super::consensus::{Log, Replica};
 use super::network::{SendQueue, address};
@@ -32,6 +32,8 @@ pub(super) struct Shared {
     pub(super) log: Log,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
+    /// `None`: no run reaches the limits of stored queues.
+    pub(super) stored_queues: Option<StoredQueueLimits>,
     /// The number of peers that each node has.
     pub(super) peers: usize,
     pub(super) has_tenants: bool,

@@ -9,7 +9,7 @@ use corqtt_cluster::{Identity, NodeId, Proposer};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 use corqtt_settings::Settings;
-use corqtt_shards::tenants::{Record, TenantRecord};
+use corqtt_shards::tenants::{Quota, Record, TenantRecord};
 
 use super::broken_links::{BrokenLinks, RELAYED_WITHIN_MS};
 use super::client::{self, Connect, Packet, Wire};
@@ -117,6 +117,8 @@ pub(super) struct World {
     pub(super) open: BTreeMap<usize, Open>,
     pub(super) history: History,
     pub(super) has_tenants: bool,
+    /// What [`Self::found`] gives each tenant.
+    pub(super) quotas: [u64; Quota::COUNT],
     directory: PathBuf,
 }
 
@@ -181,6 +183,7 @@ impl World {
             log: log.clone(),
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll(), size)?,
+            stored_queues: None,
             peers: size.nodes - 1,
             has_tenants: size.has_tenants,
             clocks_agree: roll().roll().is_multiple_of(2),
@@ -203,6 +206,7 @@ impl World {
             open: BTreeMap::new(),
             history,
             has_tenants: size.has_tenants,
+            quotas: [0; Quota::COUNT],
             directory,
         })
     }
@@ -232,8 +236,11 @@ impl World {
 
     /// Creates the tenants, and waits until every node has them.
     fn create_tenants(&mut self) -> anyhow::Result<()> {
-        let entries =
-            TENANTS.map(|name| TenantRecord::new(name, None, 1000, self.dice.roll()).entry());
+        let entries = TENANTS.map(|name| {
+            let mut record = TenantRecord::new(name, None, 1000, self.dice.roll());
+            record.quotas = self.quotas;
+            record.entry()
+        });
         let has_all = |node: &Node| {
             node.proposer()
                 .is_some_and(|proposer| entries.iter().all(|entry| proposer.is_banned(entry)))

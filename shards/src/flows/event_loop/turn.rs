@@ -89,7 +89,8 @@ impl Shard {
     }
 
     /// As [`Shard::turn`], and also answers probes.
-    pub(super) fn turn_with(&mut self, probes: &mut Probes) {
+    #[doc(hidden)]
+    pub fn turn_with(&mut self, probes: &mut Probes) {
         self.inbox.disarm();
         let due_ms = self.poller.begin_turn(self.now.mono_ms);
         let now_ns;

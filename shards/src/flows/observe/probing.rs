@@ -164,8 +164,9 @@ impl Probe {
 }
 
 /// A shard's unanswered probes. Its driver holds them, because `Shard` is a layer below this file.
+#[doc(hidden)]
 #[derive(Default)]
-pub(crate) struct Probes {
+pub struct Probes {
     mailbox: Option<Receiver<Probe>>,
     urgent: VecDeque<Probe>,
     others: VecDeque<Probe>,
@@ -179,10 +180,8 @@ impl Probes {
 
 impl Shard {
     /// `mailbox` must be a polled one.
-    pub(crate) fn take_probes_from(
-        &mut self,
-        mailbox: Receiver<Probe>,
-    ) -> rustix::io::Result<Probes> {
+    #[doc(hidden)]
+    pub fn take_probes_from(&mut self, mailbox: Receiver<Probe>) -> rustix::io::Result<Probes> {
         self.poller
             .watch_probes(mailbox.fd().ok_or(rustix::io::Errno::INVAL)?)?;
         let mut probes = Probes {
