@@ -127,8 +127,27 @@ HELD_WILLS = {
         "proposer.protocol_level() > ProtocolLevel::DATED_WILLS.max(ProtocolLevel::SUPPORTED)",
     ),
 }
-MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--held-wills": HELD_WILLS}
-MUTANTS |= KEEPING | ABSENCE | OVERTAKING | HELD_WILLS
+# these need small limits and quotas: corqtt-simulation --room
+ROOM = {
+    # the rule of 0.5.0 for a `queued-bytes` that is set: whatever is above it is trimmed
+    "everything-counts-against-queued-bytes": (
+        "src/store/src/writer/queue_limit.rs",
+        "allowance + self.queue_limit.update(counted_bytes, published_bytes)",
+        "0 * self.queue_limit.update(counted_bytes, published_bytes)",
+    ),
+    "trimming-not-counted": (
+        "shards/session/src/deliver/paging.rs",
+        "while self.queue_bytes > left && self.drop_oldest() {\n            drops.count(DropReason::QueueFullOldest);",
+        "while self.queue_bytes > left && self.drop_oldest() {\n            drops.add(DropReason::QueueFullOldest, 0);",
+    ),
+    "refused-after-one-round": (
+        "shards/src/flows/tenants/quotas.rs",
+        "tenant.has_finished(*round) && !tenant.is_used_up(quota)",
+        "tenant.has_finished(*round) && !tenant.is_used_up(quota) && amount == 0",
+    ),
+}
+MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--held-wills": HELD_WILLS, "--room": ROOM}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING | HELD_WILLS | ROOM
 
 
 def main():

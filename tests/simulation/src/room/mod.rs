@@ -52,9 +52,11 @@ const VISITORS: usize = 10;
 /// The mean interval at which a subscriber leaves or connects. It reads its queue on one of so many connections.
 const ACTS_EVERY_MS: u64 = 1_200;
 const READS_ONE_IN: u64 = 8;
-/// The cluster is at rest when nothing has changed for this long, which must happen within `SETTLE_MS`.
+/// The cluster is at rest when nothing has changed for this long, which must happen within `SETTLE_MS`. Stores with copies may
+/// have to go back to their nodes first.
 const QUIET_MS: u64 = 700;
-const SETTLE_MS: u64 = 60_000;
+const SETTLE_MS: u64 = 20_000;
+const COPIES_SETTLE_MS: u64 = 60_000;
 
 /// Whether a seed's clients are in a tenant.
 pub(super) fn has_tenants(seed: u64) -> bool {
@@ -223,7 +225,13 @@ impl Room {
 
     /// Runs until every client has its answers, and the queues have stopped changing.
     fn rest(&mut self) -> anyhow::Result<()> {
-        let end_ms = self.world.now_ms + SETTLE_MS;
+        let has_copies = self.world.nodes[0].drive.is_some();
+        let end_ms = self.world.now_ms
+            + if has_copies {
+                COPIES_SETTLE_MS
+            } else {
+                SETTLE_MS
+            };
         let (mut state, mut since_ms) = (None, self.world.now_ms);
         while self.world.now_ms < since_ms + QUIET_MS {
             self.turn()?;

@@ -19,7 +19,15 @@ pub(in super::super) fn missing(record: &Record) -> Vec<(usize, &'static str)> {
 }
 
 pub(in super::super) fn check(record: &Record, observer: &Observer) -> Option<String> {
-    let (missing, counted) = (missing(record), observer.dropped().values().sum::<u64>());
+    // the peer that refuses an outbox's message counts its copies too
+    let reasons = observer
+        .dropped()
+        .iter()
+        .filter(|(reason, _)| **reason != "outbox-refused");
+    let (missing, counted) = (
+        missing(record),
+        reasons.map(|(_, count)| count).sum::<u64>(),
+    );
     for (number, receiver) in &missing {
         log::debug!("m{number} did not reach {receiver}");
     }
