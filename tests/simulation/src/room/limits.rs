@@ -27,6 +27,7 @@ const QUEUE_MESSAGES: (u64, u64) = (8, 40);
 const TENANT_MESSAGES: (u64, u64) = (40, 200);
 /// The range of what the other quotas leave for visitors, when all subscribers and publishers are connected.
 const SPARE: (u64, u64) = (1, 4);
+const MANY_VISITORS: u64 = 10;
 
 #[derive(Debug)]
 pub(super) struct Limits {
@@ -35,6 +36,9 @@ pub(super) struct Limits {
     pub(super) queue_full: QueueFull,
     pub(super) queued_bytes: Option<u64>,
     pub(super) queue_messages: Option<u64>,
+    pub(super) visitors: u64,
+    /// The quotas for clients and subscriptions are just enough for all at once.
+    pub(super) admits_all: bool,
     /// By [`Quota`]; 0: no limit.
     quotas: [u64; Quota::COUNT],
 }
@@ -46,6 +50,7 @@ impl Limits {
         let clients = (ROLES.len() + world.nodes.len()) as u64;
         let subscriptions = ROLES.iter().map(|role| role.filters.len() as u64).sum();
         let mut quotas = [0; Quota::COUNT];
+        let (spare, admits_all, mut visitors) = (world.between(SPARE), world.chance(2), 0);
         if world.has_tenants {
             for (quota, least) in [
                 (Quota::Connections, clients),
@@ -53,7 +58,8 @@ impl Limits {
                 (Quota::Subscriptions, subscriptions),
             ] {
                 if world.chance(2) {
-                    quotas[quota as usize] = least + world.between(SPARE);
+                    quotas[quota as usize] = least + spare;
+                    visitors = if admits_all { spare } else { MANY_VISITORS };
                 }
             }
             if !world.chance(3) {
@@ -69,6 +75,8 @@ impl Limits {
             queue_full: world.pick(&POLICIES),
             queued_bytes: has_queued_bytes.then(|| world.between(NODE_MESSAGES) * message_bytes),
             queue_messages,
+            visitors,
+            admits_all,
             quotas,
         }
     }
@@ -92,7 +100,11 @@ impl Limits {
 impl fmt::Display for Limits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (bytes, policy) = (self.payload_bytes, self.queue_full);
-        write!(f, "payloads of {bytes} bytes, {policy}")?;
+        write!(
+            f,
+            "payloads of {bytes} bytes, {} visitors, {policy}",
+            self.visitors
+        )?;
         let own = [
             ("queued-bytes", self.queued_bytes),
             ("queue-messages", self.queue_messages),

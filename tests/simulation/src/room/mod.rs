@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use anyhow::bail;
 use corqtt_port::doubles::Dice;
-use corqtt_shards::tenants::Quota;
 use corqtt_store::simulated::{Disk, Disks};
 
 use super::copies;
@@ -40,15 +39,14 @@ use record::Record;
 use subscriber::{GROUP_TOPIC, Purpose, ROLES, Subscriber, TOPICS};
 use visitor::Visitor;
 
-/// The phases after the first.
-const PHASES: usize = 4;
+/// How many phases follow each filling. The second filling shows room that the emptied queues have not given back.
+const PHASES: [usize; 2] = [3, 1];
 const STEPS_MS: [u64; 3] = [5, 10, 10];
 /// The messages of a page, and what each counts there beside its payload.
 const PAGE_MESSAGES: [u64; 3] = [4, 8, 32];
 const PAGE_ENTRY_BYTES: u64 = 300;
 /// Longer than any run, so that no session starts afresh.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
-const VISITORS: usize = 10;
 /// The mean interval at which a subscriber leaves or connects. It reads its queue on one of so many connections.
 const ACTS_EVERY_MS: u64 = 1_200;
 const READS_ONE_IN: u64 = 8;
@@ -100,16 +98,11 @@ impl Room {
         }
         world.step_ms = world.pick(&STEPS_MS);
         limits.apply(&mut world);
-        let counts = [Quota::Connections, Quota::Sessions, Quota::Subscriptions];
-        let has_visitors = counts.iter().any(|quota| limits.quota(*quota).is_some());
         let subscriber = |role| Subscriber::new(role, world.any_node());
         Self {
             subscribers: ROLES.iter().map(subscriber).collect(),
             publishers: (0..world.nodes.len()).map(Publisher::new).collect(),
-            visitors: (0..VISITORS)
-                .filter(|_| has_visitors)
-                .map(Visitor::new)
-                .collect(),
+            visitors: (0..limits.visitors).map(Visitor::new).collect(),
             faults: Faults::default(),
             record: Record::default(),
             observer: Observer::new(&world),
@@ -122,13 +115,15 @@ impl Room {
     /// `Err` is a violation.
     fn play(&mut self) -> anyhow::Result<()> {
         self.rest()?;
-        let first = Phase::filling(&mut self.world);
-        self.check_evictions(|room| room.play_phase(first))?;
-        for _ in 0..PHASES {
-            let phase = Phase::draw(&mut self.world);
-            self.check_evictions(|room| room.play_phase(phase))?;
+        for phases in PHASES {
+            let first = Phase::filling(&mut self.world);
+            self.check_evictions(|room| room.play_phase(first))?;
+            for _ in 0..phases {
+                let phase = Phase::draw(&mut self.world);
+                self.check_evictions(|room| room.play_phase(phase))?;
+            }
+            self.check_evictions(Self::read_all)?;
         }
-        self.check_evictions(Self::read_all)?;
         fail_on(counted::check(&self.record, &self.observer))
     }
 
@@ -216,6 +211,7 @@ impl Room {
         let left = self
             .observer
             .total(|session| session.queued + session.inflight);
+        self.subscribers.iter_mut().for_each(Subscriber::leave);
         fail_on(
             (left > 0).then(|| {
                 format!("served: {left} messages stay in the queues of clients that read")

@@ -7,7 +7,7 @@ use super::dialer::{Dialer, Terms};
 use super::record::{Record, Request};
 
 /// The range of the length of a visit, and of the pause after it.
-const VISIT_MS: (u64, u64) = (50, 1_500);
+const VISIT_MS: (u64, u64) = (20, 800);
 
 #[derive(Debug)]
 pub(super) struct Visitor {
@@ -18,7 +18,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    pub(super) fn new(number: usize) -> Self {
+    pub(super) fn new(number: u64) -> Self {
         Self {
             dialer: Dialer::new(format!("visitor-{number}")),
             changes_ms: 0,

@@ -74,7 +74,11 @@ impl Pressure {
             });
             // linked nodes count clients and subscriptions exactly
             let is_exact = quota != Quota::QueuedBytes && !is_disturbed;
-            if used >= limit || !is_exact && is_near(used, Some(limit)) {
+            let is_full = match is_exact {
+                true => used >= limit && !limits.admits_all,
+                false => is_near(used, Some(limit)),
+            };
+            if is_full {
                 *near_ms = Some(now_ms);
             }
         }
