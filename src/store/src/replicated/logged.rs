@@ -277,12 +277,20 @@ impl Engine for Logged {
         self.engine().free_bytes()
     }
 
+    fn room_per_queued_byte(&self) -> u64 {
+        self.engine().room_per_queued_byte()
+    }
+
     fn has_garbage(&self) -> bool {
         self.engine().has_garbage()
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
         self.applier().reclaim_space()
+    }
+
+    fn make_room(&mut self) -> Result<()> {
+        self.applier().make_room()
     }
 
     fn compact(&mut self) -> Result<()> {
