@@ -47,8 +47,7 @@ const PAGE_MESSAGES: [u64; 3] = [4, 8, 32];
 const PAGE_ENTRY_BYTES: u64 = 300;
 /// Longer than any run, so that no session starts afresh.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
-/// The mean interval at which a subscriber leaves or connects. It reads its queue on one of so many connections.
-const ACTS_EVERY_MS: u64 = 1_200;
+/// A subscriber reads its queue on one of so many connections.
 const READS_ONE_IN: u64 = 8;
 /// The cluster is at rest when nothing has changed for this long, which must happen within `SETTLE_MS`. Stores with copies may
 /// have to go back to their nodes first.
@@ -155,7 +154,7 @@ impl Room {
             (0..due).for_each(|_| self.publish());
             self.move_subscribers(&phase);
             for visitor in &mut self.visitors {
-                visitor.act(&mut self.world);
+                visitor.act(&mut self.world, phase.acts_every_ms);
             }
             self.turn()?;
         }
@@ -185,7 +184,7 @@ impl Room {
             self.subscribers[ROLES.len() - 1].connect(world.any_node(), Purpose::End);
         }
         for subscriber in &mut self.subscribers {
-            if !world.chance(ACTS_EVERY_MS / world.step_ms) {
+            if !world.chance(phase.acts_every_ms / world.step_ms) {
                 continue;
             }
             if subscriber.is_connected() && world.chance(2) {

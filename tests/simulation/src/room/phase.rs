@@ -12,11 +12,15 @@ const FAULT_MS: (u64, u64) = (50, 4_000);
 /// The ranges of the messages of a phase that fills the queues, and of one whose moves cost far more than its messages may.
 const MANY: (u64, u64) = (60, 300);
 const FEW: (u64, u64) = (1, 5);
+/// The mean intervals at which a subscriber leaves or connects. At the short one, some session is nearly always moving.
+const CALM_MS: u64 = 1_200;
+const BUSY_MS: u64 = 150;
 
 #[derive(Debug)]
 pub(super) struct Phase {
     pub(super) length_ms: u64,
     pub(super) messages: u64,
+    pub(super) acts_every_ms: u64,
     /// Most subscribers that connect go to this node; without one, they spread.
     pub(super) crowded_node: Option<usize>,
     /// When a member of the group ends its session.
@@ -30,6 +34,7 @@ impl Phase {
         Self {
             length_ms: world.between(LENGTH_MS),
             messages: world.between(MANY),
+            acts_every_ms: CALM_MS,
             crowded_node: None,
             member_ends_ms: None,
             faults: Vec::new(),
@@ -41,6 +46,7 @@ impl Phase {
         let during = (world.now_ms + 1, world.now_ms + phase.length_ms);
         let few = world.between(FEW);
         phase.messages = world.pick(&[0, 0, few, phase.messages, phase.messages]);
+        phase.acts_every_ms = world.pick(&[CALM_MS, CALM_MS, BUSY_MS]);
         phase.crowded_node = (!world.chance(3)).then(|| world.any_node());
         phase.member_ends_ms = world.chance(4).then(|| world.between(during));
         if world.chance(2) {

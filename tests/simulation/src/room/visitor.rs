@@ -6,9 +6,6 @@ use super::super::world::World;
 use super::dialer::{Dialer, Terms};
 use super::record::{Record, Request};
 
-/// The range of the length of a visit, and of the pause after it.
-const VISIT_MS: (u64, u64) = (20, 800);
-
 #[derive(Debug)]
 pub(super) struct Visitor {
     dialer: Dialer,
@@ -26,12 +23,12 @@ impl Visitor {
         }
     }
 
-    /// Comes or goes, if it is time.
-    pub(super) fn act(&mut self, world: &mut World) {
+    /// Comes or goes, if it is time. A visit, and the pause after it, last less than `within_ms`.
+    pub(super) fn act(&mut self, world: &mut World, within_ms: u64) {
         if world.now_ms < self.changes_ms {
             return;
         }
-        self.changes_ms = world.now_ms + world.between(VISIT_MS);
+        self.changes_ms = world.now_ms + world.between((world.step_ms, within_ms));
         if self.dialer.is_open() {
             self.leave();
         } else {
