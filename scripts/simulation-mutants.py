@@ -141,9 +141,9 @@ ROOM = {
         "while self.queue_bytes > left && self.drop_oldest() {\n            drops.add(DropReason::QueueFullOldest, 0);",
     ),
     "refused-after-one-round": (
-        "shards/src/flows/tenants/quotas.rs",
-        "tenant.has_finished(*round) && !tenant.is_used_up(quota)",
-        "tenant.has_finished(*round) && !tenant.is_used_up(quota) && amount == 0",
+        "shards/src/tenants/awaited.rs",
+        "self.last > self.first && tenant.is_used_up(quota)",
+        "self.last > self.first && tenant.is_used_up(quota) || self.last > 0",
     ),
 }
 MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING, "--held-wills": HELD_WILLS, "--room": ROOM}

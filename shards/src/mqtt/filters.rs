@@ -9,6 +9,7 @@ use corqtt_topics::Subscription;
 use smallvec::SmallVec;
 
 use crate::limits::memory::Memory;
+use crate::tenants::awaited::AwaitedRounds;
 
 /// The most filters in one part of a packet. Each step applies at most one part, and the auth provider is asked about one
 /// part at a time.
@@ -38,8 +39,7 @@ pub(crate) struct Subscribing {
     pub(crate) codes: Codes,
     /// The filters that are to get retained messages.
     pub(crate) retained: Wanting,
-    /// The round for its tenant's quota that the packet has waited for; 0: none.
-    pub(crate) round: u64,
+    pub(crate) rounds: AwaitedRounds,
     /// A filter was granted whose route was not announced ahead of the packet.
     pub(crate) has_new_routes: bool,
 }
@@ -72,7 +72,7 @@ impl Subscribing {
             done: 0,
             codes: Codes::new(),
             retained: SmallVec::new(),
-            round: 0,
+            rounds: AwaitedRounds::NONE,
             has_new_routes: false,
         }
     }

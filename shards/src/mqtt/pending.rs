@@ -10,6 +10,7 @@ use corqtt_session::Opening;
 
 use crate::access::table::Granted;
 use crate::mqtt::filters::Subscribing;
+use crate::tenants::awaited::AwaitedRounds;
 use crate::tenants::member::Reservation;
 
 /// The packet that a connection is stopped at, and what that packet waits for.
@@ -128,7 +129,9 @@ impl Admitted {
 
     /// Whether the CONNECT has had to wait for room in its tenant's quotas.
     pub(crate) fn has_awaited_quota(&self) -> bool {
-        self.tenant.as_ref().is_some_and(|held| held.round > 0)
+        self.tenant
+            .as_ref()
+            .is_some_and(|held| held.rounds != AwaitedRounds::NONE)
     }
 
     /// The key that identifies the client's user when the client id is claimed.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::awaited::AwaitedRounds;
 use super::tenant::Tenant;
 use corqtt_port::tenants::{Quota, TenantState};
 
@@ -129,8 +130,7 @@ pub(crate) struct Reservation {
     /// Qualified with the tenant's namespace.
     pub(crate) client_id: Box<str>,
     pub(crate) member: Member,
-    /// The round that the CONNECT has waited for, or 0.
-    pub(crate) round: u64,
+    pub(crate) rounds: AwaitedRounds,
 }
 
 impl Reservation {
@@ -138,7 +138,7 @@ impl Reservation {
         Self {
             client_id,
             member: Member::new(tenant, Role::Connect),
-            round: 0,
+            rounds: AwaitedRounds::NONE,
         }
     }
 

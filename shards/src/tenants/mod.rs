@@ -6,6 +6,7 @@
 //! * A [`Tenant`] counts what its clients use on this node, in atomics that all shards share.
 //! * In a cluster, each node holds a share of a quota, and asks its peers for more in a *round* ([`Round`]).
 
+pub(crate) mod awaited;
 mod copies;
 pub(crate) mod held;
 pub(crate) mod member;

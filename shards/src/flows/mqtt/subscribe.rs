@@ -269,7 +269,7 @@ impl Shard {
             };
             if let Ok(parsed) = checked {
                 let left = under_way.checked.filters - under_way.codes.len();
-                room = self.reserve_subscription(session, parsed, left, &mut under_way.round);
+                room = self.reserve_subscription(session, parsed, left, &mut under_way.rounds);
                 match room {
                     Room::Taken => {}
                     Room::Asked => break,

@@ -11,6 +11,7 @@ use crate::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 use crate::tenants::Quota;
+use crate::tenants::awaited::AwaitedRounds;
 use crate::tenants::member::{Reservation, Role};
 use crate::tenants::tenant::Tenant;
 
@@ -23,17 +24,16 @@ pub(crate) enum Room {
     Full,
 }
 
-/// Decides about a packet that this node's share has no room for. `round` is the one that the packet has waited for, or 0.
-fn ask_peers(tenant: &Arc<Tenant>, quota: Quota, amount: u64, round: &mut u64) -> Room {
+/// Decides about a packet that this node's share has no room for.
+fn ask_peers(tenant: &Arc<Tenant>, quota: Quota, amount: u64, rounds: &mut AwaitedRounds) -> Room {
     if tenant.confirmed(quota) >= tenant.limit(quota) {
         return Room::Full;
     }
-    // another packet may have taken the room that the round brought, or a reservation may still give its room back
-    if *round == 0 || tenant.has_finished(*round) && !tenant.is_used_up(quota) {
-        *round = tenant.ask(quota, amount);
-        return if *round == 0 { Room::Full } else { Room::Asked };
+    if rounds.is_waiting(tenant) {
+        return Room::Asked;
     }
-    if tenant.has_finished(*round) {
+    // another packet may have taken the room that the round brought, or a reservation may still give its room back
+    if rounds.prove_used_up(tenant, quota) || !rounds.ask(tenant, quota, amount) {
         Room::Full
     } else {
         Room::Asked
@@ -95,7 +95,7 @@ impl Shard {
         let Reservation {
             client_id,
             member,
-            round,
+            rounds,
         } = reservation;
         for quota in [Quota::Connections, Quota::Sessions] {
             if member.counted(quota) > 0 || member.take(quota) {
@@ -105,7 +105,7 @@ impl Shard {
                 member.set(quota, 1);
                 continue;
             }
-            let room = ask_peers(member.tenant(), quota, 1, round);
+            let room = ask_peers(member.tenant(), quota, 1, rounds);
             if room == Room::Full {
                 self.quota_reached(member.tenant(), quota);
             }
@@ -132,7 +132,7 @@ impl Shard {
         session: SessionSlot,
         filter: TopicFilter<'_>,
         left: usize,
-        round: &mut u64,
+        rounds: &mut AwaitedRounds,
     ) -> Room {
         let quota = Quota::Subscriptions;
         let is_new = || !self.router.topics().is_subscribed(session.key(), filter);
@@ -143,7 +143,7 @@ impl Shard {
             return Room::Taken;
         }
         let tenant = member.tenant().clone();
-        let room = ask_peers(&tenant, quota, left as u64, round);
+        let room = ask_peers(&tenant, quota, left as u64, rounds);
         if room == Room::Full {
             self.quota_reached(&tenant, quota);
         }
