@@ -13,7 +13,8 @@ from cluster.losses import small_disks
 from cluster.sessions import HASTY, admitted, await_adoption
 from crash.backlog import QUEUED_BYTES, Consumer, Producer, await_fact, dropped
 from harness import V5
-from harness.cluster import get
+from harness.backup import url
+from harness.ctl import Ctl
 
 LIMIT, SIZE = 1 << 20, 4000
 LIMIT_METRIC = "corqtt_store_queued_max_bytes"
@@ -216,8 +217,8 @@ def test_an_adoption_on_small_disks_locks_nobody_out(tmp_path):
 @full
 def test_a_queue_that_the_disk_has_no_room_for_stays_and_the_others_are_adopted(tmp_path):
     def is_reported():
-        findings = [get(node, "/api/v1/mqtt/stat/history?seconds=0") for node in survivors]
-        return "no room to adopt all sessions of node3" in str(findings)
+        status = Ctl(tmp_path, url(survivors[0])).run("status", status=None).stdout
+        return "no room to adopt all sessions of node3" in status
 
     with small_disks(tmp_path, range(3), store="fjall", cluster=dict(HASTY), mqtt={"limits": {"queued-bytes": 0}}) as cluster:
         *survivors, dead = cluster.nodes

@@ -80,6 +80,9 @@ pub enum QueueOp {
         client_id: Arc<str>,
         seq: u64,
     },
+    /// Says that the removals so far complete the trimming of so many bytes. See [`QueueUsage::begin_trimming`].
+    #[doc(hidden)]
+    Trimmed(u64),
 }
 
 /// Shard to store: a request for a page, answered by one [`ToPager::Page`]. Bounded by the shard's memory for pages.
@@ -292,6 +295,7 @@ const UNKNOWN: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct QueueUsage {
     queued_bytes: AtomicU64,
+    trimming_bytes: AtomicU64,
     raised_limit: AtomicU64,
     unwritten_bytes: AtomicU64,
     longest_bytes: Box<[AtomicU64]>,
@@ -303,6 +307,7 @@ impl QueueUsage {
     pub fn new(shards: usize) -> Self {
         Self {
             queued_bytes: AtomicU64::new(0),
+            trimming_bytes: AtomicU64::new(0),
             raised_limit: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             longest_bytes: (0..shards).map(|_| AtomicU64::new(UNKNOWN)).collect(),
@@ -331,6 +336,28 @@ impl QueueUsage {
 
     pub fn set_queued_bytes(&self, bytes: u64) {
         self.queued_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes above `limit` that no shard is trimming yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn untrimmed_bytes(&self, limit: u64) -> u64 {
+        // in this order, because the store lowers the queued bytes first
+        let trimming = self.trimming_bytes.load(Ordering::Acquire);
+        self.queued_bytes()
+            .saturating_sub(limit)
+            .saturating_sub(trimming)
+    }
+
+    /// Keeps these bytes from being trimmed again, until the store has committed their [`QueueOp::Trimmed`].
+    #[doc(hidden)]
+    pub fn begin_trimming(&self, bytes: u64) {
+        self.trimming_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    #[doc(hidden)]
+    pub fn end_trimming(&self, bytes: u64) {
+        self.trimming_bytes.fetch_sub(bytes, Ordering::Release);
     }
 
     /// The memory of the paged-out messages in all shards' open batches.

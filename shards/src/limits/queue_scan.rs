@@ -5,9 +5,6 @@ use crate::slot::SessionSlot;
 
 /// The pause between two passes (ms).
 const PAUSE_MS: u64 = 20;
-/// A pass trims nothing until the store's total has changed since the last trimming, for at most this long (ms). The
-/// removals may not be committed yet, or may have freed nothing because other queues share the messages.
-const SETTLE_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct QueueScan {
@@ -19,8 +16,10 @@ pub(crate) struct QueueScan {
     longest_bytes: u64,
     /// What the running pass may still trim.
     excess_bytes: u64,
-    /// The store's total at the last pass that could trim, and when that pass began.
-    trimmed: (u64, u64),
+    /// What has been given to sessions to trim, and is not yet known to be in a batch.
+    trimming_bytes: u64,
+    /// The running pass has met a session that has yet to read what it trims.
+    is_behind: bool,
 }
 
 impl QueueScan {
@@ -38,15 +37,16 @@ impl QueueScan {
         (self.is_active, self.next) = (false, None);
     }
 
-    /// Whether a pass runs. Begins one if it is due, which may trim `excess_bytes`. `queued_bytes` is the store's total.
-    pub(crate) fn resume(&mut self, now_ms: u64, excess_bytes: u64, queued_bytes: u64) -> bool {
+    /// Whether a pass runs. Begins one if it is due, which may trim `excess_bytes` unless earlier trimming is incomplete.
+    pub(crate) const fn resume(&mut self, now_ms: u64, excess_bytes: u64) -> bool {
         self.is_active = true;
         if self.next.is_none() && self.resumes_ms <= now_ms {
-            (self.next, self.longest_bytes, self.excess_bytes) = (Some(0), 0, 0);
-            let (bytes, at_ms) = self.trimmed;
-            if excess_bytes > 0 && (bytes != queued_bytes || at_ms + SETTLE_MS <= now_ms) {
-                (self.excess_bytes, self.trimmed) = (excess_bytes, (queued_bytes, now_ms));
-            }
+            (self.next, self.longest_bytes, self.is_behind) = (Some(0), 0, false);
+            self.excess_bytes = if self.trimming_bytes == 0 {
+                excess_bytes
+            } else {
+                0
+            };
         }
         self.next.is_some()
     }
@@ -66,7 +66,20 @@ impl QueueScan {
     pub(crate) fn take_excess(&mut self, bytes_max: u64) -> u64 {
         let bytes = self.excess_bytes.min(bytes_max);
         self.excess_bytes -= bytes;
+        self.trimming_bytes += bytes;
         bytes
+    }
+
+    pub(crate) const fn note_behind(&mut self) {
+        self.is_behind = true;
+    }
+
+    /// Takes the bytes whose trimming is complete, after a pass or a stop.
+    pub(crate) fn take_trimmed(&mut self) -> u64 {
+        match self.is_active && self.is_behind {
+            true => 0,
+            false => std::mem::take(&mut self.trimming_bytes),
+        }
     }
 
     /// Ends the pass, and returns the size of the longest queue.

@@ -546,6 +546,14 @@ impl Session {
         }
     }
 
+    /// Whether [`Self::drop_oldest_bytes`] still waits for pages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_dropping(&self) -> bool {
+        let paged = self.queue.paged.as_ref();
+        paged.is_some_and(|paged| paged.excess_bytes > 0)
+    }
+
     /// Records that the store cannot read the message `seq` of the stored range, so that the store removes it.
     pub fn drop_damaged(&mut self, seq: u64) {
         self.note_dequeued(seq);

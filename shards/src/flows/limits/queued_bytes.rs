@@ -4,7 +4,8 @@
 //! Near the limit, each shard passes over its sessions again and again, and tells the others its longest queue. What
 //! transfers have brought counts neither in the store's total nor in a queue's length.
 //!
-//! * `drop-oldest` trims the queues that are nearly as long as the longest, while the limit is exceeded.
+//! * `drop-oldest` trims the queues that are nearly as long as the longest, by what exceeds the limit and is not
+//!   being trimmed already.
 //! * The other policies cannot shorten a queue, so they begin early. Over the last sixteenth of the limit, the length from
 //!   which a queue counts as full falls from that of the longest to nothing. The longest thus stop with room left for the
 //!   others.
@@ -20,6 +21,8 @@ use crate::slot::SessionSlot;
 const PEER_PART: u64 = 8;
 /// Added to the length of each queue of a tenant that is above its quota, which makes those the longest.
 const OVER_QUOTA_BYTES: u64 = 1 << 62;
+/// About the most that a message takes in the store beyond its size. Trimming errs on the side of dropping too little.
+const ENTRY_BYTES: u64 = 48;
 /// The session slots that one turn examines.
 const STEP_SESSIONS: usize = 2048;
 
@@ -31,11 +34,16 @@ impl Shard {
         if let Some(usage) = pager.usage() {
             let limit = usage.limit(pager.limits());
             if usage.is_near(limit) {
-                self.enforce_queued_bytes(usage.queued_bytes(), limit, usage.longest_bytes());
+                let (room, excess) = (
+                    limit.saturating_sub(usage.queued_bytes()),
+                    usage.untrimmed_bytes(limit),
+                );
+                self.enforce_queued_bytes(room, excess, limit, usage.longest_bytes());
             } else if self.limits.queue_scan().is_active() {
                 usage.set_longest_bytes(self.me.0.into(), None);
                 self.limits.queue_scan_mut().stop();
                 self.limits.set_queue_level(None);
+                self.store_trimmed();
             }
         }
     }
@@ -52,13 +60,12 @@ impl Shard {
     }
 
     #[cold]
-    fn enforce_queued_bytes(&mut self, queued: u64, limit: u64, longest: Option<u64>) {
+    fn enforce_queued_bytes(&mut self, room: u64, excess: u64, limit: u64, longest: Option<u64>) {
         if self.limits.session().queue_full == QueueFull::DropOldest {
-            let excess = longest.map_or(0, |_| queued.saturating_sub(limit));
-            return self.scan_queues(excess, queued, longest.unwrap_or(u64::MAX));
+            return self.scan_queues(longest.map_or(0, |_| excess), longest.unwrap_or(u64::MAX));
         }
-        self.scan_queues(0, queued, u64::MAX);
-        let (room, margin) = (limit.saturating_sub(queued), QueueUsage::margin(limit));
+        self.scan_queues(0, u64::MAX);
+        let margin = QueueUsage::margin(limit);
         let level =
             |longest: u64| u128::from(longest) * u128::from(room) / u128::from(margin.max(1));
         let level = longest.map(level).or_else(|| (room == 0).then_some(0));
@@ -68,14 +75,14 @@ impl Shard {
     }
 
     /// Continues the pass over the sessions. A pass trims this shard's part of `excess` bytes from the queues that are nearly
-    /// the `longest`, once `queued` shows the effect of the previous pass.
-    fn scan_queues(&mut self, excess: u64, queued: u64, longest: u64) {
+    /// the `longest`.
+    fn scan_queues(&mut self, excess: u64, longest: u64) {
         let trimmed_from = longest - longest / PEER_PART;
         let usage = self.persistence.pager().usage();
         let shards = usage.map_or(1, |usage| usage.shards_reaching(trimmed_from));
         let share = excess.div_ceil(shards.max(1));
         let scan = self.limits.queue_scan_mut();
-        if !scan.resume(self.now.mono_ms, share, queued) {
+        if !scan.resume(self.now.mono_ms, share) {
             return;
         }
         for _ in 0..STEP_SESSIONS {
@@ -85,7 +92,7 @@ impl Shard {
                 if let Some(usage) = self.persistence.pager().usage() {
                     usage.set_longest_bytes(self.me.0.into(), Some(longest));
                 }
-                return;
+                return self.store_trimmed();
             };
             let is_first = self.limits.session().queue_full == QueueFull::DropOldest
                 && self.is_over_quota(session);
@@ -103,15 +110,38 @@ impl Shard {
                 };
             scan.observe(rank);
             // a queue that moves cannot be trimmed, and the short ones must not pay for it meanwhile
-            if bytes > 0 && rank >= trimmed_from && !self.hand_overs.is_moving(session) {
-                let trimmed = scan.take_excess(bytes.div_ceil(PEER_PART));
-                if trimmed > 0 {
-                    state.drop_oldest_bytes(trimmed as usize, self.metrics.session_drops_mut());
-                    self.count_session_drops(session, "");
-                    self.record_changes(session);
-                    self.ask_for_page(session);
-                }
+            if bytes == 0 || self.hand_overs.is_moving(session) {
+                continue;
             }
+            if rank >= trimmed_from {
+                self.trim(session, bytes.div_ceil(PEER_PART));
+            }
+            if self.sessions[session].session.is_dropping() {
+                self.limits.queue_scan_mut().note_behind();
+            }
+        }
+    }
+
+    /// Frees up to `bytes_max` of the store, as far as the pass may still trim.
+    fn trim(&mut self, session: SessionSlot, bytes_max: u64) {
+        let bytes = self.limits.queue_scan_mut().take_excess(bytes_max);
+        let Some(usage) = self.persistence.pager().usage().filter(|_| bytes > 0) else {
+            return;
+        };
+        usage.begin_trimming(bytes);
+        let state = &mut self.sessions[session].session;
+        let mean = (state.queue_bytes() / state.queue_len().max(1)) as u64;
+        let dropped = (bytes - bytes / (mean + ENTRY_BYTES) * ENTRY_BYTES).max(1);
+        state.drop_oldest_bytes(dropped as usize, self.metrics.session_drops_mut());
+        self.count_session_drops(session, "");
+        self.record_changes(session);
+        self.ask_for_page(session);
+    }
+
+    fn store_trimmed(&mut self) {
+        let bytes = self.limits.queue_scan_mut().take_trimmed();
+        if bytes > 0 {
+            self.persistence.push_queue_op(QueueOp::Trimmed(bytes));
         }
     }
 }

@@ -222,6 +222,7 @@ impl QueueChanges {
             QueueOp::Transferred { client_id, seq } => self
                 .queue(engine, client_id.as_bytes())
                 .map(|queue| queue.transferred.push(*seq)),
+            QueueOp::Trimmed(_) => Ok(()),
             &QueueOp::Post {
                 shard,
                 seq,

@@ -167,6 +167,7 @@ impl Writer {
             self.arrivals.clear();
         }
         self.report_queues(published_bytes);
+        self.report_trimmed(batches);
         if was_discarding {
             corqtt_shards::crash_point("discard");
         }

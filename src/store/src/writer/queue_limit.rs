@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corqtt_port::paging::{QueueUsage, ToPager};
+use corqtt_port::paging::{QueueOp, QueueUsage, ToPager};
 
-use super::Writer;
 use super::free_space::low_bytes;
+use super::{Waiting, Writer};
 use crate::reserve::Reserve;
 use crate::room::DiskShare;
 
@@ -97,6 +97,18 @@ impl Writer {
     pub(super) fn raise_queue_limit_for_room(&mut self, free_bytes: u64) {
         let room_bytes = free_bytes + self.metrics.used_bytes.load(Relaxed);
         self.queue_limit.follow_room(room_bytes);
+    }
+
+    /// Tells the shards that the queued bytes show the trimming in these batches.
+    pub(super) fn report_trimmed(&self, batches: &[Waiting]) {
+        for (_, op) in batches
+            .iter()
+            .flat_map(|waiting| waiting.batch.ops.queue_ops())
+        {
+            if let QueueOp::Trimmed(bytes) = op {
+                self.usage.end_trimming(*bytes);
+            }
+        }
     }
 
     /// Tells the shards and the metrics how the queues stand to the limit, after new messages have added `published_bytes`.
