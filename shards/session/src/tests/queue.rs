@@ -364,8 +364,8 @@ fn the_room_of_a_queue_goes_with_its_messages() {
         bench.deliver(b'1', AtLeastOnce);
     }
     for messages in [1000, 10] {
-        bench.limits.queue_messages_max = messages;
-        bench.deliver(b'2', AtLeastOnce);
+        let excess = bench.session.queue_len() - messages;
+        bench.session.purge(u64::MAX, excess);
         assert_eq!(bench.session.queue_len(), messages);
         let room = bench.session.queue.head.capacity();
         assert!(room <= (8 * messages).max(64), "{room} for {messages}");

@@ -84,6 +84,7 @@ impl Writer {
         } else if let Err((error, writes)) = self.commit(&batches, writes) {
             return Err((error, batches, Some(writes)));
         }
+        self.report_trimmed(&batches);
         // after an outage, the shards must stop refusing before they act on the answers
         self.report_full();
         for waiting in &mut batches {
@@ -167,7 +168,6 @@ impl Writer {
             self.arrivals.clear();
         }
         self.report_queues(published_bytes);
-        self.report_trimmed(batches);
         if was_discarding {
             corqtt_shards::crash_point("discard");
         }
