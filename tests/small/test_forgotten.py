@@ -53,10 +53,10 @@ def overflow(nodes, size, at_once, times):
     """Forgets a session on each node, publishes so many `times` the limit to them, and checks what the sessions have then."""
     patient = sleeper(nodes[0], "letter")
     publish_all(nodes[0], ["letter"] * 10, 100, 10)
-    forgotten = [sleeper(node, "#") for node in nodes]
+    forgotten = [sleeper(node, "flood") for node in nodes]
     limit = nodes[0].metric(LIMIT)
     count = times * limit // size
-    publish_all(nodes[0], ["home/flood"] * count, size, at_once)
+    publish_all(nodes[0], ["flood"] * count, size, at_once)
 
     for node, name in zip(nodes, forgotten):
         eventually(lambda node=node: node.metric("corqtt_store_queued_bytes") <= node.metric(LIMIT), bool, "it is trimmed")
