@@ -68,27 +68,27 @@ def overflow(nodes, size, at_once, times):
     assert [int(wire.expect_message().payload[:8]) for _ in range(10)] == list(range(10))
 
 
-def overflow_single(spawn, disk, store, disk_bytes, size, at_once, times):
+def settled_broker(spawn, disk, store, disk_bytes):
+    """A broker with the sessions and retained messages that its disk is meant for."""
     broker = spawn(arguments=store_flags(store, disk / "store"), level="info", shards=4)
     devices, topics = LOADS[disk_bytes]
     for number in range(devices):
         sleeper(broker, f"command/device{number}")
     publish_all(broker, [f"home/state/{number}" for number in range(topics)], 100, 500, retain=True)
     publish_all(broker, ["home/picture"], PICTURE_BYTES, 1, retain=True)
-    overflow([broker], size, at_once, times)
-    broker.stop()
+    return broker
 
 
 @needs_root
-@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("store", ["fjall", pytest.param("redb", marks=pytest.mark.full)])
 def test_a_home_s_disk_outlasts_a_flood(spawn, tmp_path, store):
     with tmpfs(tmp_path, HOME) as disk:
-        overflow_single(spawn, disk, store, HOME, 16_400, 25, 4)
+        overflow([broker := settled_broker(spawn, disk, store, HOME)], 16_400, 25, 4)
+        broker.stop()
 
 
-# A message that is committed alone is a row of its own. A size just above a power of two takes the most room in redb.
+# A size just above a power of two takes the most room in redb.
 FLOODS = [
-    (LEAST, 180, 1),
     (LEAST, 16_400, 25),
     (LEAST, PICTURE_BYTES, 1),
     (HOME, 100, 500),
@@ -105,7 +105,24 @@ FLOODS = [
 @pytest.mark.parametrize(("disk_bytes", "size", "at_once"), FLOODS)
 def test_a_single_broker_refuses_nobody(spawn, tmp_path, store, disk_bytes, size, at_once):
     with tmpfs(tmp_path, 2 * disk_bytes) as memory, ext4(memory, disk_bytes) as disk:
-        overflow_single(spawn, disk, store, disk_bytes, size, at_once, 4)
+        overflow([broker := settled_broker(spawn, disk, store, disk_bytes)], size, at_once, 4)
+        broker.stop()
+
+
+@pytest.mark.full
+@needs_loop
+@pytest.mark.parametrize("store", STORES)
+def test_small_messages_that_come_one_by_one_are_trimmed_too(spawn, tmp_path, store):
+    """Each is a row of its own in each queue, which fjall keeps with its key and copies in a compaction."""
+    sessions, size = 100, 100
+    with tmpfs(tmp_path, 2 * HOME) as memory, ext4(memory, HOME) as disk:
+        broker = settled_broker(spawn, disk, store, HOME)
+        for _ in range(sessions):
+            sleeper(broker, "flood")
+        count = 2 * broker.metric(LIMIT) // sessions // size
+        publish_all(broker, ["flood"] * count, size, 1)
+        assert broker.metric("corqtt_messages_dropped_total") > count * sessions / 3
+        broker.stop()
 
 
 @pytest.mark.full

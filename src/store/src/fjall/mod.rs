@@ -34,7 +34,7 @@ use super::engine::{
 pub(crate) use files::verify;
 pub(crate) use names::DIRECTORY;
 use pressure::Pressure;
-use reclaim::{BULK_TABLES, Reclaimer, are_flushed};
+use reclaim::{BULK_TABLES, Reclaimer, are_flushed, copied_bytes};
 pub(crate) use salvage::salvage;
 
 /// A commit waits for flushes while the memtables take more than this many times their limit. One large commit takes nearly
@@ -389,6 +389,13 @@ impl Fjall {
         free_bytes.unwrap_or(u64::MAX)
     }
 
+    fn spare_bytes(&self) -> u64 {
+        let tables =
+            |open: &Open| BULK_TABLES.map(|table| copied_bytes(&open.keyspaces[table as usize]));
+        let copied = || self.open.iter().flat_map(tables).max().unwrap_or(0);
+        pressure::spare_bytes(self.disk_free_bytes(), copied)
+    }
+
     fn verify(&self) -> Result<()> {
         let verified = verify(&self.directory.join(DIRECTORY), &mut Scan::default());
         let verified = verified.and_then(|bad_blob| bad_blob.map_or(Ok(()), Err));
@@ -556,7 +563,7 @@ impl Engine for Fjall {
         if self.unmeasured_bytes >= MEASURED_EVERY_BYTES {
             self.unmeasured_bytes = 0;
             self.limit_journal(false)?;
-            if self.pressure.is_high(self.disk_free_bytes()) {
+            if self.pressure.is_high(self.spare_bytes()) {
                 self.make_room()?;
             }
         }
@@ -719,7 +726,7 @@ impl Engine for Fjall {
                 .run_cycle(&open.database, &open.keyspaces, deadline);
             cycle.map_err(|error| self.failed(error))?;
         }
-        self.pressure.reset(self.disk_free_bytes());
+        self.pressure.reset(self.spare_bytes());
         Ok(())
     }
 

@@ -8,6 +8,8 @@ const AMPLE_BYTES: u64 = 256 << 20;
 /// Commits wait once this part of the free space is gone. A disk that fills with live rows thus costs only a few waits.
 const TAKEN_PART: u64 = 3;
 const TAKEN_BYTES_MIN: u64 = 1 << 20;
+/// A larger table has several levels, which fjall compacts a part at a time.
+const COPIED_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
@@ -15,8 +17,17 @@ pub(super) struct Pressure {
     free_bytes_max: u64,
 }
 
+/// The free space that commits can take before it is too late to reclaim any. Small rows lie with their keys, so a compaction
+/// needs room to copy them all. If that is gone already, other tables may still have room to give.
+pub(super) fn spare_bytes(free_bytes: u64, copied_bytes: impl FnOnce() -> u64) -> u64 {
+    match free_bytes < COPIED_BYTES_MAX + AMPLE_BYTES {
+        true => free_bytes.checked_sub(copied_bytes()).unwrap_or(free_bytes),
+        false => free_bytes,
+    }
+}
+
 impl Pressure {
-    /// Takes a measurement of the disk's free space, and returns whether the next commit has to wait.
+    /// Takes a measurement of the [`spare_bytes`], and returns whether the next commit has to wait.
     pub(super) fn is_high(&mut self, free_bytes: u64) -> bool {
         self.free_bytes_max = self.free_bytes_max.max(free_bytes);
         let taken = self.free_bytes_max - free_bytes;

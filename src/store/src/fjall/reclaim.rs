@@ -176,6 +176,8 @@ impl Reclaimer {
             database.persist(PersistMode::Buffer)?;
             std::thread::sleep(POLL);
         }
+        // the flushes may have caused fjall's own compactions
+        release_files(database, keyspaces)?;
         while Instant::now() < deadline
             && let Some(table) = self.left.pop()
         {
@@ -258,7 +260,7 @@ pub(super) fn are_flushed(keyspaces: &[Keyspace]) -> bool {
 }
 
 /// An estimate of what a major compaction writes.
-fn copied_bytes(keyspace: &Keyspace) -> u64 {
+pub(super) fn copied_bytes(keyspace: &Keyspace) -> u64 {
     if !keyspace.is_kv_separated() {
         return keyspace.disk_space();
     }
