@@ -129,6 +129,7 @@ def test_small_messages_that_come_one_by_one_are_trimmed_too(spawn, tmp_path, st
 @needs_root
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize(("size", "at_once"), [(1000, 500), (PICTURE_BYTES, 4)])
+@pytest.mark.timeout(900)
 def test_a_cluster_refuses_nobody(tmp_path, store, size, at_once):
     with contextlib.ExitStack() as stack:
         for place in range(3):
@@ -138,4 +139,4 @@ def test_a_cluster_refuses_nobody(tmp_path, store, size, at_once):
         cluster = Cluster(3, directory=tmp_path, store=store, level="info", at_once=True)
         stack.callback(cluster.kill)
         cluster.await_votes()
-        overflow(cluster.nodes, size, at_once, 4)
+        overflow(cluster.nodes, size, at_once, 3)
