@@ -58,7 +58,7 @@ def overflow(nodes, size, at_once, times):
     count = times * limit // size
     publish_all(nodes[0], ["flood"] * count, size, at_once)
 
-    for node, name in zip(nodes, forgotten):
+    for node, name in zip(nodes, forgotten, strict=True):
         eventually(lambda node=node: node.metric("corqtt_store_queued_bytes") <= node.metric(LIMIT), bool, "it is trimmed")
         assert not re.search("no room|cannot reclaim|are refused", "".join(node.lines)), node.log_tail()
         oldest = int(resumed(node, V5, name).expect_message().payload[:8])

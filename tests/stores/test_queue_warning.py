@@ -30,11 +30,12 @@ def test_a_node_warns_once_and_names_the_longest_queues_of_all_its_shards(spawn,
         assert publisher.publish(str(size), bytes(size), qos=1).reason == 0
 
     line = broker.await_line("WARN", WARNING)
-    longest = ", ".join(rf"{name} \({size // 1024}\.\d KiB\)" for name, size in list(zip(names, sizes))[:1:-1])
+    longest = ", ".join(rf"{name} \({size // 1024}\.\d KiB\)" for name, size in list(zip(names, sizes, strict=True))[:1:-1])
     assert re.search(f'longest="{longest}"', line), line
     queued, limit = broker.metric("corqtt_store_queued_bytes"), broker.metric("corqtt_store_queued_max_bytes")
     assert f"queued_bytes={queued} limit={limit} " in line
-    eventually(lambda: ctl.run("status", status=None).stdout, re.compile(f"{WARNING}.* {longest}$", re.M).search, "status names them")
+    named = re.compile(f"{WARNING}.* {longest}$", re.MULTILINE)
+    eventually(lambda: ctl.run("status", status=None).stdout, named.search, "status names them")
     # that role may not list clients
     problems = str(bearer(broker, scraper).get("/api/v1/mqtt/stat/history"))
     assert WARNING in problems and names[-1] not in problems
