@@ -25,6 +25,7 @@ mod member;
 mod own;
 mod raft;
 mod replication;
+mod rest;
 #[cfg(test)]
 #[path = "../tests/common/scaffold.rs"]
 mod testing;

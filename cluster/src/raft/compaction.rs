@@ -4,12 +4,16 @@
 //! Entries differ in size by a factor of a thousand, so both decisions count entries and bytes.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// A snapshot is taken after this many entries at the latest.
 pub(super) const SNAPSHOT_ENTRIES: u64 = 10_000;
 /// A snapshot is also taken after this many bytes of entries, or after as many as the last snapshot had if that is more.
 /// Writing snapshots thus costs no more than writing the log.
 const SNAPSHOT_BYTES: usize = 8 << 20;
+/// After this long at rest, fewer bytes suffice. The log's file then stays as small as one burst needs.
+pub(super) const SNAPSHOT_REST: Duration = Duration::from_secs(10);
+const RESTING_SNAPSHOT_BYTES: usize = 512 << 10;
 /// How much of the log's end is kept after a snapshot, for members that lag a little.
 const KEPT_ENTRIES: usize = 2_000;
 const KEPT_BYTES: usize = 4 << 20;
@@ -53,8 +57,16 @@ impl Compaction {
         self.bytes_since_snapshot = 0;
     }
 
-    pub(super) fn is_snapshot_due(&self) -> bool {
-        self.bytes_since_snapshot > SNAPSHOT_BYTES.max(self.snapshot_bytes)
+    pub(super) const fn bytes_since_snapshot(&self) -> u64 {
+        self.bytes_since_snapshot as u64
+    }
+
+    pub(super) fn is_snapshot_due(&self, is_at_rest: bool) -> bool {
+        let bytes_min = match is_at_rest {
+            true => RESTING_SNAPSHOT_BYTES,
+            false => SNAPSHOT_BYTES,
+        };
+        self.bytes_since_snapshot > bytes_min.max(self.snapshot_bytes)
     }
 
     /// Entries up to this index may be purged once a snapshot holds them.
@@ -73,7 +85,7 @@ mod tests {
     fn entries_until_due(compaction: &mut Compaction) -> Option<u64> {
         (1..100).find(|index| {
             compaction.handle_applied(*index, MIB);
-            compaction.is_snapshot_due()
+            compaction.is_snapshot_due(false)
         })
     }
 
@@ -89,6 +101,15 @@ mod tests {
         let mut compaction = Compaction::default();
         compaction.handle_snapshot(20 * MIB);
         assert_eq!(entries_until_due(&mut compaction), Some(21));
+    }
+
+    #[test]
+    fn at_rest_a_snapshot_is_due_sooner_unless_it_is_larger_than_the_entries() {
+        for (snapshot_bytes, is_due) in [(0, true), (2 * MIB, false)] {
+            let mut compaction = Compaction::after_snapshot(snapshot_bytes);
+            compaction.handle_applied(1, MIB);
+            assert_eq!(compaction.is_snapshot_due(true), is_due);
+        }
     }
 
     #[test]

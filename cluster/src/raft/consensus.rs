@@ -13,7 +13,7 @@ use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeErr
 use openraft::{ChangeMembers, Config, EmptyNode, Raft, SnapshotPolicy};
 use tokio::task::JoinSet;
 
-use super::compaction::{Compaction, SNAPSHOT_ENTRIES};
+use super::compaction::{Compaction, SNAPSHOT_ENTRIES, SNAPSHOT_REST};
 use super::network::{self, InvalidQuestion, Network, Peers};
 use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::{Applied, Tables};
@@ -23,6 +23,7 @@ use super::{LogStore, Proposal, StateMachine, Types};
 use crate::entry::NodeId;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine};
+use crate::rest::Rest;
 use crate::tick::{TICK, next_tick};
 
 /// The size and time limit of one snapshot chunk. Chunks are small so that they do not delay heartbeats by much.
@@ -183,7 +184,7 @@ async fn maintain(
     synced: Synced,
     timing: RaftTiming,
 ) -> Result<(), Fatal<u64>> {
-    let mut purged_behind = None;
+    let (mut purged_behind, mut rest) = (None, Rest::new());
     loop {
         next_tick(timing.heartbeat_period()).await;
         if synced.failure().is_some() {
@@ -192,7 +193,9 @@ async fn maintain(
         }
         // does nothing on a follower
         raft.trigger().heartbeat().await?;
-        if tables.compaction(Compaction::is_snapshot_due) {
+        let written_bytes = tables.compaction(Compaction::bytes_since_snapshot);
+        let is_at_rest = rest.poll(written_bytes, SNAPSHOT_REST);
+        if tables.compaction(|compaction| compaction.is_snapshot_due(is_at_rest)) {
             raft.trigger().snapshot().await?;
         }
         let snapshot = raft.metrics().borrow().snapshot;

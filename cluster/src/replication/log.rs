@@ -147,6 +147,16 @@ impl Log {
         self.segments.reserve(bytes, || self.index.state())
     }
 
+    /// For a log at rest, see [`Segments::seal_early`].
+    pub(super) fn seal_early(&mut self) -> io::Result<()> {
+        self.segments.seal_early(|| self.index.state())
+    }
+
+    /// The bytes that were appended since the log's creation.
+    pub(super) const fn written_bytes(&self) -> u64 {
+        self.segments.end()
+    }
+
     pub(super) fn append(
         &mut self,
         entries: impl IntoIterator<Item = Entry<Types>>,
@@ -460,6 +470,14 @@ impl ReplicaLog {
     #[must_use]
     pub fn purged_index(&self) -> u64 {
         index_of(self.lock().purged())
+    }
+
+    /// Whether a purge up to the index `upto` would delete a segment that a purge up to `after` would not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_segment_end(&self, after: u64, upto: u64) -> bool {
+        let log = self.lock();
+        (log.segments).has_start_in(log.position_after(after)..log.position_after(upto))
     }
 
     /// The index of the last entry, committed or not.

@@ -11,6 +11,8 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -28,6 +30,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 /// Space that is allocated ahead if the disk has it, so that deletions can be logged once it is full.
 const RESERVE_BYTES: u64 = SEGMENT_BYTES / 8;
+/// At rest, a segment of this size is followed by a new one.
+const RESTING_BYTES: u64 = RESERVE_BYTES / 4;
 /// Space that always stays for votes and membership changes.
 const SLACK_BYTES: u64 = 64 << 10;
 /// A body up to this size is written together with its head.
@@ -93,6 +97,8 @@ pub(super) struct Segments {
     sealed: VecDeque<u64>,
     last: Tail,
     mark: SyncMark,
+    /// Room in the last segment was reserved for a body that has not come yet.
+    is_promised: bool,
 }
 
 /// The segment that is appended to.
@@ -311,6 +317,7 @@ impl Segments {
             sealed: VecDeque::new(),
             last,
             mark: SyncMark::open(directory),
+            is_promised: false,
         })
     }
 
@@ -353,6 +360,7 @@ impl Segments {
             sealed: starts.into(),
             last: last.ok_or_else(|| damaged(directory))?,
             mark: SyncMark::open(directory),
+            is_promised: false,
         };
         files().sync_directory(directory)?;
         // a killed process may have left records that only the page cache has
@@ -379,8 +387,34 @@ impl Segments {
 
     /// Allocates space for records of this size. If a new segment begins, its first record has `head`.
     pub(super) fn reserve(&mut self, bytes: u64, head: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+        self.is_promised = bytes > 0;
+        self.prepare(bytes, scaled(SEGMENT_BYTES), head)
+    }
+
+    /// Begins a new segment early, so that the last one can be deleted although few records follow.
+    pub(super) fn seal_early(&mut self, head: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+        let bytes_min = scaled(RESTING_BYTES);
+        // until the old segment is deleted, both take room
+        let has_room = || self.free_bytes() > scaled(SEGMENT_BYTES);
+        if self.last.bytes < bytes_min || self.is_promised || !has_room() {
+            return Ok(());
+        }
+        match self.prepare(0, bytes_min, head) {
+            // the next entry finds the disk full too, and is refused
+            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(()),
+            prepared => prepared,
+        }
+    }
+
+    /// Allocates `bytes`, in a new segment if the last one has `segment_bytes`.
+    fn prepare(
+        &mut self,
+        bytes: u64,
+        segment_bytes: u64,
+        head: impl FnOnce() -> Vec<u8>,
+    ) -> io::Result<()> {
         // without room for a new segment, the last one still has its reserve
-        if self.last.bytes >= scaled(SEGMENT_BYTES)
+        if self.last.bytes >= segment_bytes
             && let Ok(next) = Tail::create(&self.directory, self.end(), &head())
         {
             let sealed = std::mem::replace(&mut self.last, next);
@@ -399,6 +433,7 @@ impl Segments {
 
     /// Appends a record, which is durable after [`Self::sync`].
     pub(super) fn append(&mut self, head: &[u8], body: &[u8]) -> io::Result<Extent> {
+        self.is_promised &= body.is_empty();
         self.last.append(head, body)
     }
 
@@ -425,6 +460,12 @@ impl Segments {
     /// Whether the oldest segment ends below `position`.
     pub(super) fn has_segment_below(&self, position: u64) -> bool {
         !self.sealed.is_empty() && *self.sealed.get(1).unwrap_or(&self.last.start) < position
+    }
+
+    /// Whether a segment begins in this range of positions.
+    pub(super) fn has_start_in(&self, positions: Range<u64>) -> bool {
+        let mut starts = self.sealed.iter().chain([&self.last.start]);
+        starts.any(|start| positions.contains(start))
     }
 
     pub(super) fn remove_below(&mut self, position: u64) -> io::Result<()> {

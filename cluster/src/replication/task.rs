@@ -25,6 +25,7 @@ use super::storage::note_returned;
 use super::view::{NodeView, View};
 use crate::machine::{Placement, Replica, ReplicaId, Role};
 use crate::raft::Types;
+use crate::rest::Rest;
 use crate::threads::run_blocking;
 
 /// For `BRISK_FOR` after a change of its placement, a leader also looks at its group between two views.
@@ -34,6 +35,10 @@ const BRISK_FOR: Duration = Duration::from_millis(500);
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 /// An adopter waits at least this long for a follower that is linked and makes no progress.
 const STALL_MIN: Duration = Duration::from_secs(10);
+/// A log begins a new segment after this long at rest. Followers come first, because they purge only as far as their leader has.
+const FOLLOWER_REST: Duration = Duration::from_secs(4);
+const LEADER_REST: Duration = Duration::from_secs(7);
+
 /// Runs a replica until it fails, or the sender of its `requests` is dropped.
 pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<Incoming>) {
     let mut task = Task {
@@ -45,6 +50,7 @@ pub(super) async fn run(replica: &Arc<LocalReplica>, requests: mpsc::Receiver<In
         is_damaged: false,
         stall: None,
         proposal: JoinSet::new(),
+        rest: Rest::new(),
     };
     tokio::select! {
         () = replica.serve(requests) => {}
@@ -74,6 +80,7 @@ struct Task {
     stall: Option<(u64, Instant)>,
     /// The next placement, on its way to the main Raft.
     proposal: JoinSet<()>,
+    rest: Rest,
 }
 
 impl Task {
@@ -163,8 +170,18 @@ impl Task {
             false if self.is_damaged => None,
             false => plan::claim(view, owner, id, self.epoch.1.elapsed()),
         };
+        self.seal_at_rest()?;
         self.purge(&raft).await;
         Ok(next)
+    }
+
+    fn seal_at_rest(&mut self) -> io::Result<()> {
+        let mut log = self.replica.log();
+        let window = self.leader.as_ref().map_or(FOLLOWER_REST, |_| LEADER_REST);
+        match self.rest.poll(log.written_bytes(), window) {
+            true => log.seal_early(),
+            false => Ok(()),
+        }
     }
 
     async fn lead(

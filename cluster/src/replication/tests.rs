@@ -204,6 +204,30 @@ fn an_entry_that_was_replaced_and_then_purged_does_not_count() -> std::io::Resul
 }
 
 #[test]
+fn a_log_at_rest_begins_a_new_segment_unless_room_is_reserved() -> std::io::Result<()> {
+    let directory = Directory::new();
+    let log = ReplicaLog::create(directory.path(), Some(1))?;
+    let rows = Bytes::from(vec![0; SEGMENT_BYTES as usize / 4]);
+    log.lock().reserve(rows.len() as u64)?;
+    log.lock().append_rows(rows.clone())?;
+    log.lock().reserve(rows.len() as u64)?;
+    log.lock().seal_early()?;
+    assert_eq!(segments_of(directory.path()).len(), 1);
+
+    let last = log.lock().append_rows(rows)?;
+    assert!(!log.has_segment_end(1, last.index));
+    log.lock().seal_early()?;
+    assert!(log.has_segment_end(1, last.index));
+    assert!(!log.has_segment_end(1, last.index - 1));
+    assert!(!log.has_segment_end(last.index, last.index));
+    log.lock().purge(last)?;
+    assert_eq!(segments_of(directory.path()).len(), 1);
+    drop(log);
+    assert_eq!(ReplicaLog::open(directory.path())?.last_index(), last.index);
+    Ok(())
+}
+
+#[test]
 fn followers_without_room_keep_their_replicas_and_take_commits_only_if_needed() {
     run(3, 6, async |world| {
         let (before, writer) = (
