@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use corqtt_port::replica::Difference;
 use corqtt_topics::{Parts, ShardId};
+use tokio::time::Instant;
 
 use super::state::{Exchange, wait_until};
 use crate::entry::NodeId;
@@ -37,6 +38,8 @@ impl Exchange {
             let passed = members.iter().map(equal_at).min();
             // all members know of the deletions up to this time; 0 if the tables list no other member yet
             self.replica.set_passed(passed.unwrap_or(0));
+            let epochs = self.replica.tombstone_epochs();
+            (state.syncs).handle_sync(peer, members, epochs, Instant::now());
             self.compared.notify_waiters();
         }
         if parts.is_empty() && !sends_tombstones {

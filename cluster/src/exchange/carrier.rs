@@ -77,6 +77,7 @@ impl Carrier for ExchangeCarrier {
         state.set_link(peer, LinkState::Lost);
         state.sent_tombstones.remove(&peer);
         state.differing.remove(&peer);
+        state.syncs.handle_link_lost(peer);
         state.progress.remove(&peer);
         let slot = state.slots.get(&peer).copied();
         drop(state);

@@ -17,6 +17,7 @@ mod held_acks;
 mod intake;
 mod late_wills;
 mod merge;
+mod peer_syncs;
 mod reroute;
 mod routes;
 mod shards;

@@ -22,6 +22,7 @@ use super::groups::{GroupRoutes, LinkState};
 use super::held_acks::HeldAcks;
 use super::intake::Intake;
 use super::merge::Merge;
+use super::peer_syncs::PeerSyncs;
 use super::shards::Shards;
 use super::source::Source;
 use crate::core::Proposer;
@@ -102,6 +103,7 @@ pub(super) struct State {
     pub(super) index: u64,
     /// For each peer, the timestamp up to which its retained messages are known to equal this node's.
     pub(super) equal_at: BTreeMap<NodeId, u64>,
+    pub(super) syncs: PeerSyncs,
     /// For each peer that is not in sync: the newest timestamp before the first differing comparison, and the buckets that
     /// have differed in every comparison since. One comparison alone may never find all buckets equal, because messages are
     /// always in transit.

@@ -60,6 +60,8 @@ pub mod superseded;
 pub mod tenants;
 #[doc(hidden)]
 pub mod threads;
+#[doc(hidden)]
+pub mod tombstone_epochs;
 
 #[expect(deprecated, reason = "the module names of release 0.2.0")]
 pub use compat::{copies, estate, lane};

@@ -11,6 +11,7 @@ use crate::held_wills::{AGE_BITS, AGE_MS_MAX, HeldWills};
 use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
 use crate::superseded::SupersededWills;
+use crate::tombstone_epochs::TombstoneEpochs;
 
 /// The state about peers and retained messages that all shards of a node share with the cluster thread.
 #[derive(Debug, Default)]
@@ -25,6 +26,7 @@ pub struct ReplicaState {
     missed: SharedSet,
     /// Every member knows of all deletions of retained messages up to this time (ns).
     passed: AtomicU64,
+    tombstone_epochs: Arc<TombstoneEpochs>,
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
     route_index: Option<Arc<RouteIndex>>,
@@ -169,6 +171,13 @@ impl ReplicaState {
     /// Sets the time that [`Self::passed`] returns.
     pub fn set_passed(&self, time: u64) {
         self.passed.store(time, Ordering::Relaxed);
+    }
+
+    /// Says which tombstones can be dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn tombstone_epochs(&self) -> &Arc<TombstoneEpochs> {
+        &self.tombstone_epochs
     }
 
     /// Maps each stream to the node behind it.

@@ -54,6 +54,8 @@ pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey,
     bridge_of_state_topic, is_node_local, is_system,
 };
+#[doc(hidden)]
+pub use retained::{Tombstone, TombstoneQueue};
 pub use route_index::{RouteIndex, RouteReader};
 pub use stream_set::{StreamSet, Streams};
 pub use subscription::{ClientKey, Subscription};

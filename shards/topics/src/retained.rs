@@ -18,8 +18,10 @@ use removed::Removed;
 
 mod digests;
 mod removed;
+mod tombstone_queue;
 
 pub use digests::{Digests, Parts};
+pub use tombstone_queue::{Tombstone, TombstoneQueue};
 
 /// When and where a retained message was published. Of two messages of a topic, the one with the newer stamp wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -183,7 +185,7 @@ impl Retained {
     pub fn shared(digests: Arc<Digests>) -> Self {
         let mut retained = Self::new();
         retained.digests = Some(digests);
-        retained.removed.passed = Some(0);
+        retained.removed = Removed::shared();
         retained
     }
 
@@ -192,6 +194,14 @@ impl Retained {
         if let Some(passed) = &mut self.removed.passed {
             *passed = time;
         }
+    }
+
+    /// Dates later tombstones with `epoch`, which never falls, and drops up to `count_max` of those from the epochs below
+    /// `obsolete_below`. Returns false if more are to be dropped.
+    #[doc(hidden)]
+    pub fn drop_tombstones(&mut self, epoch: u32, obsolete_below: u32, count_max: usize) -> bool {
+        self.removed.epoch = epoch;
+        self.removed.drop_below(obsolete_below, count_max)
     }
 
     /// This shard's contribution to the sum of the [`Digests`]; 0 outside a cluster.

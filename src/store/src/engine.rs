@@ -413,6 +413,11 @@ pub(crate) trait Engine: Rows + Send {
         Ok(())
     }
 
+    /// Syncs the engine if that lets its replica delete a segment of the log.
+    fn release_log(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// A reader that stays valid when the engine is reopened, and fails while it is closed.
     fn reader(&self) -> Result<Box<dyn Reader>>;
 

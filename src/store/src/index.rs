@@ -5,6 +5,7 @@
 //! [`StoreIndex`] holds facts about the committed rows, and takes in a batch only after its commit has succeeded.
 
 mod invariants;
+mod removals;
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -27,6 +28,7 @@ use super::rows::{
     decode, encode,
 };
 use super::tombstones::{self, Tombstones};
+use removals::RecentRemovals;
 
 /// The tables whose keys begin with a client id, and whose rows are deleted with that client's session. Sessions and
 /// wills have the bare id as key.
@@ -212,35 +214,6 @@ fn intents_between(
         .map(|(.., id)| *id)
 }
 
-/// `RecentRemovals` remembers the topics with the latest removals: this many before it forgets any, and at most twice as
-/// many.
-const REMOVALS_MIN: usize = 1 << 16;
-
-/// The stamps of recent removals of retained messages, by topic hash.
-///
-/// The intent record of an older message can reach the store after the removal, in the next batch of its publisher's
-/// shard. That record must not retain the message again.
-#[derive(Debug, Default)]
-struct RecentRemovals {
-    newer: HashMap<u64, Stamp>,
-    older: HashMap<u64, Stamp>,
-}
-
-impl RecentRemovals {
-    fn note(&mut self, topic: u64, stamp: Stamp) {
-        if self.newer.len() >= REMOVALS_MIN {
-            self.older = std::mem::take(&mut self.newer);
-        }
-        let newest = self.newer.entry(topic).or_default();
-        *newest = stamp.max(*newest);
-    }
-
-    fn last(&self, topic: u64) -> Option<Stamp> {
-        let (newer, older) = (self.newer.get(&topic), self.older.get(&topic));
-        newer.max(older).copied()
-    }
-}
-
 impl StoreIndex {
     /// Builds the index from the engine's rows.
     pub(crate) fn open(engine: &dyn Engine) -> Result<Self> {
@@ -250,8 +223,8 @@ impl StoreIndex {
     /// Rebuilds the index after the engine's rows may have changed. Recent removals have no rows, and are carried over.
     pub(crate) fn reopen(&mut self, engine: &dyn Engine) -> Result<()> {
         let mut index = Self::read(engine, self.hasher.clone())?;
-        if self.tombstones.is_some() {
-            index.keep_tombstones(engine)?;
+        if let Some(tombstones) = &self.tombstones {
+            index.load_tombstones(engine, tombstones.epoch())?;
         }
         let removals = std::mem::take(&mut self.removals);
         *self = Self {
@@ -265,11 +238,21 @@ impl StoreIndex {
     /// Loads the tombstones, and makes each later removal of a retained message write one, unless its topic is too
     /// long.
     pub(crate) fn keep_tombstones(&mut self, engine: &dyn Engine) -> Result<()> {
-        let mut tombstones = Tombstones::default();
+        self.load_tombstones(engine, 0)
+    }
+
+    fn load_tombstones(&mut self, engine: &dyn Engine, epoch: u32) -> Result<()> {
+        let mut stored = Vec::new();
         read_all(engine, Table::Meta, tombstones::PREFIX, |key, time| {
-            tombstones.set(key, Some(rows::number(time)?));
+            stored.push((rows::number(time)?, key.to_vec()));
             Result::Ok(())
         })?;
+        stored.sort_unstable();
+        let mut tombstones = Tombstones::default();
+        tombstones.set_epoch(epoch);
+        for (time, key) in stored {
+            tombstones.set(&key, Some(time));
+        }
         self.tombstones = Some(tombstones);
         Ok(())
     }
@@ -277,6 +260,15 @@ impl StoreIndex {
     /// The removals of retained messages that have a tombstone, oldest first.
     pub(crate) fn tombstones(&self) -> impl Iterator<Item = Op> {
         self.tombstones.iter().flat_map(Tombstones::removals)
+    }
+
+    pub(crate) const fn tombstones_mut(&mut self) -> Option<&mut Tombstones> {
+        self.tombstones.as_mut()
+    }
+
+    /// Called once a second, while the store takes batches.
+    pub(crate) fn age_removals(&mut self) {
+        self.removals.count_second();
     }
 
     fn read(engine: &dyn Engine, hasher: RandomState) -> Result<Self> {

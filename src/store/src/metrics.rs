@@ -54,6 +54,8 @@ pub struct StoreMetrics {
     pub queued_bytes_max: AtomicU64,
     /// Queues whose rows are still being deleted.
     pub discarded_queues: AtomicU64,
+    /// Stored deletions of retained messages.
+    pub tombstones: AtomicU64,
     pub pages_read: AtomicU64,
     pub read_failures: AtomicU64,
     /// Rows of queues that were skipped because they cannot be decoded.

@@ -18,7 +18,11 @@ pub(crate) fn is_log_position(table: Table, key: &[u8]) -> bool {
 
 /// Whether a row is a retained message or its tombstone. Followers skip those, because every node has its own.
 pub(crate) fn is_retained(table: Table, key: &[u8]) -> bool {
-    table == Table::Retained || table == Table::Meta && key.starts_with(tombstones::PREFIX)
+    table == Table::Retained || is_tombstone(table, key)
+}
+
+pub(crate) fn is_tombstone(table: Table, key: &[u8]) -> bool {
+    table == Table::Meta && key.starts_with(tombstones::PREFIX)
 }
 
 /// Whether a row only notes the time of a commit, so that a copy can do with that of a moment before.

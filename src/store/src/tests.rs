@@ -1153,7 +1153,7 @@ fn run(settings: &StorageSettings, bytes_max: u64) -> Running {
         answers.push(receiver);
     }
     let store_thread = opened
-        .start(to, |name| name.len(), answer_senders)
+        .start(to, |name| name.len(), answer_senders, Arc::default())
         .expect("a thread");
     Running {
         store_thread,
@@ -2374,7 +2374,9 @@ fn a_start_gives_back_and_then_writes() {
             .restore(NOW_MS, &mut { none }, &mut none)
             .expect("nothing is there");
         let (to, _restored) = channels(1);
-        let store_thread = opened.start(to, |_| 0, Vec::new()).expect("a thread");
+        let store_thread = opened
+            .start(to, |_| 0, Vec::new(), Arc::default())
+            .expect("a thread");
         let ops = vec![session("client", u32::MAX)];
         let token = Token(1);
         store_thread.store(0).put(Batch {

@@ -14,6 +14,7 @@ use corqtt_platform::ending;
 use corqtt_port::mailbox::{self, Sender};
 use corqtt_port::paging::ToPager;
 use corqtt_port::store::{Op, Store};
+use corqtt_port::tombstone_epochs::TombstoneEpochs;
 use corqtt_settings::{ExtendedSettings, StorageSync};
 use corqtt_shards::Restored;
 
@@ -47,6 +48,7 @@ impl Opened {
         restored: Vec<ToShard>,
         owner: impl Fn(&str) -> usize + Send + Sync + 'static,
         answer_senders: Vec<AnswerSender>,
+        tombstone_epochs: Arc<TombstoneEpochs>,
     ) -> anyhow::Result<StoreThread> {
         let (to, from) = mailbox::blocking();
         let scrubber = self.embedded.take().map(Scrubber::start);
@@ -106,6 +108,7 @@ impl Opened {
             let failure = self.failure.take();
             let paging = (senders, usage);
             let mut writer = Writer::new(self, from, answer_senders, metrics, counters, paging);
+            writer.set_tombstone_epochs(tombstone_epochs);
             if let Some(why) = failure {
                 writer.disk_has_failed(why, true);
             }

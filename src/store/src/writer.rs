@@ -19,6 +19,7 @@ mod full;
 mod outage;
 pub(crate) mod queue_limit;
 mod size;
+mod tidy;
 mod unawaited;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,6 +31,7 @@ use corqtt_port::calendar::Calendar;
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::paging::{QueueUsage, ToPager};
 use corqtt_port::store::{Answer, Batch};
+use corqtt_port::tombstone_epochs::TombstoneEpochs;
 use corqtt_settings::StorageSync;
 
 use super::Opened;
@@ -141,6 +143,7 @@ pub(crate) struct Writer {
     /// [`Calendar::lag_ms`] at the last tick.
     lag_ms: i64,
     is_of_cluster: bool,
+    tombstone_epochs: Arc<TombstoneEpochs>,
     /// The disk space that is set aside, and released while the disk is full. `None` for Redis.
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
@@ -208,6 +211,7 @@ impl Writer {
             reboot: store.reboot,
             lag_ms: store.calendar.lag_ms(),
             is_of_cluster: store.is_of_cluster,
+            tombstone_epochs: Arc::default(),
             outage: None,
             checks_above: None,
             size_checked_at: None,
@@ -327,6 +331,7 @@ impl Writer {
         if self.failure.is_none() {
             self.check_engine_path()?;
         }
+        self.tidy()?;
         match self.is_stuck() || self.outage.is_some() {
             true => Ok(()),
             false => self.count_downtime(),

@@ -142,7 +142,10 @@ impl Shard {
 
     /// See [`Outboxes::page_in`].
     pub(crate) fn page_outbox_in(&mut self, peer: u64, mut page: Page) {
+        let passed = self.cluster.replica().passed();
         for (_, entry) in &mut page.entries {
+            // The peer has been in sync since, and may already have dropped the tombstone of a later deletion.
+            entry.retained.take_if(|stamp| stamp.time <= passed);
             if entry.message.payload.len() >= corqtt_session::SHARED_PAYLOAD_BYTES_MIN {
                 entry.message = self.restored_message(entry.message.clone());
             }

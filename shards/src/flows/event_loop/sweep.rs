@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Periodic removal of expired retained and queued messages, and of unused buffers. The sweep also checks memory and logs
-//! limits.
+//! Periodic removal of expired retained and queued messages, obsolete tombstones and unused buffers. The sweep also checks
+//! memory and logs limits.
 
 use crate::event_loop::timers::SWEEP_MS;
 use crate::event_loop::wheel::{TICK_MS, Timer};
@@ -8,7 +8,7 @@ use crate::shard::Shard;
 
 /// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
-/// The most retained messages, and the most session slots, that one sweep examines. It removes no further retained message
+/// The most retained messages, tombstones and session slots that one sweep examines. It removes no further retained message
 /// once it has removed `SWEEP_BYTES`.
 const SWEEP_ENTRIES: usize = 2000;
 const SWEEP_BYTES: usize = 4 << 20;
@@ -16,12 +16,15 @@ const SWEEP_BYTES: usize = 4 << 20;
 impl Shard {
     pub(super) fn sweep(&mut self) {
         self.retained.set_passed(self.cluster.replica().passed());
+        let epochs = self.cluster.replica().tombstone_epochs();
+        let (epoch, obsolete_below) = (epochs.current(), epochs.obsolete_below());
+        let is_tidy = (self.retained).drop_tombstones(epoch, obsolete_below, SWEEP_ENTRIES);
         let now_ms = self.now.wall_ms;
         let expired = self
             .retained
             .expire_step(SWEEP_ENTRIES, SWEEP_BYTES, now_ms);
         // one sweep examines only some retained messages, so the next follows soon if this one found expired ones
-        let pause_ms = if expired.is_empty() {
+        let pause_ms = if expired.is_empty() && is_tidy {
             SWEEP_MS
         } else {
             TICK_MS

@@ -2,34 +2,26 @@
 //! Tombstones of recently deleted retained messages. An older message of the same topic may still come from another shard,
 //! or from a node that was away, and must not be retained again.
 
-use std::collections::VecDeque;
-use std::hash::BuildHasher;
+use super::{Stamp, TombstoneQueue};
 
-use compact_str::CompactString;
-use hashbrown::HashMap;
-
-use super::Stamp;
-
-/// The most tombstones that a shard keeps outside a cluster, at about 100 bytes each. A busy shard can make that many in
+/// The most tombstones that a shard keeps outside a cluster, at about 50 bytes each. A busy shard can make that many in
 /// about thirty passes of its event loop.
 const REMOVED_MAX: usize = 16 * 1024;
 /// The most tombstones that a shard keeps in a cluster, where absent members need them too, and the limit on their topics'
 /// bytes.
 const SHARED_MAX: usize = 64 * 1024;
 const SHARED_BYTES_MAX: usize = 8 << 20;
+/// So many obsolete tombstones stay. They cost little, and cover a member that returns with an old copy of its disk.
+const OBSOLETE_KEPT: usize = 1024;
 /// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
 const ON_ITS_WAY_MAX: u64 = 60 * 1_000_000_000;
 
 /// The recent tombstones, bounded in number and age. Age is measured against the stamp of the tombstone being added.
-/// Tombstones are keyed by a 64-bit topic hash, so colliding topics would share one tombstone.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Removed {
-    stamps: HashMap<u64, Stamp, foldhash::fast::RandomState>,
-    /// The tombstones in order of arrival, including the older ones of a topic that was deleted again.
-    order: VecDeque<Removal>,
-    /// How many tombstones have left the front of `order`.
-    gone: u64,
-    /// The total length of the topics in `order`.
+    /// Has the topics only in a cluster, which needs them to send tombstones to peers.
+    queue: TombstoneQueue,
+    /// The total length of the topics in `queue`.
     bytes: usize,
     /// Every member of the cluster has the tombstones up to this time; `None` outside a cluster.
     pub(super) passed: Option<u64>,
@@ -37,42 +29,66 @@ pub(super) struct Removed {
     /// tombstone.
     floor: u64,
     newest: u64,
+    /// The epoch that new tombstones get, see [`super::Retained::drop_tombstones`].
+    pub(super) epoch: u32,
 }
 
-#[derive(Debug)]
-struct Removal {
-    hash: u64,
-    stamp: Stamp,
-    /// Needed only to send the tombstone to peers; empty outside a cluster.
-    topic: CompactString,
+impl Default for Removed {
+    fn default() -> Self {
+        Self {
+            queue: TombstoneQueue::without_topics(),
+            bytes: 0,
+            passed: None,
+            floor: 0,
+            newest: 0,
+            epoch: 0,
+        }
+    }
 }
 
 impl Removed {
+    /// For a node in a cluster.
+    pub(super) fn shared() -> Self {
+        Self {
+            queue: TombstoneQueue::default(),
+            passed: Some(0),
+            ..Self::default()
+        }
+    }
+
     /// Adds a tombstone for `topic`, after evicting those that are obsolete or exceed the limits.
     pub(super) fn note(&mut self, topic: &str, stamp: Stamp) {
-        while let Some(first) = self.order.front()
+        while let Some(first) = self.queue.front()
             && (self.is_full() || self.is_over(first.stamp, stamp))
         {
-            if self.stamps.get(&first.hash) == Some(&first.stamp) {
-                self.stamps.remove(&first.hash);
-            }
             if self.passed.is_some_and(|passed| first.stamp.time > passed) {
                 self.floor = self.floor.max(first.stamp.time);
             }
-            self.bytes -= first.topic.len();
-            self.gone += 1;
-            self.order.pop_front();
+            self.drop_first();
         }
-        let hash = self.hash(topic);
         self.newest = self.newest.max(stamp.time);
-        self.stamps.insert(hash, stamp);
-        let topic = if self.passed.is_some() { topic } else { "" };
-        self.bytes += topic.len();
-        self.order.push_back(Removal {
-            hash,
-            stamp,
-            topic: topic.into(),
-        });
+        self.bytes += self.passed.map_or(0, |_| topic.len());
+        self.queue.push(topic, stamp, self.epoch);
+    }
+
+    /// Drops up to `count_max` tombstones of the epochs below `epoch`. Returns whether it has left none that could go.
+    pub(super) fn drop_below(&mut self, epoch: u32, count_max: usize) -> bool {
+        let can_go = |queue: &TombstoneQueue| {
+            queue.entry_count() > OBSOLETE_KEPT
+                && queue.front().is_some_and(|first| first.epoch < epoch)
+        };
+        for _ in 0..count_max {
+            if !can_go(&self.queue) {
+                break;
+            }
+            self.drop_first();
+        }
+        !can_go(&self.queue)
+    }
+
+    fn drop_first(&mut self) {
+        self.bytes -= self.queue.front().map_or(0, |first| first.topic.len());
+        self.queue.pop_front();
     }
 
     fn is_full(&self) -> bool {
@@ -80,7 +96,7 @@ impl Removed {
             Some(_) => SHARED_MAX,
             None => REMOVED_MAX,
         };
-        self.order.len() >= max || self.bytes > SHARED_BYTES_MAX
+        self.queue.entry_count() >= max || self.bytes > SHARED_BYTES_MAX
     }
 
     /// Whether the tombstone `removed` is obsolete at `now`: no older message of its topic can still arrive.
@@ -104,23 +120,17 @@ impl Removed {
 
     /// Whether the topic has a tombstone that is at least as new as `stamp`.
     pub(super) fn is_after(&self, topic: &str, stamp: Stamp) -> bool {
-        !self.stamps.is_empty() && self.stamp(topic).is_some_and(|removed| stamp <= removed)
+        self.queue.topic_count() > 0 && self.stamp(topic).is_some_and(|removed| stamp <= removed)
     }
 
     /// The stamp of the topic's tombstone.
     pub(super) fn stamp(&self, topic: &str) -> Option<Stamp> {
-        self.stamps.get(&self.hash(topic)).copied()
+        self.queue.stamp(topic)
     }
 
     /// The tombstones from `number` on, each with its number, topic and stamp.
     pub(super) fn from(&self, number: u64) -> impl Iterator<Item = (u64, &str, Stamp)> {
-        let skipped = number.saturating_sub(self.gone) as usize;
-        let left = self.order.iter().enumerate().skip(skipped);
-        left.map(|(at, removal)| (self.gone + at as u64, &*removal.topic, removal.stamp))
-    }
-
-    fn hash(&self, topic: &str) -> u64 {
-        self.stamps.hasher().hash_one(topic)
+        (self.queue.iter_from(number)).map(|entry| (entry.number, entry.topic, entry.stamp))
     }
 }
 
@@ -145,15 +155,32 @@ mod tests {
         assert!(removed.is_after("again", at(4)));
         assert!(!removed.is_after("again", at(5)));
         removed.note("late", at(5 + ON_ITS_WAY_MAX));
-        assert_eq!((removed.stamps.len(), removed.order.len()), (1, 1));
+        assert_eq!(
+            (removed.queue.topic_count(), removed.queue.entry_count()),
+            (1, 1)
+        );
+    }
+
+    #[test]
+    fn obsolete_tombstones_go_in_steps_except_for_a_few() {
+        let mut removed = Removed::shared();
+        for number in 0..30_000 {
+            removed.epoch = number / 10_000;
+            removed.note(&number.to_string(), at(2));
+        }
+        assert!(removed.drop_below(0, 6_000));
+        assert_eq!(removed.queue.entry_count(), 30_000);
+        assert!(!removed.drop_below(1, 6_000));
+        assert!(removed.drop_below(1, 6_000));
+        assert!(!removed.is_after("9999", at(1)));
+        assert!(removed.is_after("10000", at(1)));
+        assert!(removed.drop_below(3, usize::MAX));
+        assert_eq!(removed.queue.topic_count(), OBSOLETE_KEPT);
     }
 
     #[test]
     fn in_a_cluster_they_stay_until_every_member_has_them() {
-        let mut removed = Removed {
-            passed: Some(0),
-            ..Removed::default()
-        };
+        let mut removed = Removed::shared();
         removed.note("first", at(2));
         removed.note("second", at(3));
         let later = at(4 + ON_ITS_WAY_MAX);

@@ -282,6 +282,7 @@ fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
         ("corqtt_store_queued_bytes", Gauge, "bytes of those queues in the store, which count against queued-bytes", &store.queued_bytes),
         ("corqtt_store_queued_max_bytes", Gauge, "queued-bytes in force; 0 = no limit", &store.queued_bytes_max),
         ("corqtt_store_discarded_queues", Gauge, "queues that are being deleted in the background", &store.discarded_queues),
+        ("corqtt_store_tombstones", Gauge, "deletions of retained messages that a cluster node keeps for its peers", &store.tombstones),
         ("corqtt_store_pages_read_total", Counter, "pages of queues and outboxes that were read", &store.pages_read),
         ("corqtt_store_read_failures_total", Counter, "reads that failed and are retried", &store.read_failures),
         ("corqtt_store_damaged_rows_total", Counter, "damaged rows of queues and outboxes, whose messages are lost", &store.damaged_rows),

@@ -75,7 +75,7 @@ impl<'a> Node<'a> {
         let config = Arc::new(config);
         let (store_thread, mut restored) = match opened {
             Some(opened) => {
-                let (store_thread, restored) = start_store(opened, &config, &inboxes)?;
+                let (store_thread, restored) = start_store(opened, &config, &replica, &inboxes)?;
                 (Some(store_thread), restored.into_iter().map(Some).collect())
             }
             None => (None, Vec::new()),
@@ -219,6 +219,7 @@ impl<'a> Node<'a> {
 fn start_store(
     opened: Opened,
     config: &Config,
+    replica: &ReplicaState,
     inboxes: &[Sender<ToShard>],
 ) -> anyhow::Result<(StoreThread, Vec<Restored>)> {
     let (to_shards, restored) = store::channels(config.shards);
@@ -227,6 +228,7 @@ fn start_store(
         let inbox = inbox.clone();
         Box::new(move |answer: Answer| inbox.push(ToShard::Store(answer))) as _
     });
-    let store_thread = opened.start(to_shards, owner, reply_to.collect())?;
+    let epochs = replica.tombstone_epochs().clone();
+    let store_thread = opened.start(to_shards, owner, reply_to.collect(), epochs)?;
     Ok((store_thread, restored))
 }

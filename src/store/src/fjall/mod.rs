@@ -6,6 +6,7 @@ mod files;
 mod journal;
 mod names;
 mod reclaim;
+mod renewal;
 mod salvage;
 
 use std::ops::Bound;
@@ -33,6 +34,7 @@ use super::engine::{
 pub(crate) use files::verify;
 pub(crate) use names::DIRECTORY;
 use reclaim::{BULK_TABLES, Reclaimer, are_flushed};
+use renewal::Renewal;
 pub(crate) use salvage::salvage;
 
 /// A commit waits for flushes while the memtables take more than this many times their limit. One large commit takes nearly
@@ -211,6 +213,10 @@ struct Open {
 }
 
 impl Open {
+    fn table_bytes(&self) -> u64 {
+        self.keyspaces.iter().map(Keyspace::disk_space).sum()
+    }
+
     /// Flushes the tables that keep a full journal alive, which the next start would have to read.
     fn release_journals(&self) -> fjall::Result<()> {
         for keyspace in &self.keyspaces {
@@ -280,6 +286,7 @@ pub(crate) struct Fjall {
     /// What was committed since the journals were last measured.
     unmeasured_bytes: usize,
     reclaimer: Reclaimer,
+    renewal: Renewal,
     budget: Budget,
 }
 
@@ -322,6 +329,7 @@ impl Fjall {
             checks: false,
             unmeasured_bytes: MEASURED_EVERY_BYTES,
             reclaimer: Reclaimer::new(directory, flag),
+            renewal: Renewal::new(),
         })
     }
 
@@ -354,16 +362,33 @@ impl Fjall {
         started.and(limited).map_err(|error| self.failed(error))
     }
 
-    /// Begins an empty journal if the disk is too small for fjall's, which grow to 64 MB. Only a closed database can do that.
+    /// Begins an empty journal if the disk is too small for fjall's, which grow to 64 MB.
     fn limit_journal(&mut self) -> Result<()> {
         let directory = self.directory.join(DIRECTORY);
         let unflushed_bytes = self.opened()?.database.write_buffer_size();
-        // a compaction or a backup would keep the database open
-        if self.reclaimer.is_running()
-            || self.revoker.is_in_use()
-            || !journal::is_too_long(&directory, unflushed_bytes)
-            || !self.opened()?.flush().map_err(|error| self.failed(error))?
-        {
+        match self.can_close() && journal::is_too_long(&directory, unflushed_bytes) {
+            true => self.renew_journal(),
+            false => Ok(()),
+        }
+    }
+
+    /// A compaction or a backup would keep the database open.
+    fn can_close(&self) -> bool {
+        !self.reclaimer.is_running() && !self.revoker.is_in_use()
+    }
+
+    fn is_renewal_due(&self) -> bool {
+        let is_due = |open: &Open| self.renewal.is_due(open.table_bytes());
+        self.open.as_ref().is_some_and(is_due) && self.can_close()
+    }
+
+    /// Begins an empty journal. Only a closed database can do that.
+    fn renew_journal(&mut self) -> Result<()> {
+        let directory = self.directory.join(DIRECTORY);
+        let flushed = self.opened()?.flush();
+        // an attempt that fails is not repeated at once
+        self.renewal.handle_renewed(self.opened()?.table_bytes());
+        if !flushed.map_err(|error| self.failed(error))? {
             return Ok(());
         }
         // readers wait for the lock
@@ -566,6 +591,7 @@ impl Engine for Fjall {
         let (records, others): (Vec<_>, Vec<_>) = rows.partition(|row| row.0 == Table::Queues);
         for (table, key, value) in others.into_iter().chain(records) {
             self.reclaimer.count((table, key, value));
+            self.renewal.count((table, key, value));
             self.unmeasured_bytes += journal::ITEM_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             let keyspace = &keyspaces[table as usize];
             match value {
@@ -583,6 +609,7 @@ impl Engine for Fjall {
             self.mark_synced();
         }
         self.reclaimer.committed(self.budget.memtable_bytes());
+        self.renewal.handle_commit();
         // as after a failed sync, an error here leaves the rows on disk
         self.start_flushes()?;
         self.poisonings = 0;
@@ -678,9 +705,14 @@ impl Engine for Fjall {
     fn has_garbage(&self) -> bool {
         let open = self.open.as_ref();
         open.is_some_and(|open| self.reclaimer.has_garbage(&open.keyspaces))
+            || self.is_renewal_due()
     }
 
     fn reclaim_space(&mut self) -> Result<()> {
+        if self.is_renewal_due() {
+            self.renew_journal()?;
+            corqtt_platform::memory::trim();
+        }
         self.limit_journal()?;
         let open = self.open.as_ref().ok_or_else(closed)?;
         match self.reclaimer.step(&open.database, &open.keyspaces) {

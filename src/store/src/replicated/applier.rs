@@ -159,6 +159,14 @@ impl Applier {
         Ok(())
     }
 
+    /// Makes a checkpoint if a segment of the log waits for one. At rest the next regular checkpoint may never come.
+    pub(super) fn release_log(&mut self, log: &ReplicaLog) -> Result<()> {
+        match !self.is_behind() && log.has_segment_end(self.synced(), self.applied) {
+            true => self.checkpoint(&[], self.own, self.applied),
+            false => Ok(()),
+        }
+    }
+
     /// Applies all entries up to `upto`, and syncs.
     pub(super) fn catch_up(&mut self, log: &ReplicaLog, upto: u64) -> Result<()> {
         while self.applied < upto || self.is_behind() {

@@ -226,6 +226,11 @@ impl Engine for Logged {
         Ok(())
     }
 
+    fn release_log(&mut self) -> Result<()> {
+        let applier = self.applier.as_mut().expect(HELD);
+        (self.writer.as_ref()).map_or(Ok(()), |writer| applier.release_log(writer.log()))
+    }
+
     fn sync(&mut self) -> Result<()> {
         match self.writer {
             Some(_) => Ok(()),

@@ -260,8 +260,13 @@ impl Writer {
 
     /// Commits only the heartbeat and the node's counters.
     pub(super) fn commit_meta(&mut self) -> Result<()> {
+        self.commit_rows(WriteBatch::default())
+    }
+
+    /// Commits rows that belong to no batch. On a full disk they are dropped.
+    pub(super) fn commit_rows(&mut self, writes: WriteBatch) -> Result<()> {
         self.begun = Instant::now();
-        match self.commit(&[], WriteBatch::default()) {
+        match self.commit(&[], writes) {
             Ok(()) => Ok(()),
             Err((error, writes)) => self.postpone((error, Vec::new(), Some(writes))).map(drop),
         }
