@@ -20,6 +20,7 @@ mod outage;
 pub(crate) mod queue_limit;
 mod queue_warning;
 mod size;
+mod tidy;
 mod unawaited;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,6 +32,7 @@ use corqtt_port::calendar::Calendar;
 use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::paging::{QueueUsage, ToPager};
 use corqtt_port::store::{Answer, Batch};
+use corqtt_port::tombstone_epochs::TombstoneEpochs;
 use corqtt_settings::StorageSync;
 
 use super::Opened;
@@ -143,6 +145,7 @@ pub(crate) struct Writer {
     /// [`Calendar::lag_ms`] at the last tick.
     lag_ms: i64,
     is_of_cluster: bool,
+    tombstone_epochs: Arc<TombstoneEpochs>,
     /// The disk space that is set aside, and released while the disk is full. `None` for Redis.
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again, if that is more than usual.
@@ -210,6 +213,7 @@ impl Writer {
             reboot: store.reboot,
             lag_ms: store.calendar.lag_ms(),
             is_of_cluster: store.is_of_cluster,
+            tombstone_epochs: Arc::default(),
             outage: None,
             queue_warning: QueueWarning::default(),
             checks_above: None,
@@ -330,6 +334,7 @@ impl Writer {
         if self.failure.is_none() {
             self.check_engine_path()?;
         }
+        self.tidy()?;
         match self.is_stuck() || self.outage.is_some() {
             true => Ok(()),
             false => self.count_downtime(),
