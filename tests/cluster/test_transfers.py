@@ -21,7 +21,7 @@ LIMIT_METRIC = "corqtt_store_queued_max_bytes"
 # so many messages fill 60 % of the limit
 COUNT = 150
 GROUP = "$share/workers/jobs"
-full = pytest.mark.full
+pytestmark = pytest.mark.full
 
 
 def limited(policy="drop-oldest", **limits):
@@ -74,7 +74,7 @@ def assert_whole(consumers, node, numbers, nodes):
     assert sum(dropped(each, "queue-full-[a-z]+") for each in nodes) == 0
 
 
-@pytest.mark.parametrize("policy", ["drop-oldest", pytest.param("reject", marks=full), pytest.param("drop-new", marks=full)])
+@pytest.mark.parametrize("policy", ["drop-oldest", "reject", "drop-new"])
 def test_queues_of_several_times_the_limit_move_to_one_node(own_cluster, policy):
     cluster = own_cluster(**limited(policy))
     target, *others = cluster.nodes
@@ -90,7 +90,6 @@ def test_queues_of_several_times_the_limit_move_to_one_node(own_cluster, policy)
     await_fact(lambda: target.metric(LIMIT_METRIC) == LIMIT, "the limit is the setting again")
 
 
-@full
 def test_moved_queues_cost_nothing_after_a_crash(own_cluster):
     cluster = own_cluster(**limited())
     first, second, third = cluster.nodes
@@ -105,7 +104,6 @@ def test_moved_queues_cost_nothing_after_a_crash(own_cluster):
     assert_whole(consumers[1:], cluster.nodes[0], numbers, cluster.nodes)
 
 
-@full
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 def test_an_abandoned_queue_is_trimmed_and_a_longer_one_that_has_moved_is_not(own_cluster, restarts):
     cluster = own_cluster(**limited())
@@ -129,7 +127,6 @@ def test_an_abandoned_queue_is_trimmed_and_a_longer_one_that_has_moved_is_not(ow
     assert 0.8 * LIMIT < len(kept) * SIZE < LIMIT
 
 
-@full
 def test_a_moved_queue_that_is_read_as_fast_as_it_grows_costs_nothing(own_cluster):
     cluster = own_cluster(**limited())
     node, old, _ = cluster.nodes
@@ -142,7 +139,6 @@ def test_a_moved_queue_that_is_read_as_fast_as_it_grows_costs_nothing(own_cluste
     assert_whole([bystander], node, list(range(COUNT)), cluster.nodes)
 
 
-@full
 def test_queues_that_lose_their_sharing_in_a_move_cost_nothing(own_cluster):
     """With the least memory for pages, the new node remembers 4,096 messages."""
     count, limit = 5000, 2 << 20
@@ -172,24 +168,20 @@ def pass_backlogs_on(cluster, count, size, topics):
     assert sorted(heir.take(len(jobs)).numbers) == jobs
 
 
-@full
 @pytest.mark.parametrize("policy", ["drop-oldest", "drop-new"])
 def test_the_backlogs_of_ended_members_pass_to_a_new_one(own_cluster, policy):
     pass_backlogs_on(own_cluster(**limited(policy)), COUNT, SIZE, ["jobs", "other"])
 
 
-@full
 def test_the_backlogs_of_ended_members_may_exceed_the_limit_of_one_queue(own_cluster):
     pass_backlogs_on(own_cluster(**limited(**{"queue-bytes": 300 * SIZE})), COUNT, SIZE, ["other"])
 
 
-@full
 def test_the_backlogs_of_ended_members_pass_on_under_the_default_of_small_disks(tmp_path):
     with small_disks(tmp_path, range(3), size="400m", store="fjall") as cluster:
         pass_backlogs_on(cluster, int(0.6 * cluster.nodes[0].metric(LIMIT_METRIC) / 50_000), 50_000, ["jobs", "other"])
 
 
-@full
 def test_adopted_queues_cost_nothing(own_cluster):
     cluster = own_cluster(cluster=dict(HASTY), **limited())
     *survivors, dead = cluster.nodes
@@ -200,7 +192,6 @@ def test_adopted_queues_cost_nothing(own_cluster):
     assert_whole(consumers, survivors[0], numbers, survivors)
 
 
-@full
 def test_an_adoption_on_small_disks_locks_nobody_out(tmp_path):
     with small_disks(tmp_path, range(3), size="300m", store="fjall", cluster=dict(HASTY)) as cluster:
         *survivors, dead = cluster.nodes
@@ -214,7 +205,6 @@ def test_an_adoption_on_small_disks_locks_nobody_out(tmp_path):
             assert_whole([consumer], node, numbers, survivors)
 
 
-@full
 def test_a_queue_that_the_disk_has_no_room_for_stays_and_the_others_are_adopted(tmp_path):
     def is_reported():
         status = Ctl(tmp_path, url(survivors[0])).run("status", status=None).stdout
