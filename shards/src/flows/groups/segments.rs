@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::{QoS, TopicFilter, Version};
 use corqtt_port::claims::{Claim, ToCluster};
 use corqtt_port::store::NAMES_BYTES_MAX;
-use corqtt_session::{DropReason, Grant, Outgoing, Session};
+use corqtt_session::{DropReason, Frame, Grant, Outgoing, Session};
 use corqtt_topics::Subscription;
 
 use crate::groups::group::Group;
@@ -74,7 +74,16 @@ impl Shard {
             ids: &tag.ids(),
             group: Some(&group.filter),
         };
-        self.deliver(session.key(), outgoing, grant, routed);
+        if place.0 == Kind::Declined || tag.declines > 0 {
+            // no member may ever take these, so the limits have to apply to them as to new messages
+            let mut frame = Frame::default();
+            let mut limited = Outgoing::new(*outgoing.message(), &mut frame);
+            limited.set_accepted(true);
+            limited.set_id(outgoing.id());
+            self.deliver(session.key(), &mut limited, grant, routed);
+        } else {
+            self.deliver(session.key(), outgoing, grant, routed);
+        }
         (self.sessions[session].session.last_seq() > last_seq).then_some(session)
     }
 
